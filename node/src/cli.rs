@@ -24,6 +24,7 @@ mod prices;
 mod publish;
 mod resolve;
 mod run;
+mod service;
 mod show;
 mod subscribe;
 mod trade;
@@ -65,6 +66,7 @@ fn dispatch(cli: &Cli, output: &mut Output) -> Result<Exit, Failure> {
     match &cli.verb {
         Verb::Run(args) => run::run(global, args),
         Verb::Config(args) => configure::config(global, args, output),
+        Verb::Service(args) => service::service(global, args, output),
         Verb::Env => configure::env(output),
         Verb::Completions { shell } => configure::completions(*shell, output),
         Verb::Id(args) => identify::id(global, args, output),

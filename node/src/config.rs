@@ -96,12 +96,29 @@ pub struct Config {
     pub names: Option<names::Config>,
     /// Ports behind which services are.
     pub gateway: Vec<Gate>,
-    /// Where `GET /metrics` is answered, on loopback; `None`: nowhere.
-    pub metrics: Option<SocketAddr>,
+    /// Where the page and the metrics are served.
+    pub metrics: Metrics,
+    /// Addresses that may read `/metrics` from a listener on a network address.
+    pub metrics_allow: Vec<Block>,
+    /// The applications that the node works for.
+    pub carry: opus_site::Carry,
+    /// Owners that `carry = "own"` covers. `None`: the owners of specs deployed through this node.
+    pub carry_owners: Option<BTreeSet<[u8; 32]>>,
     /// Filter and format of the log.
     pub log: Log,
     /// Longest time for a drain.
     pub drain: Duration,
+}
+
+/// Where the page and the metrics are served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Metrics {
+    /// Nowhere.
+    Off,
+    /// On `127.0.0.1`, at the first free port from 4880 to 4889.
+    Default,
+    /// At this address. One outside loopback serves only `/metrics`.
+    At(SocketAddr),
 }
 
 /// Offer of a node in the market.
@@ -160,6 +177,28 @@ pub struct Limits {
     pub down_bits_per_s: Option<u64>,
     /// Sent and received in a calendar month, bytes.
     pub month_bytes: Option<u64>,
+    /// Traffic limits that are a profile's defaults, and therefore exempt the local network.
+    pub from_profile: ProfileLimits,
+}
+
+/// Which traffic limits are a profile's defaults rather than the owner's choice.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ProfileLimits {
+    /// `limits.up`.
+    pub up: bool,
+    /// `limits.down`.
+    pub down: bool,
+    /// `limits.month`.
+    pub month: bool,
+}
+
+impl Limits {
+    /// Whether the owner has set a limit on traffic.
+    pub fn owner_limits_traffic(&self) -> bool {
+        (self.up_bits_per_s.is_some() && !self.from_profile.up)
+            || (self.down_bits_per_s.is_some() && !self.from_profile.down)
+            || (self.month_bytes.is_some() && !self.from_profile.month)
+    }
 }
 
 /// Filter and format of the log.

@@ -9,6 +9,7 @@
 mod anchors;
 mod clock;
 mod fronts;
+mod greeting;
 mod listen;
 mod log;
 mod metrics;
@@ -16,7 +17,6 @@ mod parts;
 mod reach;
 
 use std::{
-    io::Write,
     path::Path,
     process::ExitCode,
     sync::Arc,
@@ -27,10 +27,7 @@ use opus_ipc::{
     bind::{self, Audience, BindError},
     serve::{About, Roles, Server},
 };
-use tokio::{
-    signal::unix::{SignalKind, signal},
-    task::AbortHandle,
-};
+use tokio::signal::unix::{SignalKind, signal};
 
 use self::{anchors::Anchors, reach::Proven};
 use crate::{
@@ -42,6 +39,7 @@ use crate::{
     runner::{self, Runner},
     runtime::{Handle, StartError},
     service::{Caution, Facts, LogControl, NodeService},
+    settings::Settings,
     state::{StateDir, StateError, next_boot},
 };
 
@@ -103,11 +101,15 @@ pub enum RunError {
 
 /// Runs a node until a signal or a client ends it. Start the log first.
 pub(crate) async fn run(
-    config: Config,
+    settings: Settings,
     log: Option<Arc<dyn LogControl>>,
 ) -> Result<ExitCode, RunError> {
     // First: a client that finds the socket may send a signal.
     let mut signals = Signals::new()?;
+    let hangups = settings
+        .reload_on_hangup()
+        .map_err(system("listen to signals"))?;
+    let config = settings.current();
     let dir = StateDir::open(&config.data_dir)?;
     let bound = bind::bind(dir.path(), &config.socket, Audience::User)?;
     let (identity, fresh) = Identity::load_or_create(&dir.path().join(identity::FILE))?;
@@ -118,9 +120,9 @@ pub(crate) async fn run(
     let ledger = open_ledger(&dir, &identity, &config.network, &mut cautions);
     let (runtime, handle) = parts::build(&config, &identity, boots, anchors.saved())?;
     let runner = Runner::new(handle.clone(), runner_options(&config, dir.path()));
-    let facts = facts(&config, &dir, &ledger, &runner, cautions, log);
+    let facts = facts(&settings, &dir, &ledger, &runner, cautions, log);
     let service = NodeService::new(handle.clone(), facts);
-    let scraped = serve_metrics(&config, &service).await?;
+    let (scraped, page) = metrics::start(&config, &service).await?;
     let fronts = fronts::open(&config, &handle).await?;
     let mut stop_asked = service.stop_asked();
     let about = about(&config, &identity);
@@ -134,7 +136,7 @@ pub(crate) async fn run(
         accepting.accept(listener, roles).await;
     });
     let mut node = tokio::spawn(runtime.run());
-    say_start(&config, &identity, fresh);
+    greeting::print(&config, &identity, fresh, page.as_deref());
     let keeps = ledger.clone();
     handle.order(move |core| core.keep_ledger(keeps));
     let asked = tokio::select! {
@@ -165,19 +167,21 @@ pub(crate) async fn run(
     }
     acceptor.abort();
     scraped.abort();
+    hangups.abort();
     node.abort();
     drop(bound);
     Ok(ExitCode::SUCCESS)
 }
 
 fn facts(
-    config: &Config,
+    settings: &Settings,
     dir: &StateDir,
     ledger: &Ledger,
     runner: &Runner,
     cautions: Vec<Caution>,
     log: Option<Arc<dyn LogControl>>,
 ) -> Facts {
+    let config = settings.current();
     Facts {
         network: config.network.clone(),
         profile: config.profile.to_string(),
@@ -186,6 +190,10 @@ fn facts(
         bootstrapped: !config.bootstrap.is_empty(),
         ledger: Some(ledger.clone()),
         runner: Some(runner.clone()),
+        settings: Some(settings.clone()),
+        state: Some(dir.clone()),
+        specs: Some(crate::specs::Specs::default()),
+        page: Arc::default(),
         cautions,
         log,
     }
@@ -227,17 +235,6 @@ fn about(config: &Config, identity: &Identity) -> About {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         network: config.network.clone(),
     }
-}
-
-/// Answers `GET /metrics` if the configuration names an address.
-async fn serve_metrics(config: &Config, service: &NodeService) -> Result<AbortHandle, RunError> {
-    let Some(address) = config.metrics else {
-        return Ok(tokio::spawn(std::future::ready(())).abort_handle());
-    };
-    let listener = metrics::bind(address).await;
-    let listener = listener.map_err(ListenError::of("metrics", address))?;
-    let serving = metrics::serve(listener, service.clone());
-    Ok(tokio::spawn(serving).abort_handle())
 }
 
 fn count_boot(dir: &StateDir, fresh: bool, cautions: &mut Vec<Caution>) -> Result<u32, StateError> {
@@ -296,25 +293,6 @@ pub(crate) fn since_1970() -> Duration {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     // A clock before 1970 is wrong, and `doctor` reports it.
     since.unwrap_or_default()
-}
-
-/// Prints the first lines for people on standard error; standard output is for programs.
-fn say_start(config: &Config, identity: &Identity, fresh: bool) {
-    let age = if fresh { "new, " } else { "" };
-    let file = config.data_dir.join(identity::FILE);
-    let limits = &config.limits;
-    let lines = format!(
-        "  identity  {}  ({age}{})\n  limits    {}: {} connections\n\
-           \x20 network   {}\n  ready     {}\n",
-        identity.peer(),
-        file.display(),
-        config.profile,
-        limits.connections,
-        config.network,
-        config.socket.display(),
-    );
-    // A closed terminal is no reason to stop a node.
-    drop(std::io::stderr().write_all(lines.as_bytes()));
 }
 
 /// Leaves programs and overlays, within `limit`.

@@ -20,6 +20,7 @@ mod help;
 mod items;
 mod keys;
 mod leases;
+mod lending;
 mod market;
 mod network;
 mod place;

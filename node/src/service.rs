@@ -9,6 +9,7 @@ mod apps;
 mod attach;
 pub(crate) mod clock;
 mod dicast;
+mod files;
 mod frames;
 mod keys;
 mod leases;
@@ -22,6 +23,7 @@ mod plan;
 mod prices;
 pub(crate) mod routes;
 mod served;
+mod trees;
 mod usage;
 
 use std::{

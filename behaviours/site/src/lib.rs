@@ -64,6 +64,7 @@ pub mod help;
 mod join;
 pub mod keys;
 mod knob;
+mod lending;
 mod machine;
 mod many;
 pub mod measure;
@@ -97,6 +98,7 @@ pub use crate::{
     command::{CellNews, Command, Event, MemberState, Refusal, Role},
     config::Config,
     knob::Weighed,
+    lending::{Carry, Lending, Restraint},
     machine::Site,
     peer::{Peer, PeerCommand, PeerConfig, PeerEvent, PeerMessage},
     spec::{App, AppRef, SignedApp, Spec},

@@ -3,6 +3,7 @@
 //! Frames are arrays with a leading kind number, written and read by hand in [`frame`]; all inside
 //! is typed here, one parameter type per method. Maps are open: unknown keys are ignored.
 
+pub mod activity;
 pub mod app;
 pub mod dicast;
 pub mod frame;
@@ -16,6 +17,7 @@ pub mod route;
 pub mod usage;
 
 pub use self::{
+    activity::{AppTraffic, NodeLimits, Resources, Traffic},
     app::{
         AppAttach, AppDeploy, AppDetach, AppLine, AppList, AppProgram, AppRetire, AppShow,
         AppUpdate, AppView, As, Attached, Availability, Deployed, Edge, FlowLine, Kind, Lease,

@@ -93,6 +93,8 @@ pub(super) enum Verb {
     /// Become a component; for the node itself
     #[command(hide = true)]
     Component(ComponentArgs),
+    /// Install or remove the system service
+    Service(super::service::ServiceArgs),
     /// List the environment variables
     Env,
     /// Find what is wrong

@@ -175,6 +175,14 @@ mod tests {
             uptime_ms: 1_500,
             reach: "unknown".to_owned(),
             draining: false,
+            peers_relayed: None,
+            carry: None,
+            page: None,
+            traffic: None,
+            limits: None,
+            resources: None,
+            apps: None,
+            checks: None,
             nodes: None,
         }
     }

@@ -8,7 +8,7 @@ use super::{
     connect::{run_flags, settle},
     exit::{Exit, Failure},
 };
-use crate::daemon;
+use crate::{daemon, settings::Settings};
 
 /// Runs a node until it is told to stop.
 pub(super) fn run(global: &Global, args: &RunArgs) -> Result<Exit, Failure> {
@@ -22,7 +22,7 @@ pub(super) fn run(global: &Global, args: &RunArgs) -> Result<Exit, Failure> {
         .enable_all()
         .build()
         .map_err(|error| unstarted(&error))?;
-    let ended = runtime.block_on(daemon::run(config, Some(Arc::new(log))));
+    let ended = runtime.block_on(daemon::run(Settings::new(config), Some(Arc::new(log))));
     // Whatever still blocks a thread must not keep a node that has left.
     runtime.shutdown_background();
     ended.map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;

@@ -6,8 +6,8 @@ use std::{
 };
 
 use super::{
-    Apps, Config, ConfigError, Kademlia, Limits, LinkPrices, Log, LogFormat, Offer, Origin, Places,
-    PrivateAddresses, Profile, Run, Settled, Trusted, is_loopback,
+    Apps, Config, ConfigError, Kademlia, Limits, LinkPrices, Log, LogFormat, Metrics, Offer,
+    Origin, Places, PrivateAddresses, Profile, ProfileLimits, Run, Settled, Trusted, is_loopback,
     keys::{domain, public_key},
     prices::{self, named, number, thousandths},
     programs, units,
@@ -65,7 +65,13 @@ pub(super) fn build(settled: &mut Settled, places: &Places) -> Result<Config, Co
         psk_file: read.get("psk_file").map(|_| read.path("psk_file")),
         names: names(&read),
         gateway: read.list("gateway"),
-        metrics: read.text("metrics").parse().ok(),
+        metrics: read
+            .text("metrics")
+            .parse()
+            .map_or(Metrics::Default, Metrics::At),
+        metrics_allow: Vec::new(),
+        carry: opus_site::Carry::All,
+        carry_owners: None,
         log: Log {
             filter: read.text("log.filter"),
             format: match read.text("log.format").as_str() {
@@ -174,6 +180,11 @@ fn limits(read: &Reader<'_>) -> Limits {
         up_bits_per_s: read.rate("limits.up"),
         down_bits_per_s: read.rate("limits.down"),
         month_bytes: read.size("limits.month"),
+        from_profile: ProfileLimits {
+            up: read.is_from_profile("limits.up"),
+            down: read.is_from_profile("limits.down"),
+            month: read.is_from_profile("limits.month"),
+        },
     }
 }
 
@@ -247,6 +258,10 @@ struct Reader<'a>(&'a Settled);
 impl Reader<'_> {
     fn get(&self, name: &str) -> Option<&toml::Value> {
         self.0.values.get(name).map(|(value, _)| value)
+    }
+
+    fn is_from_profile(&self, name: &str) -> bool {
+        matches!(self.0.values.get(name), Some((_, Origin::Profile(_))))
     }
 
     fn text(&self, name: &str) -> String {

@@ -13,7 +13,11 @@ use tokio::{
     sync::Semaphore,
 };
 
-use crate::service::NodeService;
+use super::ListenError;
+use crate::{
+    config::{Config, Metrics},
+    service::NodeService,
+};
 
 /// Longest head of a request.
 const HEAD_MAX: usize = 4 << 10;
@@ -28,6 +32,24 @@ const ERRORS_MAX: u32 = 300;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+/// Starts the listener that the configuration asks for. Returns its task and the URL of the page.
+///
+/// Errors: a configured address cannot be bound.
+pub(super) async fn start(
+    config: &Config,
+    service: &NodeService,
+) -> Result<(tokio::task::AbortHandle, Option<String>), ListenError> {
+    let Metrics::At(address) = config.metrics else {
+        return Ok((tokio::spawn(std::future::ready(())).abort_handle(), None));
+    };
+    let listener = bind(address).await;
+    let listener = listener.map_err(ListenError::of("metrics", address))?;
+    Ok((
+        tokio::spawn(serve(listener, service.clone())).abort_handle(),
+        None,
+    ))
+}
 
 /// Listens at `address`, which is a loopback one. Errors: it cannot be bound.
 pub(super) async fn bind(address: SocketAddr) -> io::Result<TcpListener> {

@@ -2,7 +2,7 @@
 
 use std::{
     fmt,
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::{Arc, PoisonError},
     time::Duration,
 };
@@ -28,11 +28,6 @@ const SLOW_AGE_MAX: Duration = Duration::from_secs(600);
 
 /// A limit on connections that was reached counts against the node's health for so long.
 const LIMIT_AGE_MAX: Duration = Duration::from_secs(600);
-
-/// What was found of the disk is good for so long.
-const DISK_AGE_MAX: Duration = Duration::from_secs(30);
-/// A disk that takes longer than this to make an empty file is not well.
-const DISK_LIMIT: Duration = Duration::from_secs(1);
 
 /// Something that is wrong with the node from its start, until its next start.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,6 +63,14 @@ pub struct Facts {
     pub ledger: Option<Ledger>,
     /// What runs in its slots; `None` in process.
     pub runner: Option<Runner>,
+    /// The configuration in force; `None` in process.
+    pub settings: Option<crate::settings::Settings>,
+    /// The data directory, with its account of space; `None` in process.
+    pub state: Option<crate::state::StateDir>,
+    /// The stored specs; `None` in process.
+    pub specs: Option<crate::specs::Specs>,
+    /// URL of the page, once it is served.
+    pub page: Arc<std::sync::OnceLock<String>>,
     /// What was wrong at start.
     pub cautions: Vec<Caution>,
     /// The log of the process, if the node may change it.
@@ -85,6 +88,10 @@ impl Facts {
             bootstrapped: false,
             ledger: None,
             runner: None,
+            settings: None,
+            state: None,
+            specs: None,
+            page: Arc::default(),
             cautions: Vec::new(),
             log: None,
         }
@@ -99,10 +106,22 @@ impl fmt::Debug for Facts {
     }
 }
 
+impl super::NodeService {
+    /// The value that `status`, the page and the metrics render. Errors: the node is stopping.
+    pub async fn status(&self) -> Result<Status, Fault> {
+        self.0.status().await
+    }
+
+    /// Records the URL of the page, for `status`.
+    pub fn set_page(&self, url: String) {
+        self.0.facts.page.get_or_init(|| url);
+    }
+}
+
 impl Inner {
     pub(super) async fn status(&self) -> Result<Status, Fault> {
         let doctor = self.doctor().await?;
-        let bad = doctor.into_iter().find(|check| !check.ok);
+        let bad = doctor.iter().find(|check| !check.ok).cloned();
         let facts = self.facts.clone();
         let read = move |core: &mut Core| Status {
             peer_id: core.peer_id().to_string(),
@@ -123,6 +142,14 @@ impl Inner {
             uptime_ms: core.uptime_ms(),
             reach: core.reach().to_owned(),
             draining: core.is_draining(),
+            peers_relayed: None,
+            carry: None,
+            page: facts.page.get().cloned(),
+            traffic: None,
+            limits: None,
+            resources: None,
+            apps: None,
+            checks: Some(doctor),
             nodes: super::dicast::nodes(core),
         };
         Ok(self.handle.ask(read).await?)
@@ -217,9 +244,7 @@ impl Inner {
             .await?;
         checks.push(self.slow_check());
         checks.extend(self.clock_check().await?);
-        checks.extend(self.disk_check().await);
-        checks.extend(self.ledger_check());
-        checks.extend(self.sandbox_check());
+        checks.extend(self.file_checks().await);
         checks.extend(
             self.facts
                 .cautions
@@ -227,53 +252,6 @@ impl Inner {
                 .map(|caution| bad(caution.name, caution.cause.clone(), caution.fix.clone())),
         );
         Ok(checks)
-    }
-
-    /// Whether the state can be written. Looked at off the loop, and not more often than needed: a
-    /// disk that hangs must not hang `status`.
-    async fn disk_check(&self) -> Option<Check> {
-        let dir = self.facts.data_dir.clone()?;
-        let now = self.handle.clock().now();
-        if let Some((at, check)) = self
-            .disk
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
-            && now - at <= DISK_AGE_MAX
-        {
-            return Some(check);
-        }
-        let looking = tokio::task::spawn_blocking(move || disk_check(&dir));
-        let check = match tokio::time::timeout(DISK_LIMIT, looking).await {
-            Ok(Ok(check)) => check,
-            Ok(Err(_)) | Err(_) => bad(
-                "disk",
-                "the disk of the data directory does not answer".to_owned(),
-                "look at the system's log".to_owned(),
-            ),
-        };
-        *self.disk.lock().unwrap_or_else(PoisonError::into_inner) = Some((now, check.clone()));
-        Some(check)
-    }
-
-    fn ledger_check(&self) -> Option<Check> {
-        let trouble = self.facts.ledger.as_ref()?.trouble();
-        let check = trouble.map(|why| {
-            let cause = format!("{why}: what leases earned waits in memory");
-            let fix = "free some space there; it is then written by itself".to_owned();
-            bad("ledger", cause, fix)
-        });
-        Some(check.unwrap_or_else(|| good("ledger")))
-    }
-
-    /// Whether components are kept to themselves, where some may run.
-    fn sandbox_check(&self) -> Option<Check> {
-        let missing = self.facts.runner.as_ref()?.missing()?;
-        if missing.is_empty() {
-            return Some(good("sandbox"));
-        }
-        let fix = "run a newer kernel, or approve only programs that you trust as your own";
-        Some(bad("sandbox", missing.join("; "), fix.to_owned()))
     }
 
     fn slow_check(&self) -> Check {
@@ -353,21 +331,12 @@ fn network_checks(core: &mut Core, bootstrapped: bool) -> Vec<Check> {
     } else {
         good("limits")
     };
-    vec![ports, peers, tree, reach, limits]
+    let mut checks = vec![ports, peers, tree, reach, limits];
+    checks.extend(super::trees::check(core));
+    checks
 }
 
-fn disk_check(data_dir: &Path) -> Check {
-    match tempfile::tempfile_in(data_dir) {
-        Ok(_) => good("disk"),
-        Err(error) => bad(
-            "disk",
-            format!("cannot write to {}: {error}", data_dir.display()),
-            "free some space there, or give --data-dir another folder".to_owned(),
-        ),
-    }
-}
-
-fn good(name: &str) -> Check {
+pub(super) fn good(name: &str) -> Check {
     Check {
         name: name.to_owned(),
         ok: true,
@@ -376,7 +345,7 @@ fn good(name: &str) -> Check {
     }
 }
 
-fn bad(name: &str, cause: String, fix: String) -> Check {
+pub(super) fn bad(name: &str, cause: String, fix: String) -> Check {
     Check {
         name: name.to_owned(),
         ok: false,

@@ -6,23 +6,30 @@
 #![cfg(test)]
 
 mod bench;
+mod carry;
 mod components;
 mod crowd;
 mod dicast;
 mod discovery;
+mod disk;
 mod files;
 mod hostile_peers;
 mod hostile_programs;
+mod invite;
 mod keys;
 mod life;
+mod limits;
 mod market;
 mod overlays;
+mod page;
 mod prices;
 mod releases;
 mod restart;
 mod services;
+mod settings;
 mod start;
 mod state;
+mod system;
 mod tutorial;
 mod usage;
 mod wasm;

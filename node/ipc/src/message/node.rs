@@ -3,7 +3,7 @@
 use opus_core::Malformed;
 use serde::{Deserialize, Serialize};
 
-use super::{Lossy, dicast::Answer};
+use super::{AppTraffic, Lossy, NodeLimits, Resources, Traffic, dicast::Answer};
 use crate::body::{bodies, maybe_num};
 
 /// Longest log filter, bytes.
@@ -102,6 +102,30 @@ pub struct Status {
     /// How many nodes the network has, and how sure that is; absent while the node has no seat.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nodes: Option<Answer>,
+    /// Connected peers that are reached through a circuit relay only. Part of `peers`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peers_relayed: Option<u64>,
+    /// The applications that the node works for: `all`, `attached`, `own` or `nothing`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub carry: Option<String>,
+    /// URL of the node's page; absent if it has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub page: Option<String>,
+    /// Totals and current rates. Absent in replies of older nodes, as are the following fields.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub traffic: Option<Traffic>,
+    /// The limits in force.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limits: Option<NodeLimits>,
+    /// Use of memory and disk, and the outlook for the month.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resources: Option<Resources>,
+    /// Traffic by application, including applications that have ended. Hidden from components.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub apps: Option<Vec<AppTraffic>>,
+    /// The result of `node.doctor`, from which `verdict` follows. Hidden from components.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checks: Option<Vec<Check>>,
 }
 
 /// How a peer is reached.

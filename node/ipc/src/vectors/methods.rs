@@ -222,6 +222,14 @@ fn node_status(of: &mut Of) {
         uptime_ms: 86_400_000,
         reach: "yes".to_owned(),
         draining: false,
+        peers_relayed: None,
+        carry: None,
+        page: None,
+        traffic: None,
+        limits: None,
+        resources: None,
+        apps: None,
+        checks: None,
         nodes: None,
     };
     of.req("the request of the page", 1, &NodeStatus {});

@@ -57,6 +57,14 @@ pub(crate) fn status() -> Status {
         uptime_ms: 1_000,
         reach: "unknown".to_owned(),
         draining: false,
+        peers_relayed: None,
+        carry: None,
+        page: None,
+        traffic: None,
+        limits: None,
+        resources: None,
+        apps: None,
+        checks: None,
         nodes: None,
     }
 }

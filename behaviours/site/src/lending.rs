@@ -1,0 +1,65 @@
+//! What the owner of a node lends to others, and how much of it is left.
+
+use std::collections::BTreeSet;
+
+/// The applications that a node works for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Carry {
+    /// Forwards for no other node.
+    Nothing,
+    /// As [`Carry::Attached`], for the applications of [`Lending::owners`] only.
+    Own,
+    /// Forwards for applications that have a local program.
+    Attached,
+    /// Forwards for any application.
+    #[default]
+    All,
+}
+
+impl Carry {
+    /// The names in the configuration, from the most generous policy to the least.
+    pub const NAMES: [&'static str; 4] = ["all", "attached", "own", "nothing"];
+
+    /// The policy with this name.
+    pub fn parse(name: &str) -> Option<Self> {
+        let all = [Self::All, Self::Attached, Self::Own, Self::Nothing];
+        all.into_iter().find(|carry| carry.name() == name)
+    }
+
+    /// The name in the configuration.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::All => "all",
+            Self::Attached => "attached",
+            Self::Own => "own",
+            Self::Nothing => "nothing",
+        }
+    }
+}
+
+/// How far a nearly exhausted month or memory restricts work for others.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Restraint {
+    /// No restriction.
+    #[default]
+    None,
+    /// Current work continues; new work for others is refused.
+    NoNewWork,
+    /// Children are handed over, and all other work for others ends.
+    Shed,
+}
+
+/// The owner's policy and the node's spare capacity. The driver reports it about once a second.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Lending {
+    /// The applications that the node works for.
+    pub carry: Carry,
+    /// Public keys of the owners that [`Carry::Own`] covers.
+    pub owners: BTreeSet<[u8; 32]>,
+    /// Upload limit in bytes per second, headers included; `None`: no limit.
+    pub up_limit: Option<u64>,
+    /// Recent upload that counts against the limit, bytes per second.
+    pub up_used: u64,
+    /// Restriction by the other limits.
+    pub restraint: Restraint,
+}

@@ -1,0 +1,75 @@
+//! The parts of `node.status` that report traffic, limits and the use of resources.
+
+use serde::{Deserialize, Serialize};
+
+/// Bytes that a node has sent and received. Totals include headers and loopback traffic.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Traffic {
+    /// Bytes sent since the node started.
+    pub sent: u64,
+    /// Bytes received since the node started.
+    pub received: u64,
+    /// Payload bytes sent for others: the sum of [`AppTraffic::carried`].
+    pub carried: u64,
+    /// Sending rate over the last 10 s, bit/s.
+    pub up: u64,
+    /// Receiving rate over the last 10 s, bit/s.
+    pub down: u64,
+    /// Bytes that count against `limits.month` in this calendar month (UTC).
+    pub month: u64,
+}
+
+/// The limits in force. `None`, null on the wire, is no limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeLimits {
+    /// Upload, bit/s.
+    pub up: Option<u64>,
+    /// Download, bit/s.
+    pub down: Option<u64>,
+    /// Bytes sent and received in a calendar month.
+    pub month: Option<u64>,
+    /// Resident memory, bytes.
+    pub memory: Option<u64>,
+    /// Files below the data directory, bytes.
+    pub disk: Option<u64>,
+}
+
+/// Use of the resources that [`Traffic`] does not cover, and the outlook for the month.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Resources {
+    /// Resident memory, bytes.
+    pub memory: u64,
+    /// Files below the data directory, bytes.
+    pub disk: u64,
+    /// Start of the node, seconds since 1970.
+    pub started_s: u64,
+    /// Start of the next month, seconds since 1970.
+    pub month_ends_s: u64,
+    /// When `limits.month` runs out at the month's mean rate, seconds since 1970. Absent if the
+    /// budget lasts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub month_runs_out_s: Option<u64>,
+    /// Limits that exempt the local network because they are a profile's defaults: any of `up`,
+    /// `down` and `month`.
+    pub local_exempt: Vec<String>,
+}
+
+/// The payload that a node has sent for one application since it started.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AppTraffic {
+    /// `name.owner`. Empty for circuits; `*` sums up the applications that overflowed the table.
+    pub app: String,
+    /// The latest reason: `attached`, `plan`, `slots`, `gateway`, `program` or `circuit`.
+    pub why: String,
+    /// Payload bytes sent to other nodes for local programs.
+    pub own: u64,
+    /// Payload bytes sent for others.
+    pub carried: u64,
+    /// Number of nodes that currently receive the payload.
+    pub to: u64,
+    /// Timed frames that this node dropped because they waited too long.
+    #[serde(default)]
+    pub dropped: u64,
+}

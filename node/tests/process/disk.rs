@@ -1,0 +1,1 @@
+//! The disk limit, a full disk, and specs that survive a restart.

@@ -1,0 +1,1 @@
+//! `limit`, `reload`, and configuration files as people save them.
