@@ -18,6 +18,8 @@ pub(crate) struct Attachment {
     pub(crate) role: Role,
     /// Complete class, sinks: continue after this sequence of this source.
     pub(crate) resume: Option<(NodeId, u64)>,
+    /// Whether the program is a component that runs in a slot of this node.
+    pub(crate) in_slot: bool,
 }
 
 impl Site {
@@ -84,6 +86,7 @@ impl Site {
             overlay,
             role,
             resume,
+            in_slot: false,
         };
         self.attachments
             .insert(att, attachment)

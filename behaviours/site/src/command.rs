@@ -46,6 +46,11 @@ pub enum Command {
         /// Complete class, sinks: continue after this sequence of this source.
         resume: Option<(NodeId, u64)>,
     },
+    /// The attached program is a component that the node runs in a slot.
+    InSlot {
+        /// The attachment.
+        att: u32,
+    },
     /// A local program detached, or its connection is gone.
     Detach {
         /// Which attachment.

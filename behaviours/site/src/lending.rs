@@ -2,6 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use opus_core::OverlayId;
+
+use crate::machine::Site;
+
 /// The applications that a node works for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Carry {
@@ -62,4 +66,52 @@ pub struct Lending {
     pub up_used: u64,
     /// Restriction by the other limits.
     pub restraint: Restraint,
+}
+
+/// The reason why a node takes part in an overlay.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Duty {
+    /// A program of the node's owner is attached.
+    Attached,
+    /// The node relays for a plan of another node, or is a helper.
+    Plan,
+    /// A component that runs in a slot of the market is attached.
+    Slots,
+}
+
+impl Site {
+    /// Why this node takes part in `overlay`; `None` if it does not.
+    ///
+    /// A root whose source has left counts as [`Duty::Attached`] until it leaves the overlay.
+    pub fn duty(&self, overlay: OverlayId) -> Option<Duty> {
+        let programs = self.attachments.values().filter(|it| it.overlay == overlay);
+        let attached = programs.map(|it| {
+            if it.in_slot {
+                Duty::Slots
+            } else {
+                Duty::Attached
+            }
+        });
+        attached
+            .min()
+            .or_else(|| match self.memberships.get(&overlay) {
+                Some(membership) if membership.lending.is_on() => Some(Duty::Plan),
+                Some(_) => Some(Duty::Attached),
+                None => self.duties.has(overlay).then_some(Duty::Plan),
+            })
+    }
+
+    /// Whether a local program sends into `overlay`, or did so and its last frames still drain.
+    pub fn is_source(&self, overlay: OverlayId) -> bool {
+        self.memberships.get(&overlay).is_some_and(|membership| {
+            let drains = membership.is_rooted() && !self.has_many(overlay);
+            drains || membership.source.or(membership.sender).is_some()
+        })
+    }
+
+    pub(crate) fn on_in_slot(&mut self, att: u32) {
+        if let Some(attachment) = self.attachments.get_mut(&att) {
+            attachment.in_slot = true;
+        }
+    }
 }

@@ -98,7 +98,7 @@ pub use crate::{
     command::{CellNews, Command, Event, MemberState, Refusal, Role},
     config::Config,
     knob::Weighed,
-    lending::{Carry, Lending, Restraint},
+    lending::{Carry, Duty, Lending, Restraint},
     machine::Site,
     peer::{Peer, PeerCommand, PeerConfig, PeerEvent, PeerMessage},
     spec::{App, AppRef, SignedApp, Spec},

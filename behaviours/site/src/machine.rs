@@ -177,6 +177,7 @@ impl Site {
                 role,
                 resume,
             } => self.on_attach(now, att, &app, role, resume),
+            Command::InSlot { att } => self.on_in_slot(att),
             Command::Detach { att } => self.on_detach(now, att),
             Command::Follow { overlay, asks } => self.on_follow(now, overlay, asks),
             Command::Serving { overlay, serving } => self.on_serving(now, overlay, serving),

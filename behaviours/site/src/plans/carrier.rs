@@ -41,7 +41,7 @@ const SLOT: Duration = Duration::from_millis(100);
 /// The duties of one node.
 #[derive(Debug)]
 pub(crate) struct Duties {
-    of: BTreeMap<OverlayId, Duty>,
+    of: BTreeMap<OverlayId, Assignment>,
     /// How many overlays look at the link to each peer.
     followed: BTreeMap<NodeId, u32>,
     /// How many more it may come to look at.
@@ -51,7 +51,7 @@ pub(crate) struct Duties {
 }
 
 #[derive(Debug)]
-struct Duty {
+struct Assignment {
     root: NodeId,
     until: Time,
     peers: BTreeSet<NodeId>,
@@ -76,6 +76,11 @@ impl Duties {
         let (slot, at) = self.slot?;
         let passed = now.since(at).as_micros() / SLOT.as_micros();
         Some(slot + u64::try_from(passed).unwrap_or(0))
+    }
+
+    /// Whether this node takes part in a plan of `overlay`.
+    pub(crate) fn has(&self, overlay: OverlayId) -> bool {
+        self.of.contains_key(&overlay)
     }
 
     /// Overlays that this node carries for others.
@@ -121,7 +126,7 @@ impl Site {
         let most = if helps { HELP_LINKS_MAX } else { PEERS_MAX };
         let peers = &enlistment.peers[..most.min(enlistment.peers.len())];
         let peers = self.look_at(now, overlay, peers);
-        let duty = Duty {
+        let duty = Assignment {
             root: from,
             until: now + LEASE,
             peers,
