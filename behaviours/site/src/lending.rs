@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use opus_core::OverlayId;
+use opus_core::{NodeId, OverlayId};
 
 use crate::machine::Site;
 
@@ -62,6 +62,12 @@ pub struct Lending {
     pub owners: BTreeSet<[u8; 32]>,
     /// Upload limit in bytes per second, headers included; `None`: no limit.
     pub up_limit: Option<u64>,
+    /// Whether `up_limit` is only the default of the node's profile. The owner chose no limit then,
+    /// and the node applies it only to streams that flow.
+    pub up_is_default: bool,
+    /// Connected peers whose traffic does not count against `up_limit`: on loopback, or in the
+    /// local network under a default limit.
+    pub exempt: BTreeSet<NodeId>,
     /// Recent upload that counts against the limit, bytes per second.
     pub up_used: u64,
     /// Restriction by the other limits.
