@@ -16,8 +16,8 @@ pub mod transport;
 
 pub use self::{
     behaviour::{
-        Behaviour, BehaviourEvent, ControlEvent, KAD_RECORD_TTL, KAD_RECORDS_MAX, Lending,
-        LinksEvent, Machines, NetOptions, OpusEvent, ReachEvent,
+        Behaviour, BehaviourEvent, ControlEvent, KAD_RECORD_TTL, KAD_RECORDS_MAX, LinksEvent,
+        Machines, NetOptions, OpusEvent, PublicQuota, ReachEvent,
     },
     transport::{Connections, Guard},
 };

@@ -31,9 +31,9 @@ use self::{
     outbound::{Outbound, Step},
 };
 use crate::{
-    bucket::Bucket,
     counters::{Counters, add},
     mailbox::Mailbox,
+    opens::Opens,
 };
 
 /// What a [`Handler`] tells its behaviour.
@@ -55,7 +55,7 @@ pub struct Handler<T> {
     counters: Arc<Counters>,
     outbound: Outbound,
     inbound: Option<Inbound>,
-    opens: Bucket,
+    opens: Opens,
     /// At most one of each kind: a second offence of a kind before the first is told is not told.
     events: VecDeque<FromHandler<T>>,
     gone: bool,
@@ -87,7 +87,7 @@ impl<T: Wire> Handler<T> {
             counters,
             outbound: Outbound::new(linger),
             inbound: None,
-            opens: Bucket::of_inbound_opens(1),
+            opens: Opens::new(1),
             events: VecDeque::new(),
             gone: false,
         }

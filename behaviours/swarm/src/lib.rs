@@ -28,7 +28,6 @@
 #![warn(missing_docs)]
 
 mod behaviour;
-mod bucket;
 mod clock;
 mod connections;
 mod counters;
@@ -36,6 +35,7 @@ pub mod frames;
 mod handler;
 mod identity;
 mod mailbox;
+mod opens;
 mod quiet;
 mod retry;
 mod score;

@@ -12,7 +12,7 @@ use crate::{
     config::{self, Config, PrivateAddresses, Profile},
     identity::Identity,
     net::{
-        Guard, Lending, NetOptions,
+        Guard, NetOptions, PublicQuota,
         addr::Policy,
         datagrams::{Line, Socket},
         limits::{AddressLimits, Lists},
@@ -135,8 +135,8 @@ fn net_options(config: &Config) -> NetOptions {
         relay_client: config.relay_client,
         relay_server: config.relay_server,
         lending: match config.profile {
-            Profile::Server => Lending::SERVER,
-            Profile::Home | Profile::Isolated => Lending::HOME,
+            Profile::Server => PublicQuota::SERVER,
+            Profile::Home | Profile::Isolated => PublicQuota::HOME,
         },
         home: config.private_addresses == PrivateAddresses::Own,
         hide_listen_addresses: config.profile == Profile::Home && !config.is_loopback_only(),

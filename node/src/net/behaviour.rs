@@ -113,7 +113,7 @@ pub struct Opus {
 
 /// What a node that is proven public does for nodes behind routers, at most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Lending {
+pub struct PublicQuota {
     /// Reservations: one idle connection each.
     pub reservations: usize,
     /// Circuits at a time, each of [`CIRCUIT_BYTES_MAX`] and [`CIRCUIT_TIME_MAX`].
@@ -122,7 +122,7 @@ pub struct Lending {
     pub dial_backs_per_s: usize,
 }
 
-impl Lending {
+impl PublicQuota {
     /// Of a node at somebody's home.
     pub const HOME: Self = Self {
         reservations: 32,
@@ -180,7 +180,7 @@ pub struct NetOptions {
     /// Be such a relay, while this node is proven public.
     pub relay_server: bool,
     /// Limits of what it does for others then.
-    pub lending: Lending,
+    pub lending: PublicQuota,
     /// Behind a home router: private addresses of the own subnets are spoken to.
     pub home: bool,
     /// Tell peers no listen addresses but confirmed ones.
@@ -212,7 +212,7 @@ impl NetOptions {
             autonat_server: false,
             relay_client: false,
             relay_server: false,
-            lending: Lending::HOME,
+            lending: PublicQuota::HOME,
             home: false,
             hide_listen_addresses: false,
             lists: limits::Lists::default(),
@@ -409,7 +409,7 @@ fn autonat_of(options: &NetOptions) -> autonat::v1::Config {
 
 /// Off until this node is proven public. Rates are for many nodes behind one address that restart
 /// at once.
-fn circuit_relay(me: PeerId, lending: Lending) -> relay::Behaviour {
+fn circuit_relay(me: PeerId, lending: PublicQuota) -> relay::Behaviour {
     const BURST: NonZeroU32 = NonZeroU32::new(60).expect("60 is not 0");
     const BURST_IP: NonZeroU32 = NonZeroU32::new(512).expect("512 is not 0");
     let config = relay::Config {

@@ -137,7 +137,7 @@ impl Core {
             self.swarm.add_external_address(address.clone());
         }
         if wanted != before {
-            self.lend(is_public);
+            self.serve_others(is_public);
             self.refresh_hint();
         }
         self.tell_tree_reach();
@@ -166,7 +166,7 @@ impl Core {
     }
 
     /// Relays circuits and keeps records for others, or ceases to.
-    fn lend(&mut self, is_public: bool) {
+    fn serve_others(&mut self, is_public: bool) {
         let decides = self.options.kademlia == Some(None);
         let reach = &mut self.swarm.behaviour_mut().reach;
         if let Some(relay) = reach.relay_server.as_mut() {

@@ -34,7 +34,7 @@ use super::{
     reader::{self, Reader},
     stripes::{Accept, Lane, Stripes},
 };
-use crate::{bucket::Bucket, counters::add, retry::Retry};
+use crate::{counters::add, opens::Opens, retry::Retry};
 
 /// Bytes asked of the plane at once: with a frame of some KiB beyond them they fit one message of
 /// Noise, which is below 64 KiB.
@@ -116,7 +116,7 @@ pub struct Handler<P> {
     stripes: Option<Box<Stripes>>,
     /// Frames of one read; empty between polls.
     frames: Vec<Bytes>,
-    opens: Bucket,
+    opens: Opens,
     breaks: u32,
     /// A break and a violation at most, before the handler rests.
     events: VecDeque<FromHandler>,
@@ -167,7 +167,7 @@ impl<P: Plane> Handler<P> {
             reader: Reader::default(),
             stripes: striped.then(|| Box::new(Stripes::new())),
             frames: Vec::new(),
-            opens: Bucket::of_inbound_opens(1),
+            opens: Opens::new(1),
             breaks: 0,
             events: VecDeque::new(),
         }

@@ -25,7 +25,7 @@ use super::{
     counters::Counters,
     reader::{self, Reader},
 };
-use crate::{bucket::Bucket, counters::add, retry::Retry};
+use crate::{counters::add, opens::Opens, retry::Retry};
 
 /// Substreams a direction beside the first. 8: of the frames behind a lost packet an eighth waits.
 const STRIPES: u8 = 8;
@@ -106,7 +106,7 @@ pub(super) struct Stripes {
     rest: Option<Delay>,
     requests: Requests,
     /// How often the peer may open one.
-    pub(super) opens: Bucket,
+    pub(super) opens: Opens,
 }
 
 impl Stripes {
@@ -121,7 +121,7 @@ impl Stripes {
             retry: Retry::default(),
             rest: None,
             requests: Requests::Made,
-            opens: Bucket::of_inbound_opens(STRIPES.into()),
+            opens: Opens::new(STRIPES.into()),
         }
     }
 

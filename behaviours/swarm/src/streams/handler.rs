@@ -17,7 +17,7 @@ use libp2p::{
 use opus_core::NodeId;
 
 use super::Opening;
-use crate::bucket::Bucket;
+use crate::opens::Opens;
 
 /// Substreams that an honest peer has open at a time: one, and the one that replaces it.
 const OPENS: u32 = 2;
@@ -32,7 +32,7 @@ pub struct Handler {
     /// Asked for. All are alike: which of them gets which substream does not matter.
     asked: VecDeque<Opening>,
     inbound: mpsc::Sender<(NodeId, Stream)>,
-    opens: Bucket,
+    opens: Opens,
 }
 
 impl Handler {
@@ -47,7 +47,7 @@ impl Handler {
             wanted: VecDeque::new(),
             asked: VecDeque::new(),
             inbound,
-            opens: Bucket::of_inbound_opens(OPENS),
+            opens: Opens::new(OPENS),
         }
     }
 
