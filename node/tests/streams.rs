@@ -230,6 +230,14 @@ fn degraded() -> Status {
         uptime_ms: 1,
         reach: "unknown".to_owned(),
         draining: false,
+        peers_relayed: None,
+        carry: None,
+        page: None,
+        traffic: None,
+        limits: None,
+        resources: None,
+        apps: None,
+        checks: None,
         nodes: None,
     }
 }
