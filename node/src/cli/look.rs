@@ -1,4 +1,4 @@
-//! `status`, `peers`, `events`, `drain`: looking at a node, and telling it to go.
+//! `status`, `peers`, `events` and `drain`: inspecting a node, and stopping it.
 
 use std::{
     io::{self, Write},
@@ -16,11 +16,14 @@ use super::{
     exit::{Exit, Failure},
     output::{Output, duration, table},
 };
+use crate::{daemon::since_1970, page::words::Unit};
 
-/// How often `status --watch` looks.
+mod activity;
+
+/// Time between two lines of `status --watch`.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The verdict first; if it is not ok, the cause and what mends it.
+/// The verdict first; if it is not ok, the cause and the fix.
 pub(super) async fn status(
     global: &Global,
     args: &StatusArgs,
@@ -32,10 +35,11 @@ pub(super) async fn status(
         ticks.tick().await;
         let status = client.call(&NodeStatus {}).await?;
         if args.watch {
-            output.item(&status, |to| writeln!(to, "{}", verdict(&status)))?;
+            output.item(&status, |to| writeln!(to, "{}", watched(&status)))?;
             continue;
         }
-        output.result(&status, |to| show_status(to, &status))?;
+        let now_s = since_1970().as_secs();
+        output.result(&status, |to| show_status(to, &status, now_s))?;
         let healthy = status.verdict == Verdict::Ok || !args.check;
         return Ok(if healthy { Exit::Done } else { Exit::Unhealthy });
     }
@@ -105,13 +109,35 @@ fn verdict(status: &Status) -> String {
     format!("{word}  {peers} {noun}  reachable: {reach}{draining}")
 }
 
-fn show_status(to: &mut dyn Write, status: &Status) -> io::Result<()> {
+/// The line of `status --watch`: the verdict and the current rates.
+fn watched(status: &Status) -> String {
+    let rates = status.traffic.map(|traffic| {
+        let [up, down] = [traffic.up, traffic.down].map(|rate| Unit::Rate.about(rate));
+        format!("  up {up}  down {down}")
+    });
+    verdict(status) + &rates.unwrap_or_default()
+}
+
+/// `text` with its control characters escaped, so that a name cannot steer the terminal.
+fn printable(text: &str) -> String {
+    let escape = |c: char| {
+        if c.is_control() {
+            c.escape_default().to_string()
+        } else {
+            c.to_string()
+        }
+    };
+    text.chars().map(escape).collect()
+}
+
+/// `now_s`: the current time, seconds since 1970.
+fn show_status(to: &mut dyn Write, status: &Status, now_s: u64) -> io::Result<()> {
     writeln!(to, "{}", verdict(status))?;
     if let Some(cause) = &status.cause {
-        writeln!(to, "  cause    {cause}")?;
+        writeln!(to, "  cause    {}", printable(cause))?;
     }
     if let Some(fix) = &status.fix {
-        writeln!(to, "  try      {fix}")?;
+        writeln!(to, "  try      {}", printable(fix))?;
     }
     writeln!(to, "  peer id  {}", status.peer_id)?;
     for address in &status.listen {
@@ -121,13 +147,17 @@ fn show_status(to: &mut dyn Write, status: &Status) -> io::Result<()> {
     if let Some(nodes) = &status.nodes {
         writeln!(to, "  nodes    {}", counted(nodes))?;
     }
-    writeln!(to, "  socket   {}", status.socket)?;
+    writeln!(to, "  socket   {}", printable(&status.socket))?;
+    if let Some(page) = &status.page {
+        writeln!(to, "  page     {page}")?;
+    }
     let up = duration(status.uptime_ms);
     writeln!(
         to,
         "  process  {}, version {}, up {up}",
         status.pid, status.version
-    )
+    )?;
+    activity::show(to, status, now_s)
 }
 
 fn show_peers(to: &mut dyn Write, peers: &[PeerLine]) -> io::Result<()> {
@@ -158,47 +188,72 @@ fn show_peers(to: &mut dyn Write, peers: &[PeerLine]) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::page::sample::{self, NOW_S};
 
-    fn status() -> Status {
-        Status {
-            peer_id: "12D3".to_owned(),
-            listen: vec!["/ip4/127.0.0.1/tcp/1/p2p/12D3".to_owned()],
-            peers: 1,
-            verdict: Verdict::Degraded,
-            cause: Some("the disk is full".to_owned()),
-            fix: Some("rm junk".to_owned()),
-            version: "0.1.0".to_owned(),
-            network: "main".to_owned(),
-            profile: "home".to_owned(),
-            socket: "/s".to_owned(),
-            pid: 7,
-            uptime_ms: 1_500,
-            reach: "unknown".to_owned(),
-            draining: false,
-            peers_relayed: None,
-            carry: None,
-            page: None,
-            traffic: None,
-            limits: None,
-            resources: None,
-            apps: None,
-            checks: None,
-            nodes: None,
-        }
+    fn shown(status: &Status) -> String {
+        let mut text = Vec::new();
+        show_status(&mut text, status, NOW_S).unwrap();
+        String::from_utf8(text).unwrap()
     }
 
     #[test]
-    fn the_first_line_is_the_verdict_and_the_cause_follows() {
-        let mut text = Vec::new();
-        show_status(&mut text, &status()).unwrap();
-        let text = String::from_utf8(text).unwrap();
+    fn shows_the_reply_of_a_released_node() {
+        let reply = serde_json::json!({
+            "peer_id": "12D3", "listen": ["/ip4/127.0.0.1/tcp/1/p2p/12D3"], "peers": 1,
+            "verdict": "degraded", "cause": "the disk is full", "fix": "rm junk",
+            "version": "0.1.0", "network": "main", "profile": "home", "socket": "/s", "pid": 7,
+            "uptime_ms": 1_500, "reach": "unknown", "draining": false,
+        });
+        let status = serde_json::from_value(reply).unwrap();
+        let text = shown(&status);
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines[0], "DEGRADED  1 peer  reachable: unknown");
+        assert_eq!(lines[0], watched(&status));
         assert_eq!(
             lines[1..3],
             ["  cause    the disk is full", "  try      rm junk"]
         );
-        assert!(lines[7].ends_with("up 1.5 s"));
+        assert!(text.ends_with("up 1.5 s\n"), "{text}");
+    }
+
+    #[test]
+    fn shows_limits_outlook_and_applications() {
+        let text = shown(&sample::status());
+        let (_, activity) = text.split_once("\n\n").unwrap();
+        let wanted = [
+            "  carry    all: also forwards data for other people's applications",
+            "  up       3.1 of 10 Mbit/s (31 %)",
+            "  down     1.2 of 50 Mbit/s (2 %), local network exempt",
+            "  month    125.0 of 500 GiB (25 %), local network exempt",
+            "           ends on 1 January 2027, 00:00 UTC (in 6 days); the budget lasts",
+            "  memory   40.0 of 512 MiB (7 %)",
+            "  disk     3.0 MiB, no limit",
+            "  total    5.0 GiB sent, 3.0 GiB of it for others; 2.0 GiB received",
+            "",
+            "APP            WHY   CARRIED  OWN  TO  DROPPED",
+            "news.yqzr2w3k  plan  3.0 GiB  0 B  3   0",
+        ];
+        assert_eq!(activity.lines().collect::<Vec<_>>(), wanted);
+    }
+
+    #[test]
+    fn lists_the_busiest_of_many_applications() {
+        let apps = (1..=25).map(|n| sample::app(&format!("a{n}.x"), "plan", n));
+        let text = shown(&Status {
+            apps: Some(apps.collect()),
+            ..sample::status()
+        });
+        assert!(text.contains("a25.x") && !text.contains("a5.x"), "{text}");
+        assert!(text.contains("and 5 more"), "{text}");
+    }
+
+    #[test]
+    fn escapes_control_characters_in_names() {
+        let text = shown(&Status {
+            cause: Some("program \x1b[2J\nOK is slow".to_owned()),
+            ..sample::status()
+        });
+        assert!(text.contains(r"program \u{1b}[2J\nOK is slow"), "{text}");
     }
 
     #[test]

@@ -1,37 +1,51 @@
-//! `GET /metrics` on loopback, for a scraper on this machine. Off unless the configuration names an
-//! address.
+//! The HTTP listener for the page and the metrics.
 //!
-//! Nothing can be changed by it. GET alone is understood; the `Host` must name this machine, so
-//! that no page of a browser reads it over a name of its own (DNS rebinding); there is no CORS
-//! header. A request has five seconds and 4 KiB, sixteen at a time.
+//! On loopback it serves `/` and `/metrics`. On a network address it serves only `/metrics`, and
+//! only to `metrics_allow`. It accepts only GET and changes nothing. Each connection carries one
+//! request.
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    io,
+    net::{Ipv4Addr, SocketAddr},
+    ops::RangeInclusive,
+    sync::Arc,
+    time::Duration,
+};
 
+use opus_ipc::message::Fault;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
-    sync::Semaphore,
+    sync::Mutex,
+    task::AbortHandle,
+    time::{sleep, timeout},
 };
 
-use super::ListenError;
+use self::{
+    connections::{Busy, Connections},
+    http::{Access, HEAD_BYTES_MAX, Refusal, Response, Route},
+};
+use super::{ListenError, since_1970};
 use crate::{
     config::{Config, Metrics},
+    page::{self, metrics::Series},
     service::NodeService,
 };
 
-/// Longest head of a request.
-const HEAD_MAX: usize = 4 << 10;
-/// A request is read and answered within this.
-const LIMIT: Duration = Duration::from_secs(5);
-/// Requests at a time. Overflow: the connection is closed.
-const REQUESTS_MAX: usize = 16;
-/// After an error of accepting, such as too many open files.
-const PAUSE: Duration = Duration::from_millis(200);
-/// Given up after so many of these in a row: a minute.
-const ERRORS_MAX: u32 = 300;
+mod connections;
+mod http;
 
-const TEXT: &str = "text/plain; charset=utf-8";
-const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+/// Ports of the default listener, in the order in which it tries them.
+const PORTS: RangeInclusive<u16> = 4880..=4889;
+
+/// Time limit for each step: reading the request, rendering, and writing the response.
+const STEP_LIMIT: Duration = Duration::from_secs(5);
+
+/// Pause after a failed `accept`, such as with too many open files.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
+
+/// Most bytes that are read and discarded after a response.
+const DISCARD_BYTES_MAX: u64 = 64 << 10;
 
 /// Starts the listener that the configuration asks for. Returns its task and the URL of the page.
 ///
@@ -39,161 +53,146 @@ const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=
 pub(super) async fn start(
     config: &Config,
     service: &NodeService,
-) -> Result<(tokio::task::AbortHandle, Option<String>), ListenError> {
-    let Metrics::At(address) = config.metrics else {
+) -> Result<(AbortHandle, Option<String>), ListenError> {
+    let bound = match config.metrics {
+        Metrics::Off => None,
+        Metrics::Default => bind_default(config).await,
+        Metrics::At(address) => {
+            let bound = bind(address).await;
+            Some(bound.map_err(ListenError::of("metrics", address))?)
+        }
+    };
+    let Some((listener, address)) = bound else {
         return Ok((tokio::spawn(std::future::ready(())).abort_handle(), None));
     };
-    let listener = bind(address).await;
-    let listener = listener.map_err(ListenError::of("metrics", address))?;
-    Ok((
-        tokio::spawn(serve(listener, service.clone())).abort_handle(),
-        None,
-    ))
-}
-
-/// Listens at `address`, which is a loopback one. Errors: it cannot be bound.
-pub(super) async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
-    let listener = TcpListener::bind(address).await?;
-    tracing::info!("metrics at http://{}/metrics", listener.local_addr()?);
-    Ok(listener)
-}
-
-/// Answers until it is dropped, or nobody can be accepted for a minute.
-pub(super) async fn serve(listener: TcpListener, service: NodeService) {
-    let places = Arc::new(Semaphore::new(REQUESTS_MAX));
-    let mut errors = 0;
-    while errors < ERRORS_MAX {
-        let Ok((stream, _)) = listener.accept().await else {
-            errors += 1;
-            tokio::time::sleep(PAUSE).await;
-            continue;
-        };
-        errors = 0;
-        let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
-            continue;
-        };
-        let service = service.clone();
-        tokio::spawn(async move {
-            // Who is too slow or gone needs no answer.
-            drop(tokio::time::timeout(LIMIT, answer(stream, &service)).await);
-            drop(place);
-        });
+    tracing::info!("metrics at http://{address}/metrics");
+    let is_local = address.ip().to_canonical().is_loopback();
+    let page = is_local.then(|| format!("http://{address}/"));
+    if let Some(url) = &page {
+        service.set_page(url.clone());
+    } else if config.metrics_allow.is_empty() {
+        tracing::info!("only this machine may read the metrics; add scrapers to `metrics_allow`");
     }
-    tracing::warn!("no metrics any more: connections cannot be accepted");
-}
-
-async fn answer(mut stream: TcpStream, service: &NodeService) -> io::Result<()> {
-    let mut head = Vec::new();
-    while !head.windows(4).any(|end| end == b"\r\n\r\n") {
-        let left = HEAD_MAX.saturating_sub(head.len()) as u64;
-        if (&mut stream).take(left).read_buf(&mut head).await? == 0 {
-            break;
-        }
-    }
-    let (status, kind, body) = match refusal(&String::from_utf8_lossy(&head)) {
-        Some(status) => (status, TEXT, format!("{status}\n")),
-        None => match service.metrics().await {
-            Ok(text) => ("200 OK", OPENMETRICS, text),
-            Err(fault) => ("503 Service Unavailable", TEXT, format!("{fault}\n")),
-        },
-    };
-    let length = body.len();
-    let response = format!(
-        "HTTP/1.1 {status}\r\ncontent-type: {kind}\r\ncontent-length: {length}\r\n\
-         cache-control: no-store\r\nconnection: close\r\n\r\n{body}"
-    );
-    stream.write_all(response.as_bytes()).await?;
-    stream.shutdown().await
-}
-
-/// Why a request is not answered with the figures; `None`: it is.
-fn refusal(head: &str) -> Option<&'static str> {
-    const BAD: Option<&str> = Some("400 Bad Request");
-    let Some((head, _)) = head.split_once("\r\n\r\n") else {
-        return BAD;
-    };
-    let mut lines = head.split("\r\n");
-    let words: Vec<&str> = lines.next().unwrap_or_default().split(' ').collect();
-    let [method, target, version] = words[..] else {
-        return BAD;
-    };
-    if !version.starts_with("HTTP/1.") {
-        return BAD;
-    }
-    let mut hosts = lines.filter_map(|line| {
-        let (name, value) = line.split_once(':')?;
-        name.eq_ignore_ascii_case("host").then(|| value.trim())
+    let server = Arc::new(Server {
+        service: service.clone(),
+        is_local,
+        series: Mutex::default(),
     });
-    match (hosts.next(), hosts.next()) {
-        (Some(host), None) if is_here(host) => {}
-        (Some(_), None) => return Some("421 Misdirected Request"),
-        (None, _) | (Some(_), Some(_)) => return BAD,
-    }
-    if method != "GET" {
-        return Some("405 Method Not Allowed");
-    }
-    let path = target.split('?').next().unwrap_or_default();
-    (path != "/metrics").then_some("404 Not Found")
+    Ok((tokio::spawn(server.accept(listener)).abort_handle(), page))
 }
 
-/// Whether a `Host` names this machine.
-fn is_here(host: &str) -> bool {
-    let name = match host.rsplit_once(':') {
-        Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
-        Some(_) | None => host,
-    };
-    ["127.0.0.1", "localhost", "[::1]"]
-        .iter()
-        .any(|here| name.eq_ignore_ascii_case(here))
+async fn bind(address: SocketAddr) -> io::Result<(TcpListener, SocketAddr)> {
+    let listener = TcpListener::bind(address).await?;
+    let address = listener.local_addr()?;
+    Ok((listener, address))
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn asked(line: &str, host: &str) -> Option<&'static str> {
-        refusal(&format!("{line}\r\nHost: {host}\r\nAccept: */*\r\n\r\n"))
-    }
-
-    #[test]
-    fn only_a_get_of_the_metrics_by_a_name_of_this_machine_is_answered() {
-        const GET: &str = "GET /metrics HTTP/1.1";
-        for host in [
-            "127.0.0.1:4880",
-            "localhost",
-            "LOCALHOST:1",
-            "[::1]:4880",
-            "[::1]",
-        ] {
-            assert_eq!(asked(GET, host), None, "{host}");
-        }
-        for host in [
-            "evil.example",
-            "127.0.0.1.evil.example:4880",
-            "10.0.0.1",
-            "",
-            "::1",
-        ] {
-            assert_eq!(asked(GET, host), Some("421 Misdirected Request"), "{host}");
-        }
-        let of = |line| asked(line, "localhost");
-        assert_eq!(of("POST /metrics HTTP/1.1"), Some("405 Method Not Allowed"));
-        assert_eq!(of("GET / HTTP/1.1"), Some("404 Not Found"));
-        assert_eq!(of("GET /metrics?x=1 HTTP/1.0"), None);
-    }
-
-    #[test]
-    fn what_is_no_request_is_refused() {
-        let bad = Some("400 Bad Request");
-        for head in [
-            "",
-            "GET /metrics HTTP/1.1\r\nHost: localhost\r\n",
-            "GET /metrics HTTP/1.1\r\n\r\n",
-            "GET /metrics\r\nHost: localhost\r\n\r\n",
-            "GET /metrics HTTP/2\r\nHost: localhost\r\n\r\n",
-            "GET /metrics HTTP/1.1\r\nHost: localhost\r\nHost: evil\r\n\r\n",
-        ] {
-            assert_eq!(refusal(head), bad, "{head:?}");
+/// Binds the first free port of [`PORTS`]. Many nodes on one machine can exhaust them, so a
+/// failure is no warning.
+async fn bind_default(config: &Config) -> Option<(TcpListener, SocketAddr)> {
+    // The node opens these ports later.
+    let gateways = config.gateway.iter().map(|gate| gate.listen.port());
+    let names = config.names.iter().map(|names| names.listen.port());
+    let reserved: Vec<u16> = gateways.chain(names).collect();
+    let mut error = io::Error::from(io::ErrorKind::AddrInUse);
+    for port in PORTS.filter(|port| !reserved.contains(port)) {
+        match bind((Ipv4Addr::LOCALHOST, port).into()).await {
+            Ok(bound) => return Some(bound),
+            Err(failure) => error = failure,
         }
     }
+    let (first, last) = PORTS.into_inner();
+    tracing::info!(
+        "running without page and metrics: cannot listen on any port from {first} to {last} \
+         ({error}); set `metrics` to a free address to get them"
+    );
+    None
+}
+
+struct Server {
+    service: NodeService,
+    /// Whether the listener is on loopback.
+    is_local: bool,
+    /// Locked for each rendering. That keeps statuses in order, and gives the node's loop at most
+    /// one request at a time.
+    series: Mutex<Series>,
+}
+
+impl Server {
+    /// Answers requests until it is dropped.
+    #[expect(clippy::infinite_loop, reason = "the task is aborted with the node")]
+    async fn accept(self: Arc<Self>, listener: TcpListener) {
+        let mut connections = Connections::default();
+        loop {
+            let Ok((stream, client)) = listener.accept().await else {
+                sleep(ACCEPT_PAUSE).await;
+                continue;
+            };
+            let Ok(own) = stream.local_addr() else {
+                continue;
+            };
+            let access = if self.is_local {
+                Access::Local
+            } else if self.service.may_scrape(client.ip(), own.ip()) {
+                Access::Scraper
+            } else {
+                Access::Denied(client.ip().to_canonical())
+            };
+            let server = Arc::clone(&self);
+            let exchange = move |busy| async move {
+                if let Err(error) = server.exchange(stream, access, busy).await {
+                    tracing::debug!(%error, "failed to answer an HTTP request");
+                }
+            };
+            let is_denied = matches!(access, Access::Denied(_));
+            connections.spawn(is_denied, exchange).await;
+        }
+    }
+
+    async fn exchange(&self, mut stream: TcpStream, access: Access, busy: Busy) -> io::Result<()> {
+        let route = timeout(STEP_LIMIT, read(&mut stream, access)).await??;
+        let response = match route {
+            Ok(route) => match busy.during(timeout(STEP_LIMIT, self.render(route))).await {
+                Ok(Ok(response)) => response,
+                Ok(Err(fault)) => Refusal::Unavailable(fault.to_string()).into(),
+                Err(_) => Refusal::Unavailable("the node is too busy".to_owned()).into(),
+            },
+            Err(refusal) => Response::from(refusal),
+        };
+        let write = async {
+            stream.write_all(response.encode().as_bytes()).await?;
+            stream.shutdown().await?;
+            // Closing with unread input resets the connection, which can destroy the response.
+            let mut rest = stream.take(DISCARD_BYTES_MAX);
+            tokio::io::copy(&mut rest, &mut tokio::io::sink()).await
+        };
+        timeout(STEP_LIMIT, write).await?.map(drop)
+    }
+
+    async fn render(&self, route: Route) -> Result<Response, Fault> {
+        let mut series = self.series.lock().await;
+        Ok(match route {
+            Route::Page => {
+                let status = self.service.status().await?;
+                let html = page::render(&status, since_1970().as_secs());
+                Response::ok("text/html; charset=utf-8", html)
+            }
+            Route::Metrics(format) => {
+                let text = self.service.metrics(&mut series).await?;
+                Response::ok(format.content_type(), format.convert(text))
+            }
+        })
+    }
+}
+
+/// Reads the head of a request.
+async fn read(stream: &mut TcpStream, access: Access) -> io::Result<Result<Route, Refusal>> {
+    let mut head = Vec::with_capacity(1 << 10);
+    let mut stream = stream.take(HEAD_BYTES_MAX as u64);
+    while stream.read_buf(&mut head).await? > 0 {
+        if let Some(route) = http::route(&head, access) {
+            return Ok(route);
+        }
+    }
+    Ok(Err(Refusal::Malformed))
 }

@@ -1,26 +1,26 @@
-//! The node's figures as `OpenMetrics` text: those of its overlays, each with coverage and age, and
-//! what its programs served.
+//! All metrics of a node as `OpenMetrics` text: those of its status, those of its overlays with
+//! coverage and age, and the requests that its programs served.
 
-use std::{fmt::Write, sync::PoisonError};
+use std::{net::IpAddr, sync::PoisonError};
 
 use opus_ipc::message::{Fault, MeshSums, OverlayLine};
 
 use super::NodeService;
-use crate::runtime::Core;
+pub(super) use crate::page::metrics::{APPS_MAX, put};
+use crate::{
+    page::metrics::{self, Series, escaped},
+    runtime::Core,
+    settings::Settings,
+};
 
-/// Most applications with figures of their own: what a scraper keeps is bounded.
-pub(super) const APPS_MAX: usize = 64;
-
-/// A name without its prefix, what it means, and the value of a line that has one.
+/// Name without its prefix, help text, and the value for an overlay, if it has one.
 type Gauge = (&'static str, &'static str, fn(&OverlayLine) -> Option<f64>);
 
-/// Seconds, not milliseconds, as is the custom.
+/// Times are in seconds, the base unit of Prometheus.
 const GAUGES: [Gauge; 19] = [
-    (
-        "members",
-        "Members that the other figures are of.",
-        |line| Some(line.sums.covered as f64),
-    ),
+    ("members", "Members that the other figures cover.", |line| {
+        Some(line.sums.covered as f64)
+    }),
     (
         "age_seconds",
         "Age of the oldest part of the other figures.",
@@ -38,12 +38,12 @@ const GAUGES: [Gauge; 19] = [
     ),
     (
         "floor_seconds",
-        "What the same members would pay at least, as far as they know.",
+        "Lower bound of the cost, from the delays that the members know.",
         |line| Some(line.sums.floor / 1e3),
     ),
     (
         "times_optimum",
-        "The cost is at most so many times the best within the bound; at rest only.",
+        "Upper bound of the cost relative to the optimum; only while no member moves.",
         |line| line.sums.times,
     ),
     ("rdp_max", "Largest relative delay penalty.", |line| {
@@ -62,12 +62,12 @@ const GAUGES: [Gauge; 19] = [
     ),
     (
         "probes_last_minute",
-        "Delay measurements asked for within the last minute.",
+        "Delay measurements requested within the last minute.",
         |line| Some(line.sums.probes as f64),
     ),
     (
         "mesh_edges",
-        "Edges of a spanner; what is not of its mesh is of the tree beneath it.",
+        "Edges of a spanner. Figures without mesh in their name describe its underlying tree.",
         |line| mesh(line).map(|mesh| mesh.edges as f64),
     ),
     (
@@ -82,31 +82,38 @@ const GAUGES: [Gauge; 19] = [
     ),
     (
         "mesh_pairs",
-        "Pairs of a spanner that members have measured and know a way for.",
+        "Pairs of a spanner with a measured delay and a known path.",
         |line| mesh(line).map(|mesh| mesh.pairs as f64),
     ),
     (
         "mesh_pairs_late",
-        "Those of them whose way is longer than k times their round trip and 5 ms.",
+        "Measured pairs whose path is longer than k times their round trip plus 5 ms.",
         |line| mesh(line).map(|mesh| mesh.late as f64),
     ),
     (
         "mesh_stretch_max",
-        "Their largest stretch: the way beyond 5 ms by the round trip.",
+        "Largest stretch of a measured pair: its path less 5 ms, divided by its round trip.",
         |line| mesh(line)?.stretch_max,
     ),
     ("knob", "LAST alpha or spanner k in force here.", |line| {
         Some(line.knob)
     }),
-    ("knob_epoch", "Rises with each turn of the knob.", |line| {
-        Some(line.epoch as f64)
-    }),
+    (
+        "knob_epoch",
+        "Rises with each change of the knob.",
+        |line| Some(line.epoch as f64),
+    ),
 ];
 
 impl NodeService {
-    /// The figures of this node, as `OpenMetrics` text. Errors: the node has ended.
-    pub async fn metrics(&self) -> Result<String, Fault> {
-        let mut text = text(&self.0.overlays().await?);
+    /// The metrics of this node as `OpenMetrics` text. `series` holds the counters by application
+    /// between calls. Errors: the node is stopping.
+    pub async fn metrics(&self, series: &mut Series) -> Result<String, Fault> {
+        let node = metrics::render(&self.status().await?, series);
+        let mut overlays = self.0.overlays().await?;
+        // Beyond the limit, prefer the applications that have traffic counters too.
+        overlays.sort_by_key(|line| !series.has_label(&line.app));
+        let mut text = node + &text(&overlays);
         let served = self.0.served.lock();
         let served = served.unwrap_or_else(PoisonError::into_inner).clone();
         let apps = served.apps();
@@ -115,6 +122,16 @@ impl NodeService {
         served.write(&names, &mut text);
         text.push_str("# EOF\n");
         Ok(text)
+    }
+
+    /// Whether the `metrics_allow` in force admits `client`. An empty list admits `own`, the
+    /// address of this machine that the client connected to, and loopback.
+    pub(crate) fn may_scrape(&self, client: IpAddr, own: IpAddr) -> bool {
+        let config = self.0.facts.settings.as_ref().map(Settings::current);
+        match config.as_ref().map(|config| &config.metrics_allow[..]) {
+            None | Some([]) => client == own || client.to_canonical().is_loopback(),
+            Some(blocks) => blocks.iter().any(|block| block.contains(client)),
+        }
     }
 }
 
@@ -135,9 +152,8 @@ fn text(lines: &[OverlayLine]) -> String {
         put(&mut text, format_args!("# HELP opus_overlay_{name} {help}"));
         for line in lines.iter().take(APPS_MAX) {
             let part = if line.sums.whole { "whole" } else { "branch" };
-            // A reference is letters, digits, a dot and hyphens: nothing to escape.
             if let Some(value) = value(line) {
-                let app = &line.app;
+                let app = escaped(&line.app);
                 put(
                     &mut text,
                     format_args!("opus_overlay_{name}{{app=\"{app}\",part=\"{part}\"}} {value}"),
@@ -146,10 +162,6 @@ fn text(lines: &[OverlayLine]) -> String {
         }
     }
     text
-}
-
-pub(super) fn put(text: &mut String, line: std::fmt::Arguments<'_>) {
-    writeln!(text, "{line}").expect("writing to memory cannot fail");
 }
 
 #[cfg(test)]
@@ -184,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn each_figure_is_a_gauge_with_coverage_and_age_beside_it() {
+    fn figures_are_gauges_with_coverage_and_age() {
         let text = text(&[line("ticker.abc")]);
         for wanted in [
             "# TYPE opus_overlay_members gauge\n",
@@ -195,8 +207,8 @@ mod tests {
             assert!(text.contains(wanted), "{wanted}: {text}");
         }
         assert!(!text.contains("opus_overlay_times_optimum{"), "not at rest");
-        let lawful = |line: &str| line.starts_with("# ") || line.starts_with("opus_overlay_");
-        assert!(text.lines().all(lawful));
+        let is_valid = |line: &str| line.starts_with("# ") || line.starts_with("opus_overlay_");
+        assert!(text.lines().all(is_valid));
     }
 
     #[test]

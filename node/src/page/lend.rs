@@ -1,0 +1,149 @@
+//! The page's section with the commands for lending less.
+
+use std::path::Path;
+
+use maud::{Markup, html};
+use opus_ipc::{endpoint::NETWORK, message::Status};
+
+use super::words::{self, Unit};
+
+/// Values of `carry`, from most to least work for others.
+const POLICIES: [&str; 4] = ["all", "attached", "own", "nothing"];
+
+/// Upload limits to suggest, bit/s, descending. The smallest still leaves room for membership.
+const UP_STEPS: [u64; 5] = [50_000_000, 20_000_000, 5_000_000, 2_000_000, 500_000];
+
+/// Monthly limits to suggest, bytes, descending.
+const MONTH_STEPS: [u64; 3] = [1 << 40, 250 << 30, 100 << 30];
+
+/// A change that lends less than the node does now.
+struct Suggestion {
+    /// Identifies the row across updates.
+    id: &'static str,
+    effect: String,
+    /// Options of `opus-node limit`.
+    options: String,
+}
+
+pub(super) fn section(status: &Status) -> Markup {
+    let command = command(status);
+    let content = html! {
+        p {
+            "Run a command in a terminal on this computer. It takes effect at once, and the \
+             change survives a restart. You can choose any amount; " code { "none" }
+            " removes a limit."
+        }
+        ul #commands {
+            @for Suggestion { id, effect, options } in suggestions(status) {
+                li id={ "lend-" (id) } {
+                    span { (effect) }
+                    code { (command) (options) }
+                    button .copy type="button" aria-label={ "Copy command: " (effect) } { "Copy" }
+                }
+            }
+        }
+    };
+    super::section("lend", "Lend less", &content)
+}
+
+fn suggestions(status: &Status) -> Vec<Suggestion> {
+    let limits = status.limits.unwrap_or_default();
+    let current = status.carry.as_deref().unwrap_or(POLICIES[0]);
+    let stricter = POLICIES.iter().skip_while(|&&it| it != current).skip(1);
+    let carry = stricter.map(|&policy| {
+        let meaning = words::carry(policy).unwrap_or_default();
+        Suggestion {
+            id: policy,
+            effect: meaning.replacen("forwards", "Forward", 1),
+            options: format!(" --carry {policy}"),
+        }
+    });
+    let up = half_of(limits.up, &UP_STEPS).map(|step| Unit::Rate.limit(step));
+    let up = up.map(|rate| Suggestion {
+        id: "up",
+        effect: format!("Upload at most {rate}"),
+        options: format!(" --up {}", rate.replace(' ', "")),
+    });
+    let month = half_of(limits.month, &MONTH_STEPS).map(|step| Unit::Bytes.limit(step));
+    let month = month.map(|size| Suggestion {
+        id: "month",
+        effect: format!("Transfer at most {size} a month"),
+        options: format!(" --month {}", size.replace(' ', "")),
+    });
+    let show = Suggestion {
+        id: "show",
+        effect: "Show all limits and where they were set".to_owned(),
+        options: String::new(),
+    };
+    carry.chain(up).chain(month).chain([show]).collect()
+}
+
+/// The largest of `steps` that is at most half of `limit`.
+fn half_of(limit: Option<u64>, steps: &[u64]) -> Option<u64> {
+    let half = limit.unwrap_or(u64::MAX) / 2;
+    steps.iter().copied().find(|&step| step <= half)
+}
+
+/// `opus-node limit`, with the option that selects this node if its socket is not the default.
+fn command(status: &Status) -> String {
+    let Status {
+        socket, network, ..
+    } = status;
+    let is_default = |dir| Path::new(socket).ends_with(format!("{dir}/{network}.sock"));
+    let in_runtime_dir = socket.starts_with("/run/") && is_default("opus");
+    let in_data_dir = is_default(&format!(".local/share/opus/{network}/run"));
+    match (in_runtime_dir || in_data_dir, network == NETWORK) {
+        (true, true) => "opus-node limit".to_owned(),
+        (true, false) => format!("opus-node --network {} limit", quoted(network)),
+        (false, _) => format!("opus-node --socket {} limit", quoted(socket)),
+    }
+}
+
+/// `text` as one word for a shell.
+fn quoted(text: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-".contains(c);
+    if text.chars().all(is_plain) {
+        text.to_owned()
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::sample, *};
+
+    fn options(status: &Status) -> String {
+        let suggestions = suggestions(status).into_iter();
+        suggestions.map(|it| it.options).collect()
+    }
+
+    #[test]
+    fn suggests_only_changes_that_lend_less() {
+        let mut status = sample::status();
+        let all = " --carry attached --carry own --carry nothing --up 5Mbit/s --month 250GiB";
+        assert_eq!(options(&status), all);
+        status.carry = Some("own".to_owned());
+        let limits = status.limits.as_mut().unwrap();
+        (limits.up, limits.month) = (Some(600_000), None);
+        assert_eq!(options(&status), " --carry nothing --month 1TiB");
+    }
+
+    #[test]
+    fn command_selects_this_node() {
+        let of = |network: &str, socket: &str| {
+            command(&Status {
+                network: network.to_owned(),
+                socket: socket.to_owned(),
+                ..sample::status()
+            })
+        };
+        assert_eq!(of("main", "/run/opus/main.sock"), "opus-node limit");
+        let without_runtime_dir = "/u/.local/share/opus/main/run/main.sock";
+        assert_eq!(of("main", without_runtime_dir), "opus-node limit");
+        let lab = of("lab", "/run/user/1000/opus/lab.sock");
+        assert_eq!(lab, "opus-node --network lab limit");
+        let odd = of("main", "/srv/it's $HOME/s");
+        assert_eq!(odd, r"opus-node --socket '/srv/it'\''s $HOME/s' limit");
+    }
+}
