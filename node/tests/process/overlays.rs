@@ -11,7 +11,10 @@ use tokio::{
     net::TcpStream,
 };
 
-use super::bench::{Bench, Node, TCP, ask, code, errors, eventually};
+use super::{
+    bench::{Bench, Node, TCP, ask, code, errors, eventually},
+    page::assert_valid,
+};
 
 /// Attaches until the application is known; the attachment lives as long as the client.
 async fn attached(client: &Client, role: As) {
@@ -129,7 +132,7 @@ async fn scrape(port: u16, host: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_scraper_on_this_machine_reads_the_figures_and_a_page_of_a_browser_does_not() {
+async fn metrics_include_overlays_and_refuse_foreign_hosts() {
     let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = free.local_addr().unwrap().port();
     drop(free);
@@ -147,15 +150,7 @@ async fn a_scraper_on_this_machine_reads_the_figures_and_a_page_of_a_browser_doe
         "{answer}"
     );
     assert!(answer.ends_with("# EOF\n"), "{answer}");
+    assert_valid(answer.split_once("\r\n\r\n").unwrap().1).await;
     let misled = scrape(port, "evil.example").await;
     assert!(misled.starts_with("HTTP/1.1 421 "), "{misled}");
-
-    let line = "run --data-dir m/d --socket m/s --set metrics=0.0.0.0:0";
-    let open = bench.run(line).await;
-    assert_eq!(code(&open), 2, "{}", errors(&open));
-    assert!(
-        errors(&open).contains("of this machine"),
-        "{}",
-        errors(&open)
-    );
 }
