@@ -1,15 +1,20 @@
 //! Configuration: settings of the operator, with the origin of each value.
 //!
-//! Order, the later wins: defaults < profile < `/etc/opus/opus.toml` < `~/.config/opus/opus.toml` <
-//! `--config` < `OPUS_*` < flags. [`layers`] merges these by key and keeps the origin of each
-//! value; [`keys`] is the one table of all keys; `build` makes the typed [`Config`] that the daemon
-//! reads.
+//! Order, the later wins: defaults < profile < `/etc/opus` < `~/.config/opus` < `--config` <
+//! `owner.toml` < `OPUS_*` < flags. In each directory, `opus.toml` overrides `joined.toml`.
+//! [`layers`] merges these by key and keeps the origin of each value; [`keys`] is the one table of
+//! all keys; `build` makes the typed [`Config`] that the daemon reads.
 //! An unknown key is a warning with the nearest known one, and a refusal only with `--strict`; a
 //! value that does not fit its key is always refused.
 
 mod build;
+mod document;
+pub mod filter;
 pub mod keys;
+mod kind;
 pub mod layers;
+pub mod owner;
+mod paths;
 mod places;
 pub mod prices;
 mod profile;
@@ -17,6 +22,7 @@ pub mod programs;
 mod rule;
 #[cfg(test)]
 mod tests;
+pub(crate) mod text;
 pub mod units;
 
 use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf, time::Duration};
@@ -24,8 +30,8 @@ use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf, time::Duration}
 use libp2p::{Multiaddr, PeerId, multiaddr::Protocol};
 
 pub use self::{
-    layers::{Origin, Settled, Sources},
-    places::{Places, socket_in},
+    layers::{Layers, Origin, Settled, Sources},
+    places::{JOINED_FILE, Places, SYSTEM_CONFIG_DIR, socket_in},
     prices::LinkPrices,
     profile::Profile,
     programs::{Apps, Program, Run, Trusted},
@@ -159,7 +165,7 @@ pub enum PrivateAddresses {
 /// Limits of a volunteer; `None` is no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Memory of the process, bytes.
+    /// Memory of the process, bytes; `u64::MAX` is no limit.
     pub memory_bytes: u64,
     /// Established connections.
     pub connections: u32,
@@ -169,7 +175,7 @@ pub struct Limits {
     pub per_block: usize,
     /// Applications whose specs are kept.
     pub apps: usize,
-    /// State and caches on disk, bytes.
+    /// State and caches on disk, bytes; `u64::MAX` is no limit.
     pub disk_bytes: u64,
     /// Sent, bits per second.
     pub up_bits_per_s: Option<u64>,
@@ -231,20 +237,24 @@ pub enum ConfigError {
         error: std::io::Error,
     },
     /// A configuration file is not TOML.
-    #[error("{path} is not TOML: {error}")]
+    #[error("{path} is not TOML: line {line}: {problem}")]
     Toml {
         /// The file.
         path: PathBuf,
-        /// Position and reason.
-        error: toml::de::Error,
+        /// The line, from 1.
+        line: usize,
+        /// The cause and the remedy.
+        problem: String,
     },
     /// A value does not fit its key.
-    #[error("{key} ({origin}): {problem}")]
+    #[error("{key} ({origin}{}): {problem}", line.map(|n| format!(", line {n}")).unwrap_or_default())]
     Value {
         /// The key.
         key: String,
         /// Origin of the value.
         origin: Origin,
+        /// The line, if the origin is a file.
+        line: Option<usize>,
         /// The value, and the valid ones.
         problem: String,
     },
@@ -261,8 +271,27 @@ impl Config {
     ///
     /// Errors: [`ConfigError`].
     pub fn load(sources: &Sources) -> Result<(Self, Settled), ConfigError> {
-        let mut settled = layers::settle(sources)?;
-        let config = build::build(&mut settled, &sources.places)?;
+        let (mut reader, mut layers) = layers::Reader::read(sources);
+        if reader.errors.is_empty() {
+            let (config, _) = Self::of_layers(layers.clone(), &sources.places)?;
+            let data_dir = sources.owner_dir.as_ref().unwrap_or(&config.data_dir);
+            layers.owner = reader.owner_file(data_dir);
+        }
+        if let Some(error) = reader.errors.into_iter().next() {
+            return Err(error);
+        }
+        let (config, mut settled) = Self::of_layers(layers, &sources.places)?;
+        settled.warnings.splice(..0, reader.warnings);
+        match settled.warnings.first() {
+            Some(first) if sources.strict => Err(ConfigError::Strict(first.clone())),
+            _ => Ok((config, settled)),
+        }
+    }
+
+    /// Merges settings that were read before. Errors: values contradict each other.
+    pub fn of_layers(layers: Layers, places: &Places) -> Result<(Self, Settled), ConfigError> {
+        let mut settled = layers.settle();
+        let config = build::build(&mut settled, places)?;
         Ok((config, settled))
     }
 
@@ -280,6 +309,18 @@ impl Config {
     pub fn denied_peers(&self) -> BTreeSet<PeerId> {
         self.deny.iter().filter_map(Rule::peer).collect()
     }
+}
+
+/// Merges the valid settings, and returns the errors of the others. `owner.toml` is not read.
+///
+/// Clients use this to find a running node while the configuration for its next start is invalid.
+pub fn load_leniently(sources: &Sources) -> (Settled, Vec<ConfigError>) {
+    let (mut reader, layers) = layers::Reader::read(sources);
+    let mut settled = layers.settle();
+    reader
+        .errors
+        .extend(build::place(&mut settled, &sources.places).err());
+    (settled, reader.errors)
 }
 
 /// Whether an address begins with a loopback IP.

@@ -200,6 +200,7 @@ mod tests {
         let value = |origin| ConfigError::Value {
             key: "mdns".to_owned(),
             origin,
+            line: None,
             problem: "must be true or false".to_owned(),
         };
         assert_eq!(Failure::from(value(Origin::Flag)).exit, Exit::Usage);

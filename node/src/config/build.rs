@@ -1,19 +1,23 @@
 //! From merged values to the typed configuration, and the rules between values.
 
 use std::{
+    net::SocketAddr,
     path::{Path, PathBuf},
     time::Duration,
 };
 
+use libp2p::multiaddr::Protocol;
+use opus_site::Carry;
+
 use super::{
     Apps, Config, ConfigError, Kademlia, Limits, LinkPrices, Log, LogFormat, Metrics, Offer,
     Origin, Places, PrivateAddresses, Profile, ProfileLimits, Run, Settled, Trusted, is_loopback,
-    keys::{domain, public_key},
+    kind::{domain, public_key},
+    paths,
     prices::{self, named, number, thousandths},
     programs, units,
 };
 use crate::names;
-use libp2p::multiaddr::Protocol;
 
 /// Why values are off that the profile has on.
 const LOOPBACK: &str = "listens on loopback only";
@@ -25,15 +29,13 @@ pub(super) fn build(settled: &mut Settled, places: &Places) -> Result<Config, Co
     quiet_on_loopback(settled);
     settle_ping(settled);
     settle_slots(settled);
+    settle_carry(settled);
+    warn_of_closed_metrics(settled);
     place(settled, places)?;
     let read = Reader(settled);
     let listen = read.list("listen");
     if listen.is_empty() {
-        return Err(ConfigError::Value {
-            key: "listen".to_owned(),
-            origin: settled.values["listen"].1.clone(),
-            problem: "needs at least one address".to_owned(),
-        });
+        return Err(settled.invalid("listen", "needs at least one address".to_owned()));
     }
     Ok(Config {
         network: read.text("network"),
@@ -65,13 +67,16 @@ pub(super) fn build(settled: &mut Settled, places: &Places) -> Result<Config, Co
         psk_file: read.get("psk_file").map(|_| read.path("psk_file")),
         names: names(&read),
         gateway: read.list("gateway"),
-        metrics: read
-            .text("metrics")
-            .parse()
-            .map_or(Metrics::Default, Metrics::At),
-        metrics_allow: Vec::new(),
-        carry: opus_site::Carry::All,
-        carry_owners: None,
+        metrics: match read.text("metrics").as_str() {
+            "off" => Metrics::Off,
+            address => address.parse().map_or(Metrics::Default, Metrics::At),
+        },
+        metrics_allow: read.list("metrics_allow"),
+        carry: Carry::parse(&read.text("carry")).expect("checked: a policy"),
+        carry_owners: read.get("carry_owners").map(|_| {
+            let owners = read.list::<String>("carry_owners");
+            owners.iter().filter_map(|text| public_key(text)).collect()
+        }),
         log: Log {
             filter: read.text("log.filter"),
             format: match read.text("log.format").as_str() {
@@ -125,29 +130,81 @@ fn settle_slots(settled: &mut Settled) {
     }
 }
 
+/// By default, a node that runs nothing for others also forwards nothing for strangers.
+fn settle_carry(settled: &mut Settled) {
+    if settled.values.contains_key("carry") {
+        return;
+    }
+    if Run::parse(&Reader(settled).text("apps.run")) == Run::Off {
+        settled.set(
+            "carry",
+            Carry::Attached.name().into(),
+            "follows from apps.run",
+        );
+    } else {
+        let all = (Carry::All.name().into(), Origin::Default);
+        settled.values.insert("carry", all);
+    }
+}
+
+fn warn_of_closed_metrics(settled: &mut Settled) {
+    let read = Reader(settled);
+    if let Ok(address) = read.text("metrics").parse::<SocketAddr>()
+        && !address.ip().is_loopback()
+        && read.list::<String>("metrics_allow").is_empty()
+    {
+        settled.warnings.push(format!(
+            "no other machine may read the metrics at {address}; add its address to metrics_allow"
+        ));
+    }
+}
+
 fn is_on_any_port(address: &libp2p::Multiaddr) -> bool {
     address
         .iter()
         .any(|part| matches!(part, Protocol::Tcp(0) | Protocol::Udp(0)))
 }
 
-/// Puts the default places where none are set.
-fn place(settled: &mut Settled, places: &Places) -> Result<(), ConfigError> {
+/// Sets the default data directory and socket, unless a source sets them.
+pub(super) fn place(settled: &mut Settled, places: &Places) -> Result<(), ConfigError> {
     let network = Reader(settled).text("network");
     if !settled.values.contains_key("data_dir") {
         let data_dir = places.data_dir(&network).ok_or(ConfigError::NoHome)?;
-        settled.set("data_dir", shown(&data_dir), "follows from network");
+        let variable = match places.service_state {
+            Some(_) => "STATE_DIRECTORY",
+            None => "XDG_DATA_HOME or HOME",
+        };
+        let data_dir = checked("data_dir", &data_dir, variable, places)?;
+        settled.set("data_dir", data_dir, "follows from network");
     }
     if !settled.values.contains_key("socket") {
-        let data_dir = Reader(settled).path("data_dir");
-        let socket = places.socket(&network, &data_dir);
-        settled.set("socket", shown(&socket), "follows from network");
+        let socket = places.socket(&network, &Reader(settled).path("data_dir"));
+        let variable = match places.service_runtime {
+            Some(_) => "RUNTIME_DIRECTORY",
+            None => "XDG_RUNTIME_DIR",
+        };
+        let socket = checked("socket", &socket, variable, places)?;
+        settled.set("socket", socket, "follows from network");
     }
     Ok(())
 }
 
-fn shown(path: &Path) -> toml::Value {
-    path.to_string_lossy().into_owned().into()
+/// Checks a default path, which follows from `variable`.
+fn checked(
+    key: &str,
+    path: &Path,
+    variable: &str,
+    places: &Places,
+) -> Result<toml::Value, ConfigError> {
+    let resolved = paths::resolve(&path.to_string_lossy(), places.home.as_deref());
+    resolved
+        .map(Into::into)
+        .map_err(|problem| ConfigError::Value {
+            key: key.to_owned(),
+            origin: Origin::Variable(variable.to_owned()),
+            line: None,
+            problem,
+        })
 }
 
 fn kademlia(word: &str) -> Kademlia {
@@ -213,20 +270,14 @@ fn apps(read: &Reader<'_>) -> Result<Apps, ConfigError> {
     let (first, last) = (port("apps.port_first"), port("apps.port_last"));
     let last = if last == 0 { first } else { last };
     if last < first || (first == 0 && last > 0) {
-        return Err(ConfigError::Value {
-            key: "apps.port_last".to_owned(),
-            origin: read.0.values["apps.port_last"].1.clone(),
-            problem: format!("{last} is no end of ports that begin at {first}"),
-        });
+        let problem = format!("{last} is no end of ports that begin at {first}");
+        return Err(read.0.invalid("apps.port_last", problem));
     }
     let run = Run::parse(&read.text("apps.run"));
     let wasm = Trusted::of(&read.list::<String>("apps.wasm"));
     if wasm != Trusted::Nobody && run != Run::Approved {
-        return Err(ConfigError::Value {
-            key: "apps.wasm".to_owned(),
-            origin: read.0.values["apps.wasm"].1.clone(),
-            problem: "nothing runs unless apps.run is \"approved\"".to_owned(),
-        });
+        let problem = "nothing runs unless apps.run is \"approved\"".to_owned();
+        return Err(read.0.invalid("apps.wasm", problem));
     }
     let approved = read.get("apps.approved");
     let only = read.get("apps.only");
@@ -252,7 +303,7 @@ fn names(read: &Reader<'_>) -> Option<names::Config> {
     })
 }
 
-/// Typed reading of values that [`super::keys::Key::check`] has accepted.
+/// Typed reading of values that [`super::keys::Key::accept`] has accepted.
 struct Reader<'a>(&'a Settled);
 
 impl Reader<'_> {
@@ -269,10 +320,8 @@ impl Reader<'_> {
         text.unwrap_or_default().to_owned()
     }
 
-    /// A path; the form `unix:/path` of a socket is one too.
     fn path(&self, name: &str) -> PathBuf {
-        let text = self.text(name);
-        PathBuf::from(text.strip_prefix("unix:").unwrap_or(&text))
+        PathBuf::from(self.text(name))
     }
 
     fn flag(&self, name: &str) -> bool {
@@ -291,16 +340,13 @@ impl Reader<'_> {
         number(self.get(name)?)
     }
 
+    /// `None` for the value `none`, as in [`Self::rate`].
     fn size(&self, name: &str) -> Option<u64> {
-        let value = self.get(name)?;
-        match value.as_str() {
-            Some(text) => units::size(text),
-            None => Some(self.count(name)),
-        }
+        units::size(&self.text(name)).ok()
     }
 
     fn rate(&self, name: &str) -> Option<u64> {
-        units::rate(self.get(name)?.as_str()?)
+        units::rate(&self.text(name)).ok()
     }
 
     fn list<T: std::str::FromStr>(&self, name: &str) -> Vec<T> {

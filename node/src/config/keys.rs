@@ -1,18 +1,16 @@
 //! The one table of all configuration keys.
 
-use std::net::SocketAddr;
+use opus_site::Carry;
 
-use data_encoding::BASE32_NOPAD;
-use hickory_proto::rr::Name;
-use libp2p::Multiaddr;
+pub use super::kind::{Kind, NONE, public_key};
+use super::{Profile, kind::fold, prices::HALF_MS_MAX, programs::Run};
 
-use super::{
-    Profile, Rule,
-    prices::{self, HALF_MS_MAX, number},
-    programs::{self, Run, Trusted},
-    units,
-};
-use crate::gateway::Gate;
+/// Lowest rate limit, bit/s. Below it, a handshake takes longer than its timeout.
+const RATE_MIN: u64 = 8_000;
+/// Lowest limit for the month and the disk, bytes: about one handshake, or the identity's files.
+const SIZE_MIN: u64 = 10_000;
+/// Lowest memory limit, bytes. It catches a forgotten unit.
+const MEMORY_MIN: u64 = 1_000_000;
 
 /// One key of a configuration file.
 #[derive(Clone, Copy, Debug)]
@@ -23,51 +21,8 @@ pub struct Key {
     pub kind: Kind,
     /// One line for `config show` and `env`.
     pub doc: &'static str,
-}
-
-/// Type and range of the values of a key.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Kind {
-    /// One DNS label.
-    Label,
-    /// Any text.
-    Text,
-    /// An ed25519 key, as `app grant` shows it.
-    PublicKey,
-    /// A file or directory.
-    Path,
-    /// `true` or `false`.
-    Flag,
-    /// A whole number in this range.
-    Count(u64, u64),
-    /// A number in this range.
-    Number(f64, f64),
-    /// Tables of a peer and what links to it cost.
-    Links,
-    /// Tables of a program and its digest.
-    Programs,
-    /// A list of owners' public keys, or `any`.
-    Owners,
-    /// A list of applications with their owners.
-    Apps,
-    /// `512 MiB`.
-    Size,
-    /// `10 Mbit/s`.
-    Rate,
-    /// An address and port of this machine alone: `127.0.0.1:4880`.
-    Loopback,
-    /// An address and port: `0.0.0.0:5354`.
-    Socket,
-    /// A domain, such as `opus.`.
-    Domain,
-    /// A list of services and where their clients come: `kv=0.0.0.0:8080`.
-    Gates,
-    /// A list of multiaddresses.
-    Addresses,
-    /// A list of peer ids and address blocks.
-    Rules,
-    /// One of these words.
-    Choice(&'static [&'static str]),
+    /// Whether a running node applies a new value. Other keys need a restart.
+    pub is_live: bool,
 }
 
 /// All keys, in the order in which they are shown.
@@ -100,7 +55,7 @@ pub const KEYS: &[Key] = &[
         Kind::Count(0, 65_535),
         "UDP port for ping; any free port if 0 or in use",
     ),
-    key(
+    live(
         "bootstrap",
         Kind::Addresses,
         "addresses of the nodes to dial first",
@@ -137,12 +92,12 @@ pub const KEYS: &[Key] = &[
         Kind::Choice(&["own", "never", "any"]),
         "private addresses from other nodes that this node dials",
     ),
-    key(
+    live(
         "allow",
         Kind::Rules,
         "if not empty, connect only to these peers and address blocks",
     ),
-    key(
+    live(
         "deny",
         Kind::Rules,
         "never connect to these peers and address blocks",
@@ -157,22 +112,32 @@ pub const KEYS: &[Key] = &[
         Kind::Count(0, 3_600_000),
         "longest time for a drain, milliseconds",
     ),
-    key(
-        "limits.memory",
-        Kind::Size,
-        "memory of the process; not enforced yet",
+    live(
+        "carry",
+        Kind::Choice(&Carry::NAMES),
+        "applications that the node works for: all, attached, own or nothing",
     ),
-    key(
+    live(
+        "carry_owners",
+        Kind::PublicKeys,
+        "owners that carry = own covers; unless set, those who deployed through this node",
+    ),
+    live(
+        "limits.memory",
+        Kind::Size(MEMORY_MIN),
+        "resident memory of the node, or none",
+    ),
+    live(
         "limits.connections",
         Kind::Count(4, 100_000),
         "established connections",
     ),
-    key(
+    live(
         "limits.per_address",
         Kind::Count(1, 100_000),
         "connections with one IP address; raise it if many nodes share one behind a router",
     ),
-    key(
+    live(
         "limits.per_block",
         Kind::Count(1, 100_000),
         "connections with one address block: a /24 of IPv4, a /56 of IPv6",
@@ -182,27 +147,23 @@ pub const KEYS: &[Key] = &[
         Kind::Count(1, 65_536),
         "known applications; the node searches Kademlia for further services",
     ),
-    key(
+    live(
         "limits.disk",
-        Kind::Size,
-        "state and caches on disk; not enforced yet",
+        Kind::Size(SIZE_MIN),
+        "all files below the data directory, or none",
     ),
-    key(
-        "limits.up",
-        Kind::Rate,
-        "rate of sent data; not enforced yet",
-    ),
-    key(
+    live("limits.up", Kind::Rate(RATE_MIN), "upload rate, or none"),
+    live(
         "limits.down",
-        Kind::Rate,
-        "rate of received data; not enforced yet",
+        Kind::Rate(RATE_MIN),
+        "download rate, or none",
     ),
-    key(
+    live(
         "limits.month",
-        Kind::Size,
-        "data sent and received in a month; not enforced yet",
+        Kind::Size(SIZE_MIN),
+        "bytes sent and received in a calendar month (UTC), or none",
     ),
-    key(
+    live(
         "overlay.link_price_ms",
         Kind::Number(0.0, HALF_MS_MAX),
         "cost of each link at this node, added to its round trip, milliseconds",
@@ -212,27 +173,27 @@ pub const KEYS: &[Key] = &[
         Kind::Number(0.0, 1e6),
         "price of a millisecond of links a second, for knobs that the network turns",
     ),
-    key(
+    live(
         "overlay.provider",
         Kind::Text,
         "Internet provider, such as AS1234; the same text on all its nodes",
     ),
-    key(
+    live(
         "overlay.inside",
         Kind::Number(0.001, 10.0),
         "factor on the round trip of links within the provider",
     ),
-    key(
+    live(
         "overlay.link",
         Kind::Links,
         "costs of links to single peers: tables of peer and cost_ms",
     ),
-    key(
+    live(
         "market.slots",
         Kind::Count(0, 4_096),
         "slots that this node offers to applications; a slot is a share of the node",
     ),
-    key(
+    live(
         "market.reserve",
         Kind::Number(0.0, 1e6),
         "lowest price of a slot for a second",
@@ -247,17 +208,17 @@ pub const KEYS: &[Key] = &[
         Kind::Choice(&Run::NAMES),
         "programs that run in slots: the node's own relay, also approved programs, or none",
     ),
-    key(
+    live(
         "apps.approved",
         Kind::Programs,
         "programs that applications may run here: tables of path, digest, owners and args",
     ),
-    key(
+    live(
         "apps.wasm",
         Kind::Owners,
         "owners whose WebAssembly programs may run in a sandbox: public keys, or any",
     ),
-    key(
+    live(
         "apps.only",
         Kind::Apps,
         "the only applications that get slots here, as name.owner; all unless set",
@@ -292,22 +253,27 @@ pub const KEYS: &[Key] = &[
         Kind::Count(0, 1_000_000),
         "DNS answers a second for one address block; 0 is no limit",
     ),
-    key(
+    live(
         "gateway",
         Kind::Gates,
         "addresses at which clients reach services through this node, such as kv=0.0.0.0:8080",
     ),
     key(
         "metrics",
-        Kind::Loopback,
-        "address that answers GET /metrics, for a scraper on this machine; off unless set",
+        Kind::Listener,
+        "address of the page and of /metrics; on is 127.0.0.1:4880 or the next free port; or off",
     ),
     key(
+        "metrics_allow",
+        Kind::Blocks,
+        "addresses and blocks that may read /metrics at a network address",
+    ),
+    live(
         "log.filter",
-        Kind::Text,
+        Kind::Filter,
         "log filter, such as info,opus_overlay=debug",
     ),
-    key(
+    live(
         "log.format",
         Kind::Choice(&["text", "json"]),
         "format of log lines",
@@ -315,7 +281,19 @@ pub const KEYS: &[Key] = &[
 ];
 
 const fn key(name: &'static str, kind: Kind, doc: &'static str) -> Key {
-    Key { name, kind, doc }
+    Key {
+        name,
+        kind,
+        doc,
+        is_live: false,
+    }
+}
+
+const fn live(name: &'static str, kind: Kind, doc: &'static str) -> Key {
+    Key {
+        is_live: true,
+        ..key(name, kind, doc)
+    }
 }
 
 /// Variables with the prefix `OPUS_` that are not configuration: some of the node's own, and those
@@ -336,8 +314,9 @@ pub const OTHER_VARIABLES: &[&str] = &[
 ];
 
 impl Key {
-    /// The key of this name.
+    /// The key of this name, in any letter case and with `-` or `_` between words.
     pub fn find(name: &str) -> Option<&'static Self> {
+        let name = fold(name);
         KEYS.iter().find(|key| key.name == name)
     }
 
@@ -346,124 +325,14 @@ impl Key {
         format!("OPUS_{}", self.name.to_uppercase().replace('.', "_"))
     }
 
-    /// Whether `value` fits. The error names the valid values.
-    pub fn check(&self, value: &toml::Value) -> Result<(), String> {
-        let text = value.as_str();
-        let fits = match self.kind {
-            Kind::Label => text.is_some_and(is_label),
-            Kind::Text => text.is_some(),
-            Kind::PublicKey => text.and_then(public_key).is_some(),
-            Kind::Path => text.is_some_and(|text| !text.is_empty()),
-            Kind::Flag => value.as_bool().is_some(),
-            Kind::Count(min, max) => count(value).is_some_and(|n| (min..=max).contains(&n)),
-            Kind::Number(min, max) => number(value).is_some_and(|n| (min..=max).contains(&n)),
-            Kind::Links => return prices::links(value).map(drop),
-            Kind::Programs => return programs::programs(value).map(drop),
-            Kind::Owners => return each(value, Trusted::check),
-            Kind::Apps => return programs::only(value).map(drop),
-            Kind::Size => count(value).or_else(|| units::size(text?)).is_some(),
-            Kind::Rate => text.and_then(units::rate).is_some(),
-            Kind::Loopback => text
-                .and_then(|text| text.parse::<SocketAddr>().ok())
-                .is_some_and(|address| address.ip().is_loopback()),
-            Kind::Choice(words) => text.is_some_and(|text| words.contains(&text)),
-            Kind::Socket => text.is_some_and(|text| text.parse::<SocketAddr>().is_ok()),
-            Kind::Domain => text.is_some_and(|text| domain(text).is_some()),
-            Kind::Gates => {
-                return each(value, |text| {
-                    let parsed = text.parse::<Gate>();
-                    parsed.map(drop).map_err(|why| format!("{text:?}: {why}"))
-                });
-            }
-            Kind::Addresses => {
-                return each(value, |text| {
-                    let parsed = text.parse::<Multiaddr>();
-                    parsed
-                        .map(drop)
-                        .map_err(|error| format!("{text} is no multiaddress: {error}"))
-                });
-            }
-            Kind::Rules => {
-                return each(value, |text| {
-                    let parsed = text.parse::<Rule>();
-                    parsed
-                        .map(drop)
-                        .map_err(|error| format!("{text:?} {error}"))
-                });
-            }
-        };
-        if fits {
-            return Ok(());
-        }
-        let shown = text.map_or_else(|| value.to_string(), |text| format!("{text:?}"));
-        Err(format!("{shown} does not fit, {}", self.kind.wanted()))
+    /// Checks `value` and returns its normal form. The error names the valid values.
+    pub fn accept(&self, value: &toml::Value) -> Result<toml::Value, String> {
+        self.kind.accept(value)
     }
 
-    /// The value that a text in the environment means; to be checked.
+    /// The value that the text of a variable or a flag means; not checked yet.
     pub fn read(&self, text: &str) -> toml::Value {
-        match self.kind {
-            Kind::Flag => match text {
-                "1" | "true" | "yes" | "on" => true.into(),
-                "0" | "false" | "no" | "off" => false.into(),
-                _ => text.into(),
-            },
-            Kind::Count(..) => text.parse::<i64>().map_or_else(|_| text.into(), Into::into),
-            Kind::Number(..) => text.parse::<f64>().map_or_else(|_| text.into(), Into::into),
-            Kind::Links => {
-                let parts = text.split([',', ' ']).filter(|part| !part.is_empty());
-                parts.map(prices::read_link).collect::<Vec<_>>().into()
-            }
-            Kind::Programs => {
-                let parts = text.split(',').filter(|part| !part.is_empty());
-                let parts = parts.map(programs::read_program);
-                parts.collect::<Vec<_>>().into()
-            }
-            Kind::Addresses | Kind::Rules | Kind::Gates | Kind::Owners | Kind::Apps => {
-                let parts = text.split([',', ' ']).filter(|part| !part.is_empty());
-                parts.map(Into::into).collect::<Vec<toml::Value>>().into()
-            }
-            Kind::Label
-            | Kind::Text
-            | Kind::PublicKey
-            | Kind::Path
-            | Kind::Size
-            | Kind::Rate
-            | Kind::Loopback
-            | Kind::Socket
-            | Kind::Domain
-            | Kind::Choice(_) => text.into(),
-        }
-    }
-}
-
-impl Kind {
-    fn wanted(self) -> String {
-        match self {
-            Self::Label => "must be 1 to 32 of a-z, 0-9 and -".to_owned(),
-            Self::Text => "must be a text".to_owned(),
-            Self::PublicKey => {
-                "must be 52 letters of a-z and 2-7, as `app grant` prints".to_owned()
-            }
-            Self::Path => "must be a path".to_owned(),
-            Self::Flag => "must be true or false".to_owned(),
-            Self::Count(min, max) => format!("must be a whole number from {min} to {max}"),
-            Self::Number(min, max) => format!("must be a number from {min} to {max}"),
-            Self::Links => "must be tables of peer and cost_ms".to_owned(),
-            Self::Programs => "must be tables of path and digest".to_owned(),
-            Self::Owners => "must be a list of owners, or [\"any\"]".to_owned(),
-            Self::Apps => "must be a list of applications as name.owner".to_owned(),
-            Self::Size => "must be a size such as \"512 MiB\"".to_owned(),
-            Self::Rate => "must be a rate such as \"10 Mbit/s\"".to_owned(),
-            Self::Loopback => {
-                "must be an address and port of this machine, such as \"127.0.0.1:4880\"".to_owned()
-            }
-            Self::Socket => "must be an address and port, such as \"0.0.0.0:5354\"".to_owned(),
-            Self::Domain => "must be a domain, such as \"opus.\"".to_owned(),
-            Self::Gates => "must be a list such as [\"kv=0.0.0.0:8080\"]".to_owned(),
-            Self::Addresses => "must be a list of multiaddresses".to_owned(),
-            Self::Rules => "must be a list of peer ids and address blocks".to_owned(),
-            Self::Choice(words) => format!("must be one of {}", words.join(", ")),
-        }
+        self.kind.read(text)
     }
 }
 
@@ -486,38 +355,6 @@ fn edits(a: &[u8], b: &[u8]) -> usize {
         }
     }
     row[b.len()]
-}
-
-/// A key in lower-case base32, as owners are written.
-pub(super) fn public_key(text: &str) -> Option<[u8; 32]> {
-    let bytes = BASE32_NOPAD.decode(text.to_ascii_uppercase().as_bytes());
-    bytes.ok()?.try_into().ok()
-}
-
-/// A domain with its final dot.
-pub(super) fn domain(text: &str) -> Option<Name> {
-    let mut name = Name::from_ascii(text).ok()?;
-    name.set_fqdn(true);
-    (!name.is_root()).then_some(name)
-}
-
-fn is_label(text: &str) -> bool {
-    let lawful = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    (1..=32).contains(&text.len()) && text.bytes().all(lawful)
-}
-
-fn count(value: &toml::Value) -> Option<u64> {
-    value
-        .as_integer()
-        .and_then(|number| u64::try_from(number).ok())
-}
-
-fn each(value: &toml::Value, fits: impl Fn(&str) -> Result<(), String>) -> Result<(), String> {
-    let list = value.as_array().ok_or("must be a list of texts")?;
-    for item in list {
-        fits(item.as_str().ok_or("must be a list of texts")?)?;
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -1,24 +1,36 @@
-//! Layers of values: each source says some, the later wins, and each keeps its origin.
+//! Layers of settings: each source sets some keys, the stronger source wins, and each value keeps
+//! its origin.
 
-use std::{collections::BTreeMap, fmt, fs, io, path::PathBuf};
+use std::{
+    collections::BTreeMap,
+    fmt, io,
+    path::{Path, PathBuf},
+};
 
 use super::{
     ConfigError, Places, Profile,
+    document::{Document, Setting},
+    filter,
     keys::{KEYS, Key, OTHER_VARIABLES, nearest},
+    kind::{Kind, fold},
+    owner, paths,
     profile::DEFAULTS,
 };
+
+/// The log filter of Rust programs. Every other source overrides it.
+const RUST_LOG: &str = "RUST_LOG";
 
 /// A value by the name of its key.
 pub type Values = BTreeMap<&'static str, toml::Value>;
 
-/// Where a value is from.
+/// The source of a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
     /// Built in.
     Default,
     /// Built into the profile.
     Profile(Profile),
-    /// Written in a file.
+    /// A file.
     File(PathBuf),
     /// An environment variable.
     Variable(String),
@@ -28,7 +40,7 @@ pub enum Origin {
     Rule(&'static str),
 }
 
-/// Everything that may say a value.
+/// All sources of settings.
 #[derive(Clone, Debug, Default)]
 pub struct Sources {
     /// Directories that defaults follow from.
@@ -37,12 +49,14 @@ pub struct Sources {
     pub files: Vec<PathBuf>,
     /// The file of `--config`, which must exist.
     pub file: Option<PathBuf>,
-    /// Environment variables; those that do not begin with `OPUS_` are passed over.
+    /// Environment variables; only `OPUS_*` and `RUST_LOG` are used.
     pub variables: BTreeMap<String, String>,
-    /// What the command line says.
+    /// Values from the command line.
     pub flags: Values,
-    /// Whether a warning is a refusal.
+    /// Whether a warning is an error.
     pub strict: bool,
+    /// The directory of `owner.toml`, if not the data directory that the other sources name.
+    pub owner_dir: Option<PathBuf>,
 }
 
 /// The merged values.
@@ -52,18 +66,48 @@ pub struct Settled {
     pub values: BTreeMap<&'static str, (toml::Value, Origin)>,
     /// One sentence each.
     pub warnings: Vec<String>,
+    /// The settings that `values` was merged from.
+    pub layers: Layers,
+}
+
+/// The valid settings of all sources, without built-in values.
+#[derive(Clone, Debug, Default)]
+pub struct Layers {
+    /// From the configuration files.
+    files: Layer,
+    /// From `owner.toml`; overrides `files`.
+    pub(super) owner: Layer,
+    /// From variables and flags; overrides `owner`.
+    process: Layer,
+}
+
+pub(super) type Layer = BTreeMap<&'static str, Entry>;
+
+/// A value in its normal form.
+#[derive(Clone, Debug)]
+pub(super) struct Entry {
+    pub(super) value: toml::Value,
+    pub(super) origin: Origin,
+    /// The line, if the origin is a file.
+    pub(super) line: Option<usize>,
+}
+
+/// Reads sources. It skips invalid settings, so that clients can still find a running node.
+#[derive(Debug, Default)]
+pub(super) struct Reader {
+    home: Option<PathBuf>,
+    pub(super) warnings: Vec<String>,
+    pub(super) errors: Vec<ConfigError>,
 }
 
 impl Sources {
-    /// What this process is told, with `file` and `flags` of its command line.
+    /// The sources of this process, with `file` and `flags` of its command line.
     pub fn of_process(file: Option<PathBuf>, flags: Values, strict: bool) -> Self {
         let places = Places::of_process();
         let variables = std::env::vars_os().filter_map(|(name, value)| {
-            let name = name
-                .into_string()
-                .ok()
-                .filter(|name| name.starts_with("OPUS_"))?;
-            Some((name, value.to_string_lossy().into_owned()))
+            let name = name.into_string().ok()?;
+            let is_used = name.to_uppercase().starts_with("OPUS_") || name == RUST_LOG;
+            is_used.then(|| (name, value.to_string_lossy().into_owned()))
         });
         // A component was started by a node, whose files are not its own.
         let is_component = std::env::var_os("OPUS_LEASE").is_some();
@@ -79,14 +123,255 @@ impl Sources {
             variables: variables.collect(),
             flags,
             strict,
+            owner_dir: None,
         }
     }
 }
 
 impl Settled {
-    /// Puts a value that follows from others.
+    /// Sets a value that follows from others.
     pub(super) fn set(&mut self, name: &'static str, value: toml::Value, why: &'static str) {
         self.values.insert(name, (value, Origin::Rule(why)));
+    }
+
+    /// The value of a key, if it is set.
+    pub fn value(&self, name: &str) -> Option<&toml::Value> {
+        self.values.get(name).map(|(value, _)| value)
+    }
+
+    /// The origin of a key's value, if it is set.
+    pub fn origin(&self, name: &str) -> Option<&Origin> {
+        self.values.get(name).map(|(_, origin)| origin)
+    }
+
+    /// An error about the value in force.
+    pub(super) fn invalid(&self, name: &str, problem: String) -> ConfigError {
+        ConfigError::Value {
+            key: name.to_owned(),
+            origin: self.origin(name).cloned().unwrap_or(Origin::Default),
+            line: self.layers.entry(name).and_then(|entry| entry.line),
+            problem,
+        }
+    }
+}
+
+impl Layers {
+    /// The value that the strongest source gives a key, if any source sets it.
+    pub fn value(&self, name: &str) -> Option<&toml::Value> {
+        self.entry(name).map(|entry| &entry.value)
+    }
+
+    /// These layers, with the settings of `newer` for the keys that `is_taken` selects.
+    #[must_use]
+    pub fn updated(&self, newer: &Self, is_taken: impl Fn(&str) -> bool) -> Self {
+        let mix = |old: &Layer, new: &Layer| {
+            let kept = old.iter().filter(|(name, _)| !is_taken(name));
+            let taken = new.iter().filter(|(name, _)| is_taken(name));
+            let entries = kept.chain(taken);
+            entries.map(|(name, it)| (*name, it.clone())).collect()
+        };
+        Self {
+            files: mix(&self.files, &newer.files),
+            owner: mix(&self.owner, &newer.owner),
+            process: mix(&self.process, &newer.process),
+        }
+    }
+
+    /// Merges the layers over the built-in values.
+    pub(super) fn settle(self) -> Settled {
+        let profile = self.value("profile").and_then(toml::Value::as_str);
+        let profile = profile.and_then(Profile::parse).unwrap_or(Profile::Home);
+        let defaults = built_in(DEFAULTS, &Origin::Default);
+        let of_profile = built_in(profile.values(), &Origin::Profile(profile));
+        let all = [
+            &defaults,
+            &of_profile,
+            &self.files,
+            &self.owner,
+            &self.process,
+        ];
+        let mut values = BTreeMap::new();
+        for (name, entry) in all.into_iter().flatten() {
+            values.insert(*name, (entry.value.clone(), entry.origin.clone()));
+        }
+        Settled {
+            values,
+            warnings: Vec::new(),
+            layers: self,
+        }
+    }
+
+    fn entry(&self, name: &str) -> Option<&Entry> {
+        let strongest_first = [&self.process, &self.owner, &self.files];
+        strongest_first.into_iter().find_map(|it| it.get(name))
+    }
+}
+
+impl Reader {
+    /// Reads all sources but `owner.toml`, whose place follows from them.
+    pub(super) fn read(sources: &Sources) -> (Self, Layers) {
+        let mut reader = Self {
+            home: sources.places.home.clone(),
+            ..Self::default()
+        };
+        let mut layers = Layers::default();
+        layers.files.extend(reader.rust_log(&sources.variables));
+        for path in &sources.files {
+            layers.files.extend(reader.file(path, false));
+        }
+        if let Some(path) = &sources.file {
+            let expanded = paths::resolve(&path.to_string_lossy(), reader.home.as_deref());
+            let path = expanded.map_or_else(|_| path.clone(), PathBuf::from);
+            layers.files.extend(reader.file(&path, true));
+        }
+        for (name, text) in &sources.variables {
+            if let Some(key) = reader.key_of_variable(name) {
+                let origin = Origin::Variable(name.clone());
+                reader.put(&mut layers.process, key, &key.read(text), origin);
+            }
+        }
+        for (name, value) in &sources.flags {
+            if let Some(key) = Key::find(name) {
+                reader.put(&mut layers.process, key, value, Origin::Flag);
+            }
+        }
+        (reader, layers)
+    }
+
+    /// Reads `owner.toml` in `data_dir`, if it is there.
+    pub(super) fn owner_file(&mut self, data_dir: &Path) -> Layer {
+        let path = data_dir.join(owner::FILE);
+        // The start reports an unusable data directory, with a better message.
+        if !path.exists() {
+            return Layer::new();
+        }
+        let mut layer = self.file(&path, false);
+        layer.retain(|name, entry| {
+            let is_allowed = owner::KEYS.contains(name);
+            if !is_allowed {
+                self.errors.push(ConfigError::Value {
+                    key: (*name).to_owned(),
+                    origin: entry.origin.clone(),
+                    line: entry.line,
+                    problem: "this file is for `opus-node limit`; move the key to opus.toml".into(),
+                });
+            }
+            is_allowed
+        });
+        layer
+    }
+
+    fn file(&mut self, path: &Path, is_required: bool) -> Layer {
+        let mut layer = Layer::new();
+        let document = match Document::read(path) {
+            Ok(document) => document,
+            Err(error) if error.kind() == io::ErrorKind::NotFound && !is_required => return layer,
+            Err(error) => {
+                let path = path.to_owned();
+                self.errors.push(ConfigError::Read { path, error });
+                return layer;
+            }
+        };
+        self.errors.extend(document.error);
+        for setting in &document.settings {
+            let Some(key) = Key::find(&setting.name) else {
+                let (path, Setting { name, line, .. }) = (path.display(), setting);
+                let hint = key_hint(&fold(name));
+                self.warnings
+                    .push(format!("{path}, line {line}: unknown key {name}{hint}"));
+                continue;
+            };
+            let origin = Origin::File(path.to_owned());
+            let accepted = match layer.get(key.name).and_then(|first| first.line) {
+                Some(first) => Err(format!(
+                    "line {first} sets this key too; remove one of them"
+                )),
+                None => self.accept(key, &setting.value),
+            };
+            match accepted {
+                Ok(value) => {
+                    let line = Some(setting.line);
+                    layer.insert(
+                        key.name,
+                        Entry {
+                            value,
+                            origin,
+                            line,
+                        },
+                    );
+                }
+                Err(problem) => self.errors.push(ConfigError::Value {
+                    key: key.name.to_owned(),
+                    origin,
+                    line: Some(faulty_line(key, setting)),
+                    problem,
+                }),
+            }
+        }
+        layer
+    }
+
+    fn key_of_variable(&mut self, name: &str) -> Option<&'static Key> {
+        let upper = name.to_uppercase();
+        let key = KEYS.iter().find(|key| key.variable() == upper);
+        if name == upper && key.is_some() {
+            return key;
+        }
+        if key.is_some() || (name.starts_with("OPUS_") && !OTHER_VARIABLES.contains(&name)) {
+            let names: Vec<String> = KEYS.iter().map(Key::variable).collect();
+            let hint = hint(nearest(&upper, names.iter().map(String::as_str)));
+            self.warnings.push(format!("unknown variable {name}{hint}"));
+        }
+        None
+    }
+
+    /// Other programs share `RUST_LOG`. It neither stops the node nor hides its usual lines.
+    fn rust_log(&mut self, variables: &BTreeMap<String, String>) -> Option<(&'static str, Entry)> {
+        let text = variables.get(RUST_LOG).filter(|text| !text.is_empty())?;
+        match filter::normalize(text) {
+            Ok(filter) => {
+                let entry = Entry {
+                    value: filter::with_default_level(&filter, "info").into(),
+                    origin: Origin::Variable(RUST_LOG.to_owned()),
+                    line: None,
+                };
+                Some(("log.filter", entry))
+            }
+            Err(problem) => {
+                self.warnings
+                    .push(format!("ignoring {RUST_LOG}: {problem}"));
+                None
+            }
+        }
+    }
+
+    fn put(&mut self, layer: &mut Layer, key: &Key, value: &toml::Value, origin: Origin) {
+        let line = None;
+        match self.accept(key, value) {
+            Ok(value) => drop(layer.insert(
+                key.name,
+                Entry {
+                    value,
+                    origin,
+                    line,
+                },
+            )),
+            Err(problem) => self.errors.push(ConfigError::Value {
+                key: key.name.to_owned(),
+                origin,
+                line,
+                problem,
+            }),
+        }
+    }
+
+    fn accept(&self, key: &Key, value: &toml::Value) -> Result<toml::Value, String> {
+        let value = key.accept(value)?;
+        let (Kind::Path, Some(text)) = (key.kind, value.as_str()) else {
+            return Ok(value);
+        };
+        let path = text.strip_prefix("unix:").unwrap_or(text);
+        paths::resolve(path, self.home.as_deref()).map(Into::into)
     }
 }
 
@@ -103,144 +388,39 @@ impl fmt::Display for Origin {
     }
 }
 
-/// Merges the layers in their order.
-///
-/// Errors: a file that cannot be read, a value that does not fit, `--strict` and a warning.
-pub(super) fn settle(sources: &Sources) -> Result<Settled, ConfigError> {
-    let mut warnings = Vec::new();
-    let said = said_layers(sources, &mut warnings)?;
-    let profile = said.iter().rev().find_map(|(values, _)| {
-        let (value, _) = values.get("profile")?;
-        Profile::parse(value.as_str()?)
-    });
-    let profile = profile.unwrap_or(Profile::Home);
-    let defaults = built_in(DEFAULTS, &Origin::Default);
-    let of_profile = built_in(profile.values(), &Origin::Profile(profile));
-    let mut values = BTreeMap::new();
-    for (layer, _) in [defaults, of_profile].into_iter().chain(said) {
-        values.extend(layer);
-    }
-    match warnings.first() {
-        Some(first) if sources.strict => Err(ConfigError::Strict(first.clone())),
-        _ => Ok(Settled { values, warnings }),
-    }
-}
-
-/// Values with their origins, and the origin of most of them.
-type Layer = (BTreeMap<&'static str, (toml::Value, Origin)>, Origin);
-
-fn said_layers(sources: &Sources, warnings: &mut Vec<String>) -> Result<Vec<Layer>, ConfigError> {
-    let mut layers = Vec::new();
-    for path in &sources.files {
-        match fs::read_to_string(path) {
-            Ok(text) => layers.push(file_layer(path, &text, warnings)?),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(unreadable(path, error)),
-        }
-    }
-    if let Some(path) = &sources.file {
-        let text = fs::read_to_string(path).map_err(|error| unreadable(path, error))?;
-        layers.push(file_layer(path, &text, warnings)?);
-    }
-    layers.push(variable_layer(&sources.variables, warnings)?);
-    let mut flags = (BTreeMap::new(), Origin::Flag);
-    for (&name, value) in &sources.flags {
-        put(&mut flags, name, value.clone())?;
-    }
-    layers.push(flags);
-    Ok(layers)
-}
-
-fn unreadable(path: &std::path::Path, error: io::Error) -> ConfigError {
-    ConfigError::Read {
-        path: path.to_owned(),
-        error,
-    }
-}
-
-fn file_layer(
-    path: &std::path::Path,
-    text: &str,
-    warnings: &mut Vec<String>,
-) -> Result<Layer, ConfigError> {
-    let table: toml::Table = text.parse().map_err(|error| ConfigError::Toml {
-        path: path.to_owned(),
-        error,
-    })?;
-    let mut layer = (BTreeMap::new(), Origin::File(path.to_owned()));
-    for (name, value) in flatten(table) {
-        if let Some(key) = Key::find(&name) {
-            put(&mut layer, key.name, value)?;
-        } else {
-            let hint = hint(nearest(&name, KEYS.iter().map(|key| key.name)));
-            warnings.push(format!("{}: unknown key {name}{hint}", path.display()));
-        }
-    }
-    Ok(layer)
-}
-
-fn variable_layer(
-    variables: &BTreeMap<String, String>,
-    warnings: &mut Vec<String>,
-) -> Result<Layer, ConfigError> {
-    let names: Vec<String> = KEYS.iter().map(Key::variable).collect();
-    let mut values = BTreeMap::new();
-    for (name, text) in variables {
-        if !name.starts_with("OPUS_") || OTHER_VARIABLES.contains(&name.as_str()) {
-            continue;
-        }
-        let Some(index) = names.iter().position(|known| known == name) else {
-            let hint = hint(nearest(name, names.iter().map(String::as_str)));
-            warnings.push(format!("unknown variable {name}{hint}"));
-            continue;
-        };
-        let mut layer = (BTreeMap::new(), Origin::Variable(name.clone()));
-        put(&mut layer, KEYS[index].name, KEYS[index].read(text))?;
-        values.extend(layer.0);
-    }
-    Ok((values, Origin::Variable("OPUS_*".to_owned())))
-}
-
 fn built_in(text: &str, origin: &Origin) -> Layer {
-    let table: toml::Table = text.parse().expect("built-in values are TOML");
-    let mut layer = (BTreeMap::new(), origin.clone());
-    for (name, value) in flatten(table) {
-        let key = Key::find(&name).expect("built-in values have known keys");
-        put(&mut layer, key.name, value).expect("built-in values fit");
+    let mut layer = Layer::new();
+    let mut reader = Reader::default();
+    let document = Document::parse(Path::new(""), text);
+    for Setting { name, value, .. } in &document.settings {
+        let key = Key::find(name).expect("built-in values have known keys");
+        reader.put(&mut layer, key, value, origin.clone());
     }
+    let is_valid = document.error.is_none() && reader.errors.is_empty();
+    assert!(is_valid, "built-in values are valid");
     layer
 }
 
-fn put(layer: &mut Layer, name: &'static str, value: toml::Value) -> Result<(), ConfigError> {
-    let (values, origin) = layer;
-    let checked = Key::find(name).map_or(Ok(()), |key| key.check(&value));
-    checked.map_err(|problem| ConfigError::Value {
-        key: name.to_owned(),
-        origin: origin.clone(),
-        problem,
-    })?;
-    values.insert(name, (value, origin.clone()));
-    Ok(())
+/// The line of the first invalid item of a list, or else the line of the key.
+fn faulty_line(key: &Key, setting: &Setting) -> usize {
+    let items = setting.value.as_array().into_iter().flatten();
+    let mut items = items.zip(&setting.item_lines);
+    let faulty = items.find(|(item, _)| key.accept(&vec![(*item).clone()].into()).is_err());
+    faulty.map_or(setting.line, |(_, line)| *line)
 }
 
-/// All leaves of nested tables, by their names with dots.
-fn flatten(table: toml::Table) -> Vec<(String, toml::Value)> {
-    let mut leaves = Vec::new();
-    for (name, value) in table {
-        match value {
-            toml::Value::Table(inner) => {
-                let inner = flatten(inner).into_iter();
-                leaves.extend(inner.map(|(rest, value)| (format!("{name}.{rest}"), value)));
-            }
-            toml::Value::String(_)
-            | toml::Value::Integer(_)
-            | toml::Value::Float(_)
-            | toml::Value::Boolean(_)
-            | toml::Value::Datetime(_)
-            | toml::Value::Array(_) => leaves.push((name, value)),
-        }
+fn key_hint(name: &str) -> String {
+    // A line appended to a file belongs to the last table of that file.
+    let without_table = name.split_once('.').and_then(|(_, rest)| Key::find(rest));
+    if let Some(key) = without_table {
+        return format!(
+            "; to set {}, move the line above the first [table]",
+            key.name
+        );
     }
-    leaves
+    let names = || KEYS.iter().map(|key| key.name);
+    let last = |name: &str| name.rsplit('.').next().map(str::to_owned);
+    hint(nearest(name, names()).or_else(|| names().find(|known| last(known) == last(name))))
 }
 
 fn hint(nearest: Option<&str>) -> String {

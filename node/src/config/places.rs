@@ -4,9 +4,19 @@ use std::path::{Path, PathBuf};
 
 use directories::BaseDirs;
 
+/// The configuration directory of the system.
+pub const SYSTEM_CONFIG_DIR: &str = "/etc/opus";
+
+/// The file that `join` writes, next to the configuration file that overrides it.
+pub const JOINED_FILE: &str = "joined.toml";
+
+const CONFIG_FILE: &str = "opus.toml";
+
 /// The directories that the environment names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Places {
+    /// The user's home directory, for `~`.
+    pub home: Option<PathBuf>,
     /// Data of the user: `~/.local/share`.
     pub data_home: Option<PathBuf>,
     /// Configuration of the user: `~/.config`.
@@ -27,12 +37,19 @@ impl Places {
             let value = std::env::var_os(variable).filter(|value| !value.is_empty());
             value.map(PathBuf::from)
         };
+        // A unit that names several directories gets them as a list.
+        let first = |variable| {
+            let list: PathBuf = named(variable)?;
+            let first = std::env::split_paths(&list).next();
+            first.filter(|first| first.is_absolute()).or(Some(list))
+        };
         Self {
+            home: base.as_ref().map(|base| base.home_dir().to_owned()),
             data_home: base.as_ref().map(|base| base.data_dir().to_owned()),
             config_home: base.as_ref().map(|base| base.config_dir().to_owned()),
             runtime: named("XDG_RUNTIME_DIR"),
-            service_state: named("STATE_DIRECTORY"),
-            service_runtime: named("RUNTIME_DIRECTORY"),
+            service_state: first("STATE_DIRECTORY"),
+            service_runtime: first("RUNTIME_DIRECTORY"),
         }
     }
 
@@ -56,14 +73,26 @@ impl Places {
         }
     }
 
+    /// The user's configuration directory.
+    pub fn config_dir(&self) -> Option<PathBuf> {
+        self.config_home.as_ref().map(|home| home.join("opus"))
+    }
+
     /// The configuration files, the weaker first.
     pub fn config_files(&self) -> Vec<PathBuf> {
-        let system = Path::new("/etc/opus/opus.toml").to_owned();
-        let of_user = self
-            .config_home
+        let (system, user) = (Path::new(SYSTEM_CONFIG_DIR), self.config_dir());
+        let mut files = vec![system.join(CONFIG_FILE)];
+        // Two invitations never mix: the key of one network would lock the node out of the other.
+        if !user
             .as_ref()
-            .map(|home| home.join("opus").join("opus.toml"));
-        std::iter::once(system).chain(of_user).collect()
+            .is_some_and(|it| it.join(JOINED_FILE).exists())
+        {
+            files.insert(0, system.join(JOINED_FILE));
+        }
+        if let Some(user) = user {
+            files.extend([user.join(JOINED_FILE), user.join(CONFIG_FILE)]);
+        }
+        files
     }
 }
 

@@ -36,7 +36,7 @@ impl Profile {
         }
     }
 
-    /// Its values as TOML, in the form of a configuration file (docs/operations.md, the table).
+    /// Its values as TOML, in the form of a configuration file (docs/configuration.md, the table).
     pub(crate) const fn values(self) -> &'static str {
         match self {
             Self::Home => HOME,
@@ -67,6 +67,8 @@ allow = []
 deny = []
 drain_ms = 30000
 gateway = []
+metrics = "on"
+metrics_allow = []
 [limits]
 per_address = 128
 per_block = 256

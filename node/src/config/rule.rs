@@ -73,6 +73,14 @@ impl FromStr for Rule {
         if let Ok(peer) = text.parse() {
             return Ok(Self::Peer(peer));
         }
+        text.parse().map(Self::Block)
+    }
+}
+
+impl FromStr for Block {
+    type Err = NotARule;
+
+    fn from_str(text: &str) -> Result<Self, NotARule> {
         let (ip, bits) = match text.split_once('/') {
             Some((ip, bits)) => (ip, Some(bits.parse::<u8>().map_err(|_| NotARule)?)),
             None => (text, None),
@@ -83,7 +91,7 @@ impl FromStr for Rule {
         if bits > most {
             return Err(NotARule);
         }
-        Ok(Self::Block(Block { ip, bits }))
+        Ok(Self { ip, bits })
     }
 }
 

@@ -79,7 +79,7 @@ fn changed(prices: &Prices, change: &OverlayPriceSet) -> Result<LinkPrices, Faul
 
 /// Thousandths of a number that the key takes.
 fn fitting(key: &str, value: f64) -> Result<u32, Fault> {
-    let known = Key::find(key).map_or(Ok(()), |key| key.check(&value.into()));
+    let known = Key::find(key).map_or(Ok(()), |key| key.accept(&value.into()).map(drop));
     known.map_err(|why| Fault::new(Code::BadRequest, format!("{key}: {why}")))?;
     Ok(thousandths(value))
 }

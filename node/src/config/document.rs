@@ -1,0 +1,142 @@
+//! One configuration file: its settings, each with its line.
+
+use std::{
+    fs::File,
+    io::{self, Read},
+    path::Path,
+};
+
+use serde::Deserialize;
+use toml::{
+    Spanned,
+    de::{DeTable, DeValue, ValueDeserializer},
+};
+
+use super::{ConfigError, text};
+
+/// Largest file. The longest valid lists take about 200 kB.
+const FILE_BYTES_MAX: u64 = 4 << 20;
+
+/// Characters of a faulty line that an error quotes.
+const QUOTE_CHARS_MAX: usize = 100;
+
+/// A setting as a file has it; not checked yet.
+#[derive(Debug)]
+pub(super) struct Setting {
+    /// The key, with dots between tables.
+    pub(super) name: String,
+    /// The value.
+    pub(super) value: toml::Value,
+    /// Line of the key, from 1.
+    pub(super) line: usize,
+    /// Line of each item, if the value is a list.
+    pub(super) item_lines: Vec<usize>,
+}
+
+/// The readable settings of a file in the order of their lines, and its first syntax error.
+#[derive(Debug, Default)]
+pub(super) struct Document {
+    /// The settings.
+    pub(super) settings: Vec<Setting>,
+    /// If present, `settings` may be incomplete.
+    pub(super) error: Option<ConfigError>,
+}
+
+impl Document {
+    /// Reads the file at `path`. Errors: it cannot be read, or it is larger than 4 MiB.
+    pub(super) fn read(path: &Path) -> io::Result<Self> {
+        let mut bytes = Vec::new();
+        let mut file = File::open(path)?.take(FILE_BYTES_MAX + 1);
+        if file.read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
+            return Err(io::Error::other("it is larger than 4 MiB"));
+        }
+        Ok(Self::parse(path, &text::decode(&bytes)))
+    }
+
+    /// Parses `text`; errors name `path`. Valid TOML is never altered.
+    pub(super) fn parse(path: &Path, text: &str) -> Self {
+        let source = match DeTable::parse(text) {
+            Ok(_) => text.to_owned(),
+            Err(_) => text::repair(text),
+        };
+        let (table, mut errors) = DeTable::parse_recoverable(&source);
+        let lines = Lines(source.match_indices('\n').map(|(at, _)| at).collect());
+        let mut settings = Vec::new();
+        flatten("", table.into_inner(), &lines, &mut settings, &mut errors);
+        settings.sort_by_key(|setting| setting.line);
+        let start = |error: &toml::de::Error| error.span().map_or(0, |span| span.start);
+        let first = errors.iter().min_by_key(|error| start(error));
+        let error = first.map(|error| {
+            let line = lines.of(start(error));
+            let written = source.lines().nth(line - 1).unwrap_or_default().trim();
+            ConfigError::Toml {
+                path: path.to_owned(),
+                line,
+                problem: explain(error.message(), written),
+            }
+        });
+        Self { settings, error }
+    }
+}
+
+/// Offsets of the line ends of a text.
+struct Lines(Vec<usize>);
+
+impl Lines {
+    fn of(&self, offset: usize) -> usize {
+        self.0.partition_point(|&end| end < offset) + 1
+    }
+}
+
+/// Collects the leaves of nested tables. The parser limits the depth.
+fn flatten(
+    prefix: &str,
+    table: DeTable<'_>,
+    lines: &Lines,
+    settings: &mut Vec<Setting>,
+    errors: &mut Vec<toml::de::Error>,
+) {
+    for (key, value) in table {
+        let name = format!("{prefix}{}", key.get_ref());
+        let span = value.span();
+        let value = value.into_inner();
+        if let DeValue::Table(inner) = value {
+            flatten(&format!("{name}."), inner, lines, settings, errors);
+            continue;
+        }
+        let items = value.as_array().into_iter().flat_map(|list| list.iter());
+        let item_lines = items.map(|item| lines.of(item.span().start)).collect();
+        match toml::Value::deserialize(ValueDeserializer::from(Spanned::new(span, value))) {
+            Ok(value) => settings.push(Setting {
+                name,
+                value,
+                line: lines.of(key.span().start),
+                item_lines,
+            }),
+            Err(error) => errors.push(error),
+        }
+    }
+}
+
+/// The parser's message, the line, and the remedy for the usual mistakes.
+fn explain(message: &str, line: &str) -> String {
+    let shown = line.chars().take(QUOTE_CHARS_MAX);
+    let shown: String = shown.filter(|letter| !letter.is_control()).collect();
+    let remedy = match line.split_once('=') {
+        _ if line.contains('\0') => "; save the file as UTF-8".to_owned(),
+        _ if line.starts_with([';', '/']) => "; comments begin with #".to_owned(),
+        None if !line.is_empty() && !line.starts_with(['[', ']', '"', '\'']) => {
+            "; a setting has the form key = value".to_owned()
+        }
+        Some((_, value)) if is_bare_text(value.trim()) => {
+            "; put text in quotes, and use a point for decimals".to_owned()
+        }
+        None | Some(_) => String::new(),
+    };
+    let message = message.trim().replace('\n', "; ");
+    format!("{message} in `{shown}`{remedy}")
+}
+
+fn is_bare_text(value: &str) -> bool {
+    !value.is_empty() && !value.starts_with(['"', '\'', '[', '{']) && DeValue::parse(value).is_err()
+}

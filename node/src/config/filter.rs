@@ -1,0 +1,64 @@
+//! Log filters, such as `info,opus_overlay=debug`.
+//!
+//! `tracing` reads any unknown word as a target, so a mistyped level would silence the log.
+
+use tracing_subscriber::{EnvFilter, filter::LevelFilter};
+
+/// Prefixes of the crates that log. Other targets need a level: `name=debug`.
+const TARGETS: [&str; 8] = [
+    "opus",
+    "libp2p",
+    "multistream_select",
+    "quinn",
+    "yamux",
+    "hickory",
+    "rustls",
+    "netlink",
+];
+
+/// Checks a filter, and returns it in lower case and without spaces.
+///
+/// Errors: a sentence with the cause.
+pub fn normalize(filter: &str) -> Result<String, String> {
+    const LEVELS: &str = "the levels are off, error, warn, info, debug and trace";
+    // Filters on spans and fields hold names and patterns, in which case and spaces matter.
+    let filter = if filter.contains('[') {
+        filter.trim().to_owned()
+    } else {
+        let directives = filter.split(',').map(|directive| {
+            let sides: Vec<&str> = directive.split('=').map(str::trim).collect();
+            sides.join("=").to_lowercase().replace('-', "_")
+        });
+        let directives: Vec<String> = directives.filter(|it| !it.is_empty()).collect();
+        directives.join(",")
+    };
+    if filter.is_empty() {
+        return Err(format!("the filter is empty; {LEVELS}"));
+    }
+    for directive in filter.split(',') {
+        let is_target = TARGETS.iter().any(|name| directive.starts_with(name))
+            && directive
+                .chars()
+                .all(|it| it.is_alphanumeric() || "_:".contains(it));
+        if !(is_level(directive) || is_target || directive.contains(['=', '[', ']'])) {
+            return Err(format!("{directive:?} is not a log level; {LEVELS}"));
+        }
+    }
+    match EnvFilter::try_new(&filter) {
+        Ok(_) => Ok(filter),
+        Err(error) => Err(format!("{filter:?} is not a log filter: {error}")),
+    }
+}
+
+/// The filter, with `level` for all other targets unless it names a level for them.
+pub fn with_default_level(filter: &str, level: &str) -> String {
+    if filter.split(',').any(is_level) {
+        filter.to_owned()
+    } else {
+        format!("{level},{filter}")
+    }
+}
+
+fn is_level(directive: &str) -> bool {
+    !directive.is_empty() && directive.parse::<LevelFilter>().is_ok()
+}
