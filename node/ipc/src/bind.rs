@@ -1,32 +1,35 @@
 //! Puts the socket in its place without races.
 //!
-//! "What can be seen can be connected to; nothing is chmodded." Two locks come first: the data
-//! directory's and the socket's. The kernel drops both when the process dies, so nothing has to be
-//! cleaned by hand; the lock files stay. Then the socket is bound as `<socket>~` under a umask and
-//! renamed.
+//! Two locks come first: the data directory's and the socket's. The kernel drops both when the
+//! process dies, so nothing has to be cleaned by hand; the lock files stay. Then the socket is
+//! bound as `<socket>~`, gets its permissions, and is renamed. A visible socket accepts clients.
 
 use std::{
-    fs::{self, DirBuilder, File, OpenOptions},
-    io::{self, Read, Seek, Write},
+    fs::{self, DirBuilder, File, OpenOptions, Permissions},
+    io::{self, Read},
     os::unix::{
-        fs::{DirBuilderExt, FileTypeExt, MetadataExt, OpenOptionsExt, chown},
+        fs::{
+            DirBuilderExt, FileExt, FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown,
+        },
         net::UnixListener,
     },
     path::{Path, PathBuf},
-    sync::Mutex,
 };
 
 use rustix::{
-    fs::{FlockOperation, Mode, flock},
-    process::umask,
+    fs::{FlockOperation, flock},
+    process::{getegid, geteuid},
 };
+
+use crate::serve::Roles;
 
 /// For whom the socket is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Audience {
     /// The user alone: directory 0700, socket 0600.
     User,
-    /// A system service: directory 0750, socket 0660, both of this group (`opus`).
+    /// A system service: directory 0750, socket 0660, both of this group (`opus`). An access
+    /// control list gives the group `opus-admin` the same rights.
     System {
         /// The group's id.
         gid: u32,
@@ -39,7 +42,12 @@ pub struct Bound {
     /// Listens, in blocking mode.
     pub listener: UnixListener,
     path: PathBuf,
-    locks: [File; 2],
+    data_dir: PathBuf,
+    audience: Audience,
+    /// Device and inode of the socket's name.
+    inode: Option<(u64, u64)>,
+    data_lock: File,
+    socket_lock: File,
 }
 
 /// Why the socket was not bound. Other nodes are not disturbed.
@@ -79,7 +87,51 @@ pub enum BindError {
     },
 }
 
+impl Audience {
+    /// The audience of a service whose socket is in `directory`: the group `opus`, if the process
+    /// or the directory belongs to it, or the process is root's. Otherwise the user alone.
+    pub fn of_service(directory: &Path) -> Self {
+        let gid = Roles::app_gid();
+        let owns = |gid: &u32| {
+            geteuid().is_root()
+                || getegid().as_raw() == *gid
+                || directory.metadata().is_ok_and(|found| found.gid() == *gid)
+        };
+        gid.filter(owns)
+            .map_or(Self::User, |gid| Self::System { gid })
+    }
+}
+
 impl Bound {
+    /// Binds the socket again if its name has disappeared, with its directory and its lock.
+    /// Returns whether [`Bound::listener`] is a new one.
+    ///
+    /// Errors: [`BindError`], for example when another node has taken the name. Try again later.
+    pub fn restore(&mut self) -> Result<bool, BindError> {
+        // Fails while the data directory is missing, which does not concern the socket.
+        drop(keep_locked(
+            &mut self.data_lock,
+            &self.data_dir.join("lock"),
+        ));
+        let is_bound = self.has_name();
+        if !is_bound {
+            prepare(&self.path, self.audience)?;
+        }
+        let locked = keep_locked(&mut self.socket_lock, &beside(&self.path, ".lock"));
+        if is_bound {
+            return Ok(false);
+        }
+        locked?;
+        free(&self.path)?;
+        self.listener = listen(&self.path, self.audience)?;
+        self.inode = inode(&self.path);
+        Ok(true)
+    }
+
+    fn has_name(&self) -> bool {
+        self.inode.is_some() && inode(&self.path) == self.inode
+    }
+
     /// Where it listens.
     pub fn path(&self) -> &Path {
         &self.path
@@ -95,11 +147,12 @@ impl Bound {
 
 impl Drop for Bound {
     fn drop(&mut self) {
-        // Still under the lock: the name is ours.
-        if let Err(error) = fs::remove_file(&self.path) {
-            tracing::debug!(%error, path = %self.path.display(), "the socket's name was gone");
+        // Another node may have taken a name that had disappeared.
+        if self.has_name()
+            && let Err(error) = fs::remove_file(&self.path)
+        {
+            tracing::debug!(%error, path = %self.path.display(), "failed to remove the socket");
         }
-        let [_, _] = &self.locks;
     }
 }
 
@@ -109,23 +162,35 @@ impl Drop for Bound {
 pub fn bind(data_dir: &Path, socket: &Path, audience: Audience) -> Result<Bound, BindError> {
     directory(data_dir, 0o700, None)?;
     let data_lock = lock(&data_dir.join("lock"))?;
-    let parent = match socket.parent() {
-        Some(parent) if parent != Path::new("") => parent,
-        _ => Path::new("."),
-    };
-    match audience {
-        Audience::User => directory(parent, 0o700, None)?,
-        Audience::System { gid } => directory(parent, 0o750, Some(gid))?,
-    }
-    safe(parent)?;
+    prepare(socket, audience)?;
     let socket_lock = lock(&beside(socket, ".lock"))?;
     free(socket)?;
     let listener = listen(socket, audience)?;
     Ok(Bound {
         listener,
         path: socket.to_owned(),
-        locks: [data_lock, socket_lock],
+        data_dir: data_dir.to_owned(),
+        audience,
+        inode: inode(socket),
+        data_lock,
+        socket_lock,
     })
+}
+
+/// Creates the socket's directory, and checks that it is safe.
+fn prepare(socket: &Path, audience: Audience) -> Result<(), BindError> {
+    let parent = match socket.parent() {
+        Some(parent) if parent != Path::new("") => parent,
+        _ => Path::new("."),
+    };
+    match audience {
+        Audience::User => directory(parent, 0o700, None)?,
+        Audience::System { gid } => {
+            directory(parent, 0o750, Some(gid))?;
+            admit_admins(parent);
+        }
+    }
+    safe(parent)
 }
 
 fn listen(socket: &Path, audience: Audience) -> Result<UnixListener, BindError> {
@@ -136,14 +201,14 @@ fn listen(socket: &Path, audience: Audience) -> Result<UnixListener, BindError> 
         }
         _ => {}
     }
-    let (mask, gid) = match audience {
-        Audience::User => (0o177, None),
-        Audience::System { gid } => (0o117, Some(gid)),
-    };
-    let listener = under(mask, || UnixListener::bind(&hidden));
-    let listener = listener.map_err(failed("cannot bind", &hidden))?;
-    if let Some(gid) = gid {
-        chown(&hidden, None, Some(gid)).map_err(failed("cannot chown", &hidden))?;
+    // Until it has its mode, the umask applies, and roles refuse other users in any case.
+    let listener = UnixListener::bind(&hidden).map_err(failed("cannot bind", &hidden))?;
+    match audience {
+        Audience::User => permit(&hidden, 0o600, None)?,
+        Audience::System { gid } => {
+            permit(&hidden, 0o660, Some(gid))?;
+            admit_admins(&hidden);
+        }
     }
     fs::rename(&hidden, socket).map_err(failed("cannot rename to", socket))?;
     Ok(listener)
@@ -156,10 +221,50 @@ fn directory(path: &Path, mode: u32, gid: Option<u32>) -> Result<(), BindError> 
     }
     let created = DirBuilder::new().recursive(true).mode(mode).create(path);
     created.map_err(failed("cannot create", path))?;
-    if let Some(gid) = gid {
-        chown(path, None, Some(gid)).map_err(failed("cannot chown", path))?;
+    gid.map_or(Ok(()), |gid| permit(path, mode, Some(gid)))
+}
+
+/// Sets the mode regardless of the umask, and the group.
+fn permit(path: &Path, mode: u32, gid: Option<u32>) -> Result<(), BindError> {
+    // The service's system call filter forbids chown, even to the same group.
+    if gid.is_some() && gid != path.metadata().ok().map(|found| found.gid()) {
+        chown(path, None, gid).map_err(failed("cannot chown", path))?;
     }
-    Ok(())
+    fs::set_permissions(path, Permissions::from_mode(mode)).map_err(failed("cannot chmod", path))
+}
+
+/// Gives the group `opus-admin` the rights of the file's group. Where the file system has no
+/// access control lists, admins must be members of both groups.
+#[cfg(target_os = "linux")]
+fn admit_admins(path: &Path) {
+    use rustix::fs::{XattrFlags, setxattr};
+    let (Some(admins), Ok(metadata)) = (Roles::admin_gid(), path.metadata()) else {
+        return;
+    };
+    let rights = |shift: u32| u16::from((metadata.mode() >> shift).to_le_bytes()[0] & 0o7);
+    // Version 2, then tag, rights and id for the owner, the group, a named group, the mask and all
+    // others (linux/posix_acl_xattr.h).
+    let entries = [
+        (0x01_u16, rights(6), u32::MAX),
+        (0x04, rights(3), u32::MAX),
+        (0x08, rights(3), admins),
+        (0x10, rights(3), u32::MAX),
+        (0x20, rights(0), u32::MAX),
+    ];
+    let mut list = 2_u32.to_le_bytes().to_vec();
+    for (tag, rights, id) in entries {
+        list.extend(tag.to_le_bytes());
+        list.extend(rights.to_le_bytes());
+        list.extend(id.to_le_bytes());
+    }
+    if let Err(error) = setxattr(path, "system.posix_acl_access", &list, XattrFlags::empty()) {
+        tracing::debug!(%error, path = %path.display(), "failed to admit the group opus-admin");
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+fn admit_admins(_: &Path) {
+    tracing::debug!("members of opus-admin must also be members of opus");
 }
 
 /// Refuses a directory that others may write to, unless it is sticky.
@@ -194,7 +299,7 @@ fn lock(path: &Path) -> Result<File, BindError> {
         .create(true)
         .truncate(false)
         .mode(0o600);
-    let mut file = options.open(path).map_err(failed("cannot open", path))?;
+    let file = options.open(path).map_err(failed("cannot open", path))?;
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => {}
         Err(rustix::io::Errno::WOULDBLOCK) => {
@@ -206,28 +311,25 @@ fn lock(path: &Path) -> Result<File, BindError> {
         }
         Err(errno) => return Err(failed("cannot lock", path)(errno.into())),
     }
-    let mut note = || {
-        file.set_len(0)?;
-        file.rewind()?;
-        writeln!(file, "{}", std::process::id())
-    };
-    note().map_err(failed("cannot write", path))?;
+    // The note only improves another node's error message, so a full disk must not stop this one.
+    let note = format!("{}\n", std::process::id());
+    let noted = file.write_all_at(note.as_bytes(), 0);
+    drop(noted.and_then(|()| file.set_len(note.len() as u64)));
     Ok(file)
 }
 
-/// Runs `action` under a umask. The mask belongs to the whole process: one at a time.
-fn under<T>(mask: u32, action: impl FnOnce() -> T) -> T {
-    static MASK: Mutex<()> = Mutex::new(());
-    let _one_at_a_time = MASK.lock().expect("no holder of this lock panics");
-    #[cfg_attr(
-        target_os = "linux",
-        expect(clippy::useless_conversion, reason = "mode_t is narrower elsewhere")
-    )]
-    let mask = Mode::from_bits_truncate(mask.try_into().expect("three octal digits"));
-    let before = umask(mask);
-    let result = action();
-    umask(before);
-    result
+/// Takes the lock at `path` again if its file was deleted.
+fn keep_locked(held: &mut File, path: &Path) -> Result<(), BindError> {
+    let ours = held.metadata().ok().map(|it| (it.dev(), it.ino()));
+    if inode(path) != ours {
+        *held = lock(path)?;
+    }
+    Ok(())
+}
+
+fn inode(path: &Path) -> Option<(u64, u64)> {
+    let metadata = path.symlink_metadata().ok()?;
+    Some((metadata.dev(), metadata.ino()))
 }
 
 fn beside(socket: &Path, suffix: &str) -> PathBuf {
@@ -242,89 +344,4 @@ fn failed(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> BindErro
 }
 
 #[cfg(test)]
-mod tests {
-    use std::{os::unix::fs::PermissionsExt, os::unix::net::UnixStream};
-
-    use super::*;
-
-    fn bound(root: &Path, name: &str) -> Result<Bound, BindError> {
-        bind(&root.join(name), &root.join("run/n.sock"), Audience::User)
-    }
-
-    #[test]
-    fn a_bound_socket_is_the_users_alone_and_answers() {
-        let root = tempfile::tempdir().unwrap();
-        let bound = bound(root.path(), "d").unwrap();
-        let mode = |path: &Path| fs::metadata(path).unwrap().mode() & 0o777;
-        assert_eq!(mode(bound.path()), 0o600);
-        assert_eq!(mode(bound.path().parent().unwrap()), 0o700);
-        UnixStream::connect(bound.path()).unwrap();
-        assert!(!beside(bound.path(), "~").exists());
-    }
-
-    #[test]
-    fn a_second_node_learns_who_holds_the_data_directory() {
-        let root = tempfile::tempdir().unwrap();
-        let _first = bound(root.path(), "d").unwrap();
-        let other = root.path().join("other.sock");
-        let error = bind(&root.path().join("d"), &other, Audience::User).unwrap_err();
-        let BindError::Held { lock, pid } = &error else {
-            panic!("{error}");
-        };
-        assert_eq!(lock, &root.path().join("d/lock"));
-        assert_eq!(*pid, Some(std::process::id()));
-        assert!(error.to_string().contains(&std::process::id().to_string()));
-    }
-
-    #[test]
-    fn a_second_node_does_not_take_the_socket_of_a_living_one() {
-        let root = tempfile::tempdir().unwrap();
-        let first = bound(root.path(), "d").unwrap();
-        let error = bound(root.path(), "e").unwrap_err();
-        assert!(matches!(error, BindError::Held { .. }), "{error}");
-        UnixStream::connect(first.path()).unwrap();
-    }
-
-    #[test]
-    fn a_socket_left_by_a_killed_node_is_taken_over() {
-        let root = tempfile::tempdir().unwrap();
-        let path = root.path().join("run/n.sock");
-        fs::create_dir(root.path().join("run")).unwrap();
-        drop(UnixListener::bind(&path).unwrap());
-        drop(UnixListener::bind(beside(&path, "~")).unwrap());
-        assert!(path.exists() && UnixStream::connect(&path).is_err());
-        let bound = bound(root.path(), "d").unwrap();
-        UnixStream::connect(bound.path()).unwrap();
-    }
-
-    #[test]
-    fn the_name_goes_with_the_node_and_the_place_is_free_again() {
-        let root = tempfile::tempdir().unwrap();
-        let path = bound(root.path(), "d").unwrap().path().to_owned();
-        assert!(!path.exists());
-        bound(root.path(), "d").unwrap();
-    }
-
-    #[test]
-    fn a_directory_open_to_others_is_refused_unless_sticky() {
-        let root = tempfile::tempdir().unwrap();
-        let run = root.path().join("run");
-        fs::create_dir(&run).unwrap();
-        fs::set_permissions(&run, fs::Permissions::from_mode(0o777)).unwrap();
-        let error = bound(root.path(), "d").unwrap_err();
-        assert!(matches!(error, BindError::Exposed { .. }), "{error}");
-        fs::set_permissions(&run, fs::Permissions::from_mode(0o1777)).unwrap();
-        bound(root.path(), "d").unwrap();
-    }
-
-    #[test]
-    fn a_file_with_the_sockets_name_is_not_overwritten() {
-        let root = tempfile::tempdir().unwrap();
-        fs::create_dir(root.path().join("run")).unwrap();
-        let path = root.path().join("run/n.sock");
-        fs::write(&path, "mine").unwrap();
-        let error = bound(root.path(), "d").unwrap_err();
-        assert!(matches!(error, BindError::Occupied(_)), "{error}");
-        assert_eq!(fs::read_to_string(&path).unwrap(), "mine");
-    }
-}
+mod tests;

@@ -1,10 +1,10 @@
 //! Roles by kernel peer credentials.
 //!
 //! The node's own user, root and the group `opus-admin` are `admin`; the group `opus` is `app`.
-//! Groups are read from `/etc/group`, so members known to a directory service only are not seen;
-//! their primary group is, because the kernel tells it.
+//! A client is a member if its process has the group, or if `/etc/group` lists its user. The file
+//! is read for each client, so a new member needs no restart of the node.
 
-use std::{fs, path::Path};
+use std::fs;
 
 use super::{Barred, Peer};
 use crate::message::Role;
@@ -20,6 +20,13 @@ const GROUP_APP: &str = "opus";
 pub struct Roles {
     own_uid: u32,
     barred: Barred,
+    /// `None`: those of this machine, at the time of each request.
+    accounts: Option<Accounts>,
+}
+
+/// The contents of `/etc/passwd` and `/etc/group`.
+#[derive(Clone, Debug)]
+struct Accounts {
     passwd: String,
     group: String,
 }
@@ -30,17 +37,33 @@ impl Roles {
         Self {
             own_uid,
             barred: Barred::default(),
-            passwd: passwd.into(),
-            group: group.into(),
+            accounts: Some(Accounts {
+                passwd: passwd.into(),
+                group: group.into(),
+            }),
         }
     }
 
     /// This process's user and this machine's groups; a file that cannot be read has no members.
     #[cfg(unix)]
     pub fn of_this_machine() -> Self {
-        let read = |path: &str| fs::read_to_string(Path::new(path)).unwrap_or_default();
-        let own_uid = rustix::process::geteuid().as_raw();
-        Self::new(own_uid, read("/etc/passwd"), read("/etc/group"))
+        Self {
+            own_uid: rustix::process::geteuid().as_raw(),
+            barred: Barred::default(),
+            accounts: None,
+        }
+    }
+
+    /// This machine's id of the group `opus`.
+    #[cfg(unix)]
+    pub(crate) fn app_gid() -> Option<u32> {
+        Some(Accounts::of_this_machine().group(GROUP_APP)?.0)
+    }
+
+    /// This machine's id of the group `opus-admin`.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn admin_gid() -> Option<u32> {
+        Some(Accounts::of_this_machine().group(GROUP_ADMIN)?.0)
     }
 
     /// The same, but for processes that are nobody here, whatever their user.
@@ -54,12 +77,15 @@ impl Roles {
         if self.barred.holds(pid) {
             return None;
         }
-        let role = if uid == self.own_uid || uid == 0 || self.member(uid, gid, GROUP_ADMIN) {
+        let role = if uid == self.own_uid || uid == 0 {
             Role::Admin
-        } else if self.member(uid, gid, GROUP_APP) {
-            Role::App
+        } else if let Some(accounts) = &self.accounts {
+            accounts.role(uid, &[gid])?
         } else {
-            return None;
+            let status = pid.and_then(|pid| fs::read_to_string(format!("/proc/{pid}/status")).ok());
+            let mut gids = supplementary_groups(&status.unwrap_or_default(), uid);
+            gids.push(gid);
+            Accounts::of_this_machine().role(uid, &gids)?
         };
         Some(Peer {
             role,
@@ -68,19 +94,37 @@ impl Roles {
             scope: None,
         })
     }
+}
 
-    fn member(&self, uid: u32, gid: u32, group: &str) -> bool {
-        let line = |line: &&str| line.split(':').next() == Some(group);
-        let Some(line) = self.group.lines().find(line) else {
-            return false;
+impl Accounts {
+    /// A file that cannot be read has no entries.
+    fn of_this_machine() -> Self {
+        let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
+        Self {
+            passwd: read("/etc/passwd"),
+            group: read("/etc/group"),
+        }
+    }
+
+    /// The id of a group, and the names of its members, separated by commas.
+    fn group(&self, name: &str) -> Option<(u32, &str)> {
+        let is_group = |line: &&str| line.split(':').next() == Some(name);
+        let mut fields = self.group.lines().find(is_group)?.split(':').skip(2);
+        let id = fields.next()?.parse().ok()?;
+        Some((id, fields.next().unwrap_or_default()))
+    }
+
+    fn role(&self, uid: u32, gids: &[u32]) -> Option<Role> {
+        let user = self.user(uid);
+        let is_member = |group| {
+            self.group(group).is_some_and(|(id, members)| {
+                gids.contains(&id) || members.split(',').any(|member| Some(member) == user)
+            })
         };
-        let mut fields = line.split(':').skip(2);
-        let id = fields.next().and_then(|id| id.parse().ok());
-        let members = fields.next().unwrap_or_default();
-        id == Some(gid)
-            || self
-                .user(uid)
-                .is_some_and(|user| members.split(',').any(|member| member == user))
+        if is_member(GROUP_ADMIN) {
+            return Some(Role::Admin);
+        }
+        is_member(GROUP_APP).then_some(Role::App)
     }
 
     fn user(&self, uid: u32) -> Option<&str> {
@@ -90,6 +134,21 @@ impl Roles {
             let id: u32 = fields.nth(1)?.parse().ok()?;
             (id == uid).then_some(name)
         })
+    }
+}
+
+/// The groups in a process's `/proc/PID/status`. None unless the process has the effective user
+/// `uid`: the client may have exited, and its process id may be in use again.
+fn supplementary_groups(status: &str, uid: u32) -> Vec<u32> {
+    let numbers = |name: &str| -> Vec<u32> {
+        let line = status.lines().find_map(|line| line.strip_prefix(name));
+        let words = line.unwrap_or_default().split_whitespace();
+        words.filter_map(|word| word.parse().ok()).collect()
+    };
+    if numbers("Uid:").get(1) == Some(&uid) {
+        numbers("Groups:")
+    } else {
+        Vec::new()
     }
 }
 
@@ -116,6 +175,13 @@ mod tests {
         assert_eq!(role(0, 0), Some(Role::Admin));
         assert_eq!(role(1001, 1001), Some(Role::Admin));
         assert_eq!(role(1003, 90), Some(Role::Admin));
+    }
+
+    #[test]
+    fn groups_of_another_users_process_do_not_count() {
+        let status = "Name:\tx\nUid:\t7\t7\t7\t7\nGid:\t1\t1\t1\t1\nGroups:\t90 91 \n";
+        assert_eq!(supplementary_groups(status, 7), [90, 91]);
+        assert!(supplementary_groups(status, 8).is_empty());
     }
 
     #[test]
