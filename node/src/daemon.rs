@@ -1,13 +1,14 @@
 //! The process `opus-node run`: files, socket, log, signals around one [`runtime`](crate::runtime).
 //!
-//! Order of a start: log, signals, data directory and its lock, identity, boot count, socket,
-//! network. The socket answers before the node has found a peer. The first SIGTERM or Ctrl-C
+//! Order of a start: log, signals, data directory and its lock, identity, boot count, network,
+//! specs, socket. The socket answers before the node has found a peer. The first SIGTERM or Ctrl-C
 //! drains: clients get GOAWAY, the node leaves its overlays and hands its children over, and
 //! anchors are saved. A second signal ends the process at once. After `kill -9` at any moment, the
 //! next start reads all files.
 
 mod anchors;
 mod clock;
+mod files;
 mod fronts;
 mod greeting;
 mod listen;
@@ -15,41 +16,38 @@ mod log;
 mod metrics;
 mod parts;
 mod reach;
+mod socket;
 
 use std::{
-    path::Path,
     process::ExitCode,
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use opus_ipc::{
-    bind::{self, Audience, BindError},
+    bind::BindError,
     serve::{About, Roles, Server},
 };
 use tokio::signal::unix::{SignalKind, signal};
 
-use self::{anchors::Anchors, reach::Proven};
+use self::{anchors::Anchors, files::Files};
 use crate::{
     config::{Config, ConfigError},
-    identity::{self, Identity, IdentityError},
-    ledger::{self, Ledger},
+    identity::{Identity, IdentityError},
     net::transport,
-    programs::Programs,
-    runner::{self, Runner},
+    runner::Runner,
     runtime::{Handle, StartError},
-    service::{Caution, Facts, LogControl, NodeService},
+    service::{Facts, LogControl, NodeService},
     settings::Settings,
-    state::{StateDir, StateError, next_boot},
+    specs::Specs,
+    state::{StateDir, StateError},
+    systemd::Notifier,
 };
 
 pub use self::{
     listen::ListenError,
     log::{FilterHandle, start_log},
 };
-
-/// Longest wait for the last records of the ledger at the exit.
-const LEDGER_LIMIT: Duration = Duration::from_secs(2);
 
 /// The node does not run.
 #[derive(Debug, thiserror::Error)]
@@ -111,34 +109,28 @@ pub(crate) async fn run(
         .map_err(system("listen to signals"))?;
     let config = settings.current();
     let dir = StateDir::open(&config.data_dir)?;
-    let bound = bind::bind(dir.path(), &config.socket, Audience::User)?;
-    let (identity, fresh) = Identity::load_or_create(&dir.path().join(identity::FILE))?;
-    let mut cautions = Vec::new();
-    let boots = count_boot(&dir, fresh, &mut cautions)?;
-    let mut anchors = Anchors::load(dir.clone(), &mut cautions);
-    let mut proven = Proven::load(dir.clone());
-    let ledger = open_ledger(&dir, &identity, &config.network, &mut cautions);
-    let (runtime, handle) = parts::build(&config, &identity, boots, anchors.saved())?;
-    let runner = Runner::new(handle.clone(), runner_options(&config, dir.path()));
-    let facts = facts(&settings, &dir, &ledger, &runner, cautions, log);
+    let bound = socket::bind(&config)?;
+    let mut files = Files::open(&dir, &config)?;
+    let (identity, anchors) = (files.identity.clone(), files.anchors.saved());
+    let (runtime, handle) = parts::build(&config, &identity, files.boots, anchors)?;
+    files.hand_over(&dir, &handle).await;
+    let runner = Runner::new(handle.clone(), settings.clone(), dir.clone());
+    let specs = Specs::open(&dir, &config.network, &handle).await;
+    let facts = facts(&settings, &dir, &files, &runner, &specs, log);
     let service = NodeService::new(handle.clone(), facts);
     let (scraped, page) = metrics::start(&config, &service).await?;
     let fronts = fronts::open(&config, &handle).await?;
     let mut stop_asked = service.stop_asked();
     let about = about(&config, &identity);
-    hold_given(&handle, &dir).await;
     let components = runner.start(service.clone(), about.clone());
-    let server = Server::new(Arc::new(service), about);
-    let listener = bound.listener().map_err(system("listen on the socket"))?;
-    let accepting = server.clone();
+    let server = Server::new(Arc::new(service.clone()), about);
     let roles = Roles::of_this_machine().without(runner.barred().clone());
-    let acceptor = tokio::spawn(async move {
-        accepting.accept(listener, roles).await;
-    });
+    let accept = socket::serve(bound, server.clone(), roles, handle.clone())?;
     let mut node = tokio::spawn(runtime.run());
-    greeting::print(&config, &identity, fresh, page.as_deref());
-    let keeps = ledger.clone();
-    handle.order(move |core| core.keep_ledger(keeps));
+    specs.restore(&handle).await;
+    let acceptor = tokio::spawn(accept);
+    let mut notifier = Notifier::start(service, handle.clone());
+    greeting::print(&config, &identity, files.is_fresh, page.as_deref());
     let asked = tokio::select! {
         () = signals.next() => None,
         Ok(asked) = stop_asked.wait_for(Option::is_some) => *asked,
@@ -146,39 +138,41 @@ pub(crate) async fn run(
             let why = ended.err().map(|error| error.to_string());
             return Err(RunError::Ended(why.unwrap_or_else(|| "no handle left".to_owned())));
         }
-        () = anchors.keep(&handle) => None,
-        () = proven.keep(&handle) => None,
-        () = seal_epochs(&handle, &ledger) => None,
+        () = files.keep(&dir, &settings, &handle) => None,
         () = clock::follow(&handle, since_1970) => None,
     };
     let limit = asked.map_or(config.drain, |asked| asked.min(config.drain));
+    notifier.stopping(limit);
     drop(fronts);
     runner.stop();
     let drained = async {
-        tokio::join!(
-            drain(&handle, &server, &mut anchors, limit),
-            // Components that remain after the limit end with the node.
-            tokio::time::timeout(limit, components),
-        )
+        // Components that remain after the limit end with the node.
+        let components = tokio::time::timeout(limit, components);
+        let ((), _) = tokio::join!(
+            drain(&handle, &server, &mut files.anchors, limit),
+            components
+        );
+        tokio::join!(specs.flush(&handle), files.close());
     };
     tokio::select! {
-        _ = drained => close_ledger(&ledger).await,
+        () = drained => {}
         () = signals.next() => tracing::warn!("a second signal: ending at once"),
     }
-    acceptor.abort();
     scraped.abort();
     hangups.abort();
     node.abort();
-    drop(bound);
+    acceptor.abort();
+    // The task removes the socket when it ends.
+    drop(acceptor.await);
     Ok(ExitCode::SUCCESS)
 }
 
 fn facts(
     settings: &Settings,
     dir: &StateDir,
-    ledger: &Ledger,
+    files: &Files,
     runner: &Runner,
-    cautions: Vec<Caution>,
+    specs: &Specs,
     log: Option<Arc<dyn LogControl>>,
 ) -> Facts {
     let config = settings.current();
@@ -188,42 +182,14 @@ fn facts(
         socket: config.socket.clone(),
         data_dir: Some(dir.path().to_owned()),
         bootstrapped: !config.bootstrap.is_empty(),
-        ledger: Some(ledger.clone()),
+        ledger: Some(files.ledger.clone()),
         runner: Some(runner.clone()),
         settings: Some(settings.clone()),
         state: Some(dir.clone()),
-        specs: Some(crate::specs::Specs::default()),
+        specs: Some(specs.clone()),
         page: Arc::default(),
-        cautions,
+        cautions: files.cautions.clone(),
         log,
-    }
-}
-
-/// Loads the programs that users gave this node.
-async fn hold_given(handle: &Handle, dir: &StateDir) {
-    let given = Programs::below(dir.path());
-    if let Ok(given) = tokio::task::spawn_blocking(move || given.read()).await {
-        handle.order(move |core| given.into_iter().for_each(|program| core.hold(program)));
-    }
-}
-
-/// Has each epoch of the ledger sealed. Never ends.
-async fn seal_epochs(handle: &Handle, ledger: &Ledger) {
-    let mut written = ledger.ended();
-    while written.changed().await.is_ok() {
-        if let Some(ended) = *written.borrow_and_update() {
-            handle.order(move |core| core.close_epoch(ended));
-        }
-    }
-    std::future::pending::<()>().await;
-}
-
-fn runner_options(config: &Config, data_dir: &Path) -> runner::Options {
-    runner::Options {
-        data_dir: data_dir.to_owned(),
-        apps: config.apps.clone(),
-        slots: config.market.slots,
-        loopback: config.is_loopback_only(),
     }
 }
 
@@ -234,53 +200,6 @@ fn about(config: &Config, identity: &Identity) -> About {
         id: identity.node(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         network: config.network.clone(),
-    }
-}
-
-fn count_boot(dir: &StateDir, fresh: bool, cautions: &mut Vec<Caution>) -> Result<u32, StateError> {
-    let boots = next_boot(dir, fresh, since_1970().as_secs())?;
-    if boots.lost {
-        cautions.push(Caution {
-            name: "state",
-            cause: "the boot count was lost; it goes on from the clock".to_owned(),
-            fix: "nothing: sequences still rise, if the system's clock is right".to_owned(),
-        });
-    }
-    Ok(boots.count)
-}
-
-/// Opens the ledger. A damaged one continues, and is reported.
-fn open_ledger(
-    dir: &StateDir,
-    identity: &Identity,
-    network: &str,
-    cautions: &mut Vec<Caution>,
-) -> Ledger {
-    let (ledger, report) = Ledger::open(dir, identity.secret(), network);
-    if let Some(report) = report {
-        let fix = match &report {
-            ledger::Report::Damaged { aside, .. } => aside.as_ref().map_or_else(
-                || "free some space in the data directory".to_owned(),
-                |aside| format!("nothing; the damaged file is {}", aside.display()),
-            ),
-            ledger::Report::Closed(_) => {
-                "start the newer program, or move the file away".to_owned()
-            }
-        };
-        cautions.push(Caution {
-            name: "state",
-            cause: report.to_string(),
-            fix,
-        });
-    }
-    ledger
-}
-
-/// Waits for the last records, up to [`LEDGER_LIMIT`].
-async fn close_ledger(ledger: &Ledger) {
-    let flushed = tokio::time::timeout(LEDGER_LIMIT, ledger.flush()).await;
-    if flushed.is_err() {
-        tracing::warn!("the disk does not answer: the newest records of the ledger may be lost");
     }
 }
 

@@ -6,7 +6,7 @@
 use std::{
     fs::{self, File},
     io::{self, Read as _, Seek as _},
-    path::{Path, PathBuf},
+    path::PathBuf,
     time::SystemTime,
 };
 
@@ -14,10 +14,7 @@ use bytes::Bytes;
 use data_encoding::HEXLOWER;
 use opus_fetch::{Digest, ITEM_BYTES_MAX};
 
-use crate::state;
-
-/// Directory of the programs, below that of the node's state.
-const DIR: &str = "programs";
+use crate::state::{self, PROGRAMS_DIR, Priority, StateDir};
 
 /// Programs kept. Overflow: the one that was given longest ago goes.
 const PROGRAMS_MAX: usize = 32;
@@ -40,22 +37,32 @@ pub fn is_wasm(file: &mut File) -> io::Result<bool> {
 
 /// See the module.
 #[derive(Clone, Debug)]
-pub struct Programs(PathBuf);
+pub struct Programs(StateDir);
 
 impl Programs {
-    /// Those below the directory of a node's state.
-    pub fn below(data_dir: &Path) -> Self {
-        Self(data_dir.join(DIR))
+    /// The programs in a data directory.
+    pub fn below(dir: &StateDir) -> Self {
+        Self(dir.clone())
     }
 
-    /// Keeps one.
+    /// Stores a program. Older programs may be deleted for it.
+    ///
+    /// Errors: the disk fails or is full, or `limits.disk` leaves no room. Nothing was stored.
     pub fn keep(&self, program: &[u8]) -> io::Result<()> {
-        state::StateDir::open(&self.0).map_err(|error| error.error)?;
-        let name = HEXLOWER.encode(&Digest::of(program).0);
-        let fresh = self.0.join(format!("{name}.new"));
-        state::write(&fresh, program)?;
-        fs::rename(&fresh, self.0.join(name))?;
-        state::sync_dir(&self.0)?;
+        let dir = self.dir();
+        let path = dir.join(HEXLOWER.encode(&Digest::of(program).0));
+        if fs::read(&path).is_ok_and(|stored| stored == program) {
+            let given = SystemTime::UNIX_EPOCH + crate::daemon::since_1970();
+            return File::options().write(true).open(path)?.set_modified(given);
+        }
+        self.0.with_room(program.len(), Priority::Ordinary, || {
+            state::create_dir(&dir)?;
+            // A failed write leaves no partial file.
+            let fresh = tempfile::NamedTempFile::new_in(&dir)?;
+            state::write(fresh.path(), program)?;
+            fresh.persist(&path).map_err(|failed| failed.error)
+        })?;
+        state::sync_dir(&dir)?;
         self.make_room()
     }
 
@@ -81,8 +88,12 @@ impl Programs {
         old.map(|(path, _)| path).try_for_each(fs::remove_file)
     }
 
+    fn dir(&self) -> PathBuf {
+        self.0.path().join(PROGRAMS_DIR)
+    }
+
     fn paths(&self) -> io::Result<Vec<(PathBuf, SystemTime)>> {
-        let entries = fs::read_dir(&self.0)?;
+        let entries = fs::read_dir(self.dir())?;
         let dated = entries.map(|entry| {
             let entry = entry?;
             Ok((entry.path(), entry.metadata()?.modified()?))
@@ -98,7 +109,7 @@ mod tests {
     #[test]
     fn programs_are_there_again_and_damaged_ones_are_not() {
         let dir = tempfile::tempdir().unwrap();
-        let programs = Programs::below(dir.path());
+        let programs = Programs::below(&StateDir::open(dir.path()).unwrap());
         assert!(programs.read().is_empty());
         let of = |n: usize| [&MAGIC[..], &n.to_be_bytes()].concat();
         for n in 0..PROGRAMS_MAX + 2 {
@@ -106,7 +117,7 @@ mod tests {
         }
         assert_eq!(programs.read().len(), PROGRAMS_MAX);
         let last = HEXLOWER.encode(&Digest::of(&of(PROGRAMS_MAX + 1)).0);
-        fs::write(dir.path().join(DIR).join(last), "else").unwrap();
+        fs::write(programs.dir().join(last), "else").unwrap();
         assert_eq!(programs.read().len(), PROGRAMS_MAX - 1);
     }
 

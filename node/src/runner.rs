@@ -11,7 +11,7 @@
 //!
 //! What it does not do: bring native programs to the node.
 //!
-//! Source: Opus 2 (the site manager starts replicas); `docs/operations.md`, "Components".
+//! Source: Opus 2 (the site manager starts replicas); `docs/components.md`.
 
 #[cfg(target_os = "linux")]
 pub mod confine;
@@ -27,74 +27,63 @@ mod paced;
 mod place;
 mod ports;
 mod process;
+mod supervise;
 mod wanted;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     io,
     path::{Path, PathBuf},
-    process::Stdio,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     time::Duration,
 };
 
 use opus_core::{OverlayId, Time};
 use opus_ipc::serve::{About, Barred};
-use opus_site::spec::Component;
 use opus_swarm::Clock;
-use tokio::{
-    process::Command,
-    sync::{broadcast::error::RecvError, watch},
-    task::JoinHandle,
-    time::{MissedTickBehavior, interval},
-};
+use tokio::{sync::watch, task::JoinHandle};
 
 pub use self::logs::{Log, Told};
 use self::{
-    health::Health,
-    life::Life,
+    health::{Health, STABLE_AFTER},
     process::Spawner,
-    wanted::{Grant, Wanted},
+    supervise::Supervisor,
 };
 use crate::{
-    config::{Apps, Program, Run, Trusted},
     runtime::{Handle, Level},
     service::NodeService,
+    settings::Settings,
+    state::{COMPONENTS_DIR, StateDir},
 };
 
 /// Memory of its own that a component has for each slot, bytes.
 pub const MEMORY_PER_SLOT: u64 = 128 << 20;
 /// Its files, bytes.
 pub const DISK_PER_SLOT: u64 = 16 << 20;
-/// Its threads.
+/// Its threads, in addition to the main thread.
 pub const THREADS_PER_SLOT: u64 = 64;
+/// Default stack of a native component's threads, bytes. Stacks count as memory, so those of all
+/// threads take half of it. The usual 8 MiB would permit 15 threads.
+pub const STACK_BYTES: u64 = MEMORY_PER_SLOT / THREADS_PER_SLOT / 2;
 
-/// Directory of the components, below that of the node's state.
-const DIR: &str = "apps";
-
-/// The name of the program that runs WebAssembly.
-const HOST: &str = "opus-apphost";
+/// A component that failed this many times in a row keeps failing.
+const FAILURES_REPORTED: u64 = 2;
 
 /// WebAssembly is compiled at each start, for so long at most.
 const COMPILING: Duration = Duration::from_secs(90);
 
-/// Specs change without news of leases.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-
 /// Applications whose log is kept after their end. Overflow: one that has ended goes.
 const ENDED_MAX: usize = 64;
 
-/// What the runner must know of its node.
-#[derive(Clone, Debug, Default)]
-pub struct Options {
-    /// Where the node keeps its state.
-    pub data_dir: PathBuf,
-    /// What the operator approved.
-    pub apps: Apps,
-    /// Slots that the node offers.
-    pub slots: u32,
-    /// The node keeps to its own machine, and services do too.
-    pub loopback: bool,
+/// A component that has slots and keeps failing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Failing {
+    /// Consecutive failures.
+    pub count: u64,
+    /// Cause of the last failure.
+    pub cause: String,
+    /// Last line that the program printed, without control characters.
+    pub last_line: Option<String>,
 }
 
 /// What runs for applications at this node. Cheap to clone.
@@ -104,17 +93,17 @@ pub struct Runner(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     handle: Handle,
-    options: Options,
+    settings: Settings,
+    dir: StateDir,
+    /// Absolute path of the components' directory.
     root: PathBuf,
     barred: Barred,
-    spawner: Mutex<Option<Spawner>>,
-    /// Where the kernel's groups for components are made, if this node may.
-    groups: Option<PathBuf>,
+    spawner: OnceLock<Spawner>,
+    /// Parent of the components' control groups, if this node may create them.
+    groups: OnceLock<Option<PathBuf>>,
     apps: Mutex<BTreeMap<OverlayId, App>>,
-    /// Walls that this system lacks.
-    missing: Mutex<Vec<String>>,
-    /// What runs WebAssembly.
-    host: Mutex<Option<Program>>,
+    /// Features of the sandbox that this system lacks. `None`: no programs may run.
+    missing: Mutex<Option<Vec<String>>>,
     stop: watch::Sender<bool>,
 }
 
@@ -124,77 +113,39 @@ struct App {
     log: Arc<Log>,
     runs: bool,
     port: Option<u16>,
+    /// The port is on loopback because of a traffic limit.
+    is_behind_gateways: bool,
     health: Option<Health>,
-}
-
-/// A component's life, and what it may do.
-struct Tenant {
-    grant: watch::Sender<Option<Grant>>,
-    life: JoinHandle<()>,
+    /// When the running process started.
+    started: Option<Time>,
+    /// Number of consecutive failures, and the cause of the last one.
+    failures: Option<(u64, String)>,
 }
 
 impl Runner {
-    /// A runner that runs nothing yet.
-    pub fn new(handle: Handle, options: Options) -> Self {
-        // The component's directory is another one than the node's.
-        let root = std::path::absolute(&options.data_dir);
-        let root = root.unwrap_or_else(|_| options.data_dir.clone()).join(DIR);
-        let approves = options.apps.run == Run::Approved;
+    /// A runner that runs nothing yet. It follows `apps.*`, `market.*` and the limits in `settings`.
+    pub fn new(handle: Handle, settings: Settings, dir: StateDir) -> Self {
+        // A component has another working directory than the node.
+        let root = std::path::absolute(dir.path());
+        let root = root.unwrap_or_else(|_| dir.path().to_owned());
         Self(Arc::new(Inner {
             handle,
-            options,
-            root,
+            settings,
+            dir,
+            root: root.join(COMPONENTS_DIR),
             barred: Barred::default(),
-            spawner: Mutex::default(),
-            groups: approves.then(group::home).flatten(),
+            spawner: OnceLock::new(),
+            groups: OnceLock::new(),
             apps: Mutex::default(),
             missing: Mutex::default(),
-            host: Mutex::default(),
             stop: watch::channel(false).0,
         }))
     }
 
-    /// Runs components from now on, if the operator approved any. What a node that was killed left
-    /// behind goes first. The task ends after [`Runner::stop`], when no component is left.
+    /// Removes the files that a killed node left, and runs the components that the owner approves.
+    /// The task ends after [`Runner::stop`], when no component is left.
     pub fn start(&self, service: NodeService, about: About) -> JoinHandle<()> {
-        let runner = self.clone();
-        tokio::spawn(async move {
-            if let Err(error) = place::remove(runner.root()) {
-                runner.tell(format!("files of the last run are left: {error}"));
-            }
-            let mut apps = runner.0.options.apps.clone();
-            runner.serve_as(&apps);
-            if apps.run != Run::Approved {
-                return;
-            }
-            match Spawner::start(runner.0.barred.clone()) {
-                Ok(spawner) => *lock(&runner.0.spawner) = Some(spawner),
-                Err(error) => {
-                    (apps.run, apps.wasm) = (Run::Relay, Trusted::Nobody);
-                    runner.serve_as(&apps);
-                    return runner.tell(format!("no component can start: {error}"));
-                }
-            }
-            let mut missing = probe().await;
-            if runner.0.options.apps.wasm != Trusted::Nobody {
-                match find_host(runner.0.options.apps.host.clone()).await {
-                    Ok(host) => *lock(&runner.0.host) = Some(host),
-                    Err(why) => {
-                        missing.push(why);
-                        apps.wasm = Trusted::Nobody;
-                        runner.serve_as(&apps);
-                    }
-                }
-            }
-            *lock(&runner.0.missing) = missing;
-            runner.supervise(&service, &about).await;
-        })
-    }
-
-    /// Slots of this node are for what runs here.
-    fn serve_as(&self, apps: &Apps) {
-        let apps = apps.clone();
-        self.0.handle.order(move |core| core.serve_as(apps));
+        tokio::spawn(Supervisor::new(self.clone(), service, about).run())
     }
 
     /// Ends all components, each with its notice.
@@ -221,6 +172,27 @@ impl Runner {
             .collect()
     }
 
+    /// Whether clients on other machines reach an application's component only through gateways.
+    /// Its port must not be advertised then.
+    pub fn is_behind_gateways(&self, app: OverlayId) -> bool {
+        self.apps()
+            .get(&app)
+            .is_some_and(|it| it.is_behind_gateways)
+    }
+
+    /// The failures of an application's component, if it has slots here and keeps failing.
+    pub fn failing(&self, app: OverlayId) -> Option<Failing> {
+        let now = self.now();
+        let apps = self.apps();
+        let app = apps.get(&app)?;
+        let (count, cause) = app.failures.clone()?;
+        (count >= FAILURES_REPORTED && !app.is_stable(now)).then(|| Failing {
+            count,
+            cause,
+            last_line: app.log.last_output(),
+        })
+    }
+
     /// The component says that it is well, and will again after `period`. One that falls silent
     /// after that starts again.
     pub fn reported(&self, app: OverlayId, period: Duration) {
@@ -234,93 +206,7 @@ impl Runner {
 
     /// Walls between components and this system that it lacks, each in a sentence.
     pub fn missing(&self) -> Option<Vec<String>> {
-        (self.0.options.apps.run == Run::Approved).then(|| lock(&self.0.missing).clone())
-    }
-
-    async fn supervise(&self, service: &NodeService, about: &About) {
-        let Ok(mut news) = self.0.handle.ask(|core| core.watch_leases()).await else {
-            return;
-        };
-        let mut stop = self.0.stop.subscribe();
-        let mut look = interval(LOOK_INTERVAL);
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut tenants = BTreeMap::new();
-        let mut refused = BTreeSet::new();
-        loop {
-            tokio::select! {
-                _ = look.tick() => {}
-                heard = news.recv() => if matches!(heard, Err(RecvError::Closed)) { break },
-                _ = stop.wait_for(|stop| *stop) => break,
-            }
-            let Ok(wanted) = self.0.handle.ask(wanted::read).await else {
-                break;
-            };
-            self.tell_refused(&wanted, &mut refused);
-            self.settle(&mut tenants, wanted, service, about);
-        }
-        for tenant in tenants.values() {
-            tenant.grant.send_replace(None);
-        }
-        for tenant in tenants.into_values() {
-            // One that panicked has ended too.
-            drop(tenant.life.await);
-        }
-    }
-
-    /// Tells once of each application whose program nobody approved.
-    fn tell_refused(&self, wanted: &[Wanted], refused: &mut BTreeSet<OverlayId>) {
-        let now = wanted.iter().filter(|app| self.grant(app).is_none());
-        for app in now.clone().filter(|app| !refused.contains(&app.overlay)) {
-            let Some(Component::Native(digest) | Component::Wasm(digest)) = app.components.first()
-            else {
-                continue;
-            };
-            let digest = data_encoding::HEXLOWER.encode(digest);
-            let app = &app.app;
-            self.tell(format!(
-                "{app} has slots, but its program {digest} is not approved here"
-            ));
-        }
-        *refused = now.map(|app| app.overlay).collect();
-    }
-
-    fn grant(&self, app: &Wanted) -> Option<Grant> {
-        app.grant(&self.0.options.apps, lock(&self.0.host).as_ref())
-    }
-
-    /// Gives each component what it may do now, and starts those that are new.
-    fn settle(
-        &self,
-        tenants: &mut BTreeMap<OverlayId, Tenant>,
-        wanted: Vec<Wanted>,
-        service: &NodeService,
-        about: &About,
-    ) {
-        let mut grants: BTreeMap<_, _> = wanted
-            .into_iter()
-            .filter_map(|app| Some((app.overlay, (self.grant(&app)?, app))))
-            .collect();
-        tenants.retain(|_, tenant| !tenant.life.is_finished());
-        for (overlay, tenant) in tenants.iter() {
-            let grant = grants.remove(overlay).map(|(grant, _)| grant);
-            tenant.grant.send_if_modified(|before| {
-                let changes = *before != grant;
-                *before = grant;
-                changes
-            });
-        }
-        for (overlay, (grant, app)) in grants {
-            let life = Life {
-                runner: self.clone(),
-                log: self.enter(overlay),
-                app,
-                service: service.clone(),
-                about: about.clone(),
-            };
-            let (grant, granted) = watch::channel(Some(grant));
-            let life = tokio::spawn(life.live(granted));
-            tenants.insert(overlay, Tenant { grant, life });
-        }
+        lock(&self.0.missing).clone()
     }
 
     /// The log of an application that begins to run, perhaps again.
@@ -341,12 +227,23 @@ impl Runner {
     fn leave(&self, overlay: OverlayId) {
         if let Some(app) = self.apps().get_mut(&overlay) {
             (app.runs, app.port, app.health) = (false, None, None);
+            (app.started, app.failures) = (None, None);
         }
     }
 
-    fn set_port(&self, overlay: OverlayId, port: u16) {
+    /// Records a failure of the application's component.
+    fn fail(&self, overlay: OverlayId, cause: &str) {
+        let now = self.now();
         if let Some(app) = self.apps().get_mut(&overlay) {
-            app.port = Some(port);
+            let before = app.failures.take().filter(|_| !app.is_stable(now));
+            let count = before.map_or(0, |(count, _)| count) + 1;
+            (app.started, app.failures) = (None, Some((count, cause.to_owned())));
+        }
+    }
+
+    fn set_port(&self, overlay: OverlayId, port: u16, is_behind_gateways: bool) {
+        if let Some(app) = self.apps().get_mut(&overlay) {
+            (app.port, app.is_behind_gateways) = (Some(port), is_behind_gateways);
         }
     }
 
@@ -354,9 +251,12 @@ impl Runner {
     fn begin(&self, overlay: OverlayId, compiles: bool) {
         // A slot is a slice of a core, and it has to do for that first.
         let longer = if compiles { COMPILING } else { Duration::ZERO };
-        let ready = self.now() + longer;
+        let now = self.now();
         if let Some(app) = self.apps().get_mut(&overlay) {
-            app.health = Some(Health::new(ready));
+            if app.is_stable(now) {
+                app.failures = None;
+            }
+            (app.health, app.started) = (Some(Health::new(now + longer)), Some(now));
         }
     }
 
@@ -372,15 +272,11 @@ impl Runner {
     }
 
     fn groups(&self) -> Option<&Path> {
-        self.0.groups.as_deref()
+        self.0.groups.get()?.as_deref()
     }
 
-    fn options(&self) -> &Options {
-        &self.0.options
-    }
-
-    fn spawner(&self) -> io::Result<Spawner> {
-        let spawner = lock(&self.0.spawner).clone();
+    fn spawner(&self) -> io::Result<&Spawner> {
+        let spawner = self.0.spawner.get();
         spawner.ok_or_else(|| io::Error::other("the runner has not started"))
     }
 
@@ -401,53 +297,14 @@ impl Runner {
     }
 }
 
+impl App {
+    fn is_stable(&self, now: Time) -> bool {
+        self.started.is_some_and(|at| now - at >= STABLE_AFTER)
+    }
+}
+
 fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
     of.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Which walls this system lacks: a process tries them on.
-async fn probe() -> Vec<String> {
-    let mut command = Command::new("/proc/self/exe");
-    command.args(["component", "--probe"]).env_clear();
-    command.stdin(Stdio::null()).kill_on_drop(true);
-    match command.output().await {
-        Ok(output) if output.status.success() => {
-            let text = String::from_utf8_lossy(&output.stdout);
-            text.lines().map(str::to_owned).collect()
-        }
-        Ok(output) => vec![String::from_utf8_lossy(&output.stderr).trim().to_owned()],
-        Err(error) => vec![format!("components cannot be started: {error}")],
-    }
-}
-
-/// The program that runs WebAssembly: `named`, or the one beside this program.
-async fn find_host(named: Option<PathBuf>) -> Result<Program, String> {
-    let path = match named {
-        Some(path) => path,
-        None => std::env::current_exe()
-            .map_err(|error| format!("no WebAssembly runs: {error}"))?
-            .with_file_name(HOST),
-    };
-    let read = {
-        let path = path.clone();
-        move || digest(&std::fs::File::open(path)?)
-    };
-    let digest = tokio::task::spawn_blocking(read).await;
-    let digest = digest.unwrap_or_else(|error| Err(io::Error::other(error)));
-    match digest {
-        Ok(digest) => Ok(Program {
-            path,
-            digest,
-            owners: Vec::new(),
-            args: Vec::new(),
-        }),
-        Err(error) => {
-            let path = path.display();
-            Err(format!(
-                "no WebAssembly runs, as {path} cannot be read: {error}; set apps.host"
-            ))
-        }
-    }
 }
 
 /// BLAKE3 of what is in a file.

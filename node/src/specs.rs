@@ -1,14 +1,174 @@
-//! The signed specs that a node stores.
+//! The signed specs that a node stores, so that applications survive a restart of all nodes.
+//!
+//! The site manager's directory is the truth. Twice a second, the node compares it with the journal
+//! `specs` and appends the difference. Retired specs stay, or an old version could return. A spec
+//! includes its grant. Root notes are not stored: a root lives only as long as its source, and the
+//! boot count makes its next epoch higher.
 
-use std::collections::BTreeSet;
+mod file;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use opus_core::OverlayId;
+use tokio::time::{MissedTickBehavior, interval, timeout};
+
+use self::file::{Known, SpecFile};
+use crate::{
+    runtime::{Core, Handle, Level, Stopped},
+    state::StateDir,
+};
+
+/// Time between two comparisons with the directory.
+const STORE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Longest wait for the disk before a deployment is confirmed, or the node exits.
+const FLUSH_LIMIT: Duration = Duration::from_secs(2);
+
+/// Specs restored in one turn of the node's loop. Each costs a signature check.
+const RESTORE_BATCH: usize = 64;
+
+/// Owners remembered as local. Overflow: owners without a known spec are forgotten.
+const OWNERS_MAX: usize = 1_024;
 
 /// The stored specs. Cheap to clone.
-#[derive(Clone, Debug, Default)]
-pub struct Specs {}
+#[derive(Clone, Debug)]
+pub struct Specs(Arc<Inner>);
+
+#[derive(Debug, Default)]
+struct Inner {
+    /// Signed specs from the file that the node has not received yet.
+    unrestored: Mutex<Vec<Vec<u8>>>,
+    /// `None`: the file is unreadable or of a newer release, and is left alone.
+    file: Option<Arc<tokio::sync::Mutex<SpecFile>>>,
+    local_owners: Mutex<BTreeSet<[u8; 32]>>,
+    trouble: Mutex<Option<Trouble>>,
+}
+
+/// Why some specs are not on disk.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Trouble {
+    /// What happened.
+    pub cause: String,
+    /// The remedy.
+    pub fix: &'static str,
+}
 
 impl Specs {
+    /// Reads the journal. A damaged journal is reported as an event, and its intact records stay
+    /// in force. A journal that cannot be read is left alone, see [`Specs::trouble`].
+    pub async fn open(dir: &StateDir, network: &str, handle: &Handle) -> Self {
+        let (dir, network) = (dir.clone(), network.to_owned());
+        let opened = tokio::task::spawn_blocking(move || SpecFile::open(&dir, &network)).await;
+        let mut inner = Inner::default();
+        match opened.expect("reading the journal does not panic") {
+            Ok((file, contents)) => {
+                if let Some(damage) = contents.damage {
+                    handle.tellers().tell(Level::Warn, "state", damage);
+                }
+                inner.unrestored = Mutex::new(contents.specs);
+                inner.local_owners = Mutex::new(file.owners().clone());
+                inner.file = Some(Arc::new(tokio::sync::Mutex::new(file)));
+            }
+            Err(trouble) => inner.trouble = Mutex::new(Some(trouble)),
+        }
+        Self(Arc::new(inner))
+    }
+
+    /// Passes the stored specs to the node, whose loop must be running. From then on, a task
+    /// stores each spec that the node learns, until the loop ends.
+    pub async fn restore(&self, handle: &Handle) {
+        let specs = std::mem::take(&mut *lock(&self.0.unrestored));
+        for batch in specs.chunks(RESTORE_BATCH) {
+            let batch = batch.to_vec();
+            // The site manager refuses specs beyond `limits.apps`, which needs no reply.
+            let deploy = |core: &mut Core| {
+                for signed in batch {
+                    drop(core.deploy(signed, false));
+                }
+            };
+            if handle.ask(deploy).await.is_err() {
+                return;
+            }
+        }
+        let (specs, handle) = (self.clone(), handle.clone());
+        tokio::spawn(async move {
+            let mut ticks = interval(STORE_INTERVAL);
+            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            while specs.store(&handle).await.is_ok() {
+                ticks.tick().await;
+            }
+        });
+    }
+
+    /// Records a deployment through this node's socket, and waits until it is on disk.
+    pub async fn deployed_here(&self, owner: [u8; 32], handle: &Handle) {
+        lock(&self.0.local_owners).insert(owner);
+        self.flush(handle).await;
+    }
+
+    /// Stores all known specs now. Waits at most 2 s; [`Specs::trouble`] reports a failure.
+    pub async fn flush(&self, handle: &Handle) {
+        drop(timeout(FLUSH_LIMIT, self.store(handle)).await);
+    }
+
     /// Public keys of the owners whose specs were deployed through this node's socket.
     pub fn local_owners(&self) -> BTreeSet<[u8; 32]> {
-        BTreeSet::new()
+        lock(&self.0.local_owners).clone()
     }
+
+    /// Why some specs are not on disk; `None` if all are.
+    pub fn trouble(&self) -> Option<Trouble> {
+        lock(&self.0.trouble).clone()
+    }
+
+    async fn store(&self, handle: &Handle) -> Result<(), Stopped> {
+        let Some(file) = &self.0.file else {
+            return Ok(());
+        };
+        let mut file = Arc::clone(file).lock_owned().await;
+        let known = handle.ask(known).await?;
+        let owners = self.bounded_owners(&known);
+        let plan = file.plan(known, owners);
+        let mut trouble = plan.trouble();
+        if !plan.is_empty() {
+            let wanted = plan.overlays();
+            let signed = handle.ask(move |core| signed(core, &wanted)).await?;
+            let written = tokio::task::spawn_blocking(move || file.write(&plan, &signed)).await;
+            trouble = written.map_err(|_| Stopped)?.err().or(trouble);
+        }
+        let before = std::mem::replace(&mut *lock(&self.0.trouble), trouble.clone());
+        if let (None, Some(trouble)) = (before, trouble) {
+            handle.tellers().tell(Level::Warn, "state", trouble.cause);
+        }
+        Ok(())
+    }
+
+    fn bounded_owners(&self, known: &[Known]) -> BTreeSet<[u8; 32]> {
+        let mut owners = lock(&self.0.local_owners);
+        if owners.len() > OWNERS_MAX {
+            let active: BTreeSet<_> = known.iter().map(|spec| spec.owner).collect();
+            owners.retain(|owner| active.contains(owner));
+        }
+        owners.clone()
+    }
+}
+
+fn known(core: &mut Core) -> Vec<Known> {
+    core.site().apps().map(|row| Known::of(row.app)).collect()
+}
+
+/// Version and signed bytes of the specs of these overlays.
+fn signed(core: &Core, wanted: &BTreeSet<OverlayId>) -> BTreeMap<OverlayId, (u64, Vec<u8>)> {
+    let apps = core.site().apps().map(|row| row.app);
+    apps.filter(|app| wanted.contains(&app.overlay))
+        .map(|app| (app.overlay, (app.spec.version, app.signed.encode())))
+        .collect()
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -6,33 +6,64 @@
 //! `corrupt/` and the previous copy is taken, if there is one; a newer version is left alone.
 //!
 //! A file that is appended to is a [`Journal`]: one envelope after another.
+//!
+//! Every write requests space first, see [`StateDir::enforce`]. All methods that touch the disk
+//! block.
 
 mod boots;
 mod envelope;
 mod journal;
+mod probe;
+mod space;
 #[cfg(test)]
 mod tests;
 
 use std::{
+    collections::BTreeSet,
     fs::{self, DirBuilder, File, OpenOptions},
     io::{self, Read, Write},
     os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::{Path, PathBuf},
+    sync::{Arc, atomic::AtomicU32},
 };
 
+pub(crate) use self::space::size;
+use self::space::{BLOCK_BYTES, Space};
 pub use self::{
     boots::{BOOTS_MAX, Boots, next_boot},
     envelope::{Damage, Kind},
     journal::{Frames, Journal},
+    space::Priority,
 };
+
+/// Directory of stored programs, below the data directory.
+pub const PROGRAMS_DIR: &str = "programs";
+
+/// Directory of running components, below the data directory.
+pub const COMPONENTS_DIR: &str = "apps";
+
+/// Directory of damaged files, below the data directory.
+const CORRUPT_DIR: &str = "corrupt";
+
+/// Attempts of one write on a full disk. Another program may take the released blocks first.
+const ATTEMPTS_MAX: u32 = 4;
 
 /// Names tried in `corrupt/` before the oldest damaged file is replaced.
 const CORRUPT_MAX: u32 = 16;
 
-/// A directory of state files, readable by its owner only.
+/// A directory of state files, readable by its owner only. Clones share one account of space.
 #[derive(Clone, Debug)]
 pub struct StateDir {
     path: PathBuf,
+    shared: Arc<Shared>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    space: Space,
+    probes_running: AtomicU32,
+    /// Consecutive probes that succeeded.
+    probes_passed: AtomicU32,
 }
 
 /// What was found.
@@ -72,10 +103,15 @@ impl StateDir {
     ///
     /// Errors: [`StateError`].
     pub fn open(path: &Path) -> Result<Self, StateError> {
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
-        made.map_err(failed("make", path))?;
+        create_dir(path).map_err(failed("create", path))?;
+        let shared = Shared {
+            space: Space::new(path),
+            probes_running: AtomicU32::new(0),
+            probes_passed: AtomicU32::new(0),
+        };
         Ok(Self {
             path: path.to_owned(),
+            shared: Arc::new(shared),
         })
     }
 
@@ -86,7 +122,49 @@ impl StateDir {
 
     /// Bytes of all files below the directory, at most a few seconds old. Never touches the disk.
     pub fn used_bytes(&self) -> u64 {
-        0
+        self.shared.space.used_bytes()
+    }
+
+    /// The limit in force, bytes. `u64::MAX` before the first call of [`StateDir::enforce`].
+    pub fn limit_bytes(&self) -> u64 {
+        self.shared.space.limit_bytes()
+    }
+
+    /// Keeps the directory within `limit_bytes`: measures it, deletes expendable files above the
+    /// limit, and allocates the reserve. Call it every few seconds, under the directory's lock.
+    pub fn enforce(&self, limit_bytes: u64) {
+        self.shared.space.enforce(limit_bytes);
+    }
+
+    /// Sets space aside for the files of all components, in place of the previous claim. Returns
+    /// the bytes that they may use, at most `wanted_bytes` and half of the limit.
+    ///
+    /// `running`: names of the files in [`PROGRAMS_DIR`] that components are running.
+    pub fn claim_for_components(&self, wanted_bytes: u64, running: BTreeSet<String>) -> u64 {
+        self.shared.space.claim(wanted_bytes, running)
+    }
+
+    /// Runs `write`, which adds at most `bytes` to the directory. On a full disk, it runs again
+    /// with space from the reserve, as far as `priority` permits.
+    ///
+    /// Errors: those of `write`, or [`io::ErrorKind::QuotaExceeded`] if the limit leaves no room.
+    pub fn with_room<T>(
+        &self,
+        bytes: usize,
+        priority: Priority,
+        mut write: impl FnMut() -> io::Result<T>,
+    ) -> io::Result<T> {
+        let space = &self.shared.space;
+        // One more block for a directory entry.
+        let bytes = bytes as u64 + BLOCK_BYTES;
+        let _room = space.request(bytes, priority)?;
+        for _ in 1..ATTEMPTS_MAX {
+            match write() {
+                Err(error) if is_full(&error) && space.release(bytes, priority) => {}
+                done => return done,
+            }
+        }
+        write()
     }
 
     /// Reads the file of this kind; see [`Loaded`].
@@ -115,27 +193,64 @@ impl StateDir {
         }
     }
 
-    /// Replaces the file of this kind; the content from before becomes the previous copy.
+    /// Replaces the file of this kind; the old content becomes the previous copy. Uses the reserve
+    /// if the disk is full or the limit is reached.
     ///
-    /// Errors: [`StateError`]; the content from before is in force.
+    /// Errors: [`StateError`]; the old content is in force.
     ///
     /// # Panics
     /// If the payload is longer than its kind allows: a defect of the caller.
     pub fn save(&self, kind: &Kind, payload: &[u8]) -> Result<(), StateError> {
+        let path = self.path.join(kind.name);
         let previous = self.path.join(format!("{}.previous", kind.name));
-        self.install(kind, &kind.seal(payload), &previous)
+        let fresh = self.path.join(format!("{}.new", kind.name));
+        let bytes = kind.seal(payload);
+        let written = self.with_room(bytes.len(), Priority::Vital, || {
+            match write(&fresh, &bytes) {
+                // Overwriting the previous copy takes no new blocks, so regular saves on a full
+                // disk do not use up the reserve.
+                Err(error) if is_full(&error) && path.exists() && previous.exists() => {
+                    fs::rename(&previous, &fresh)?;
+                    write(&fresh, &bytes)
+                }
+                written => written,
+            }
+        });
+        written.map_err(discard(&fresh))?;
+        self.swap(kind.name, Some(&previous))
     }
 
-    /// Puts a new file in the place of that of this kind, which becomes `old`.
-    fn install(&self, kind: &Kind, bytes: &[u8], old: &Path) -> Result<(), StateError> {
-        let path = self.path.join(kind.name);
-        let fresh = self.path.join(format!("{}.new", kind.name));
-        write(&fresh, bytes).map_err(failed("write", &fresh))?;
-        match fs::rename(&path, old) {
-            Ok(()) => {}
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(failed("keep", &path)(error)),
+    /// Replaces the plain file `name` (mode 0600) atomically. Uses the reserve if the disk is full
+    /// or the limit is reached.
+    ///
+    /// Errors: [`StateError`]; the old content is in force.
+    pub fn replace(&self, name: &str, bytes: &[u8]) -> Result<(), StateError> {
+        self.install(name, bytes, None, Priority::Vital)
+    }
+
+    /// Puts a new file in the place of `name`. The replaced file moves to `old`, or is deleted.
+    fn install(
+        &self,
+        name: &str,
+        bytes: &[u8],
+        old: Option<&Path>,
+        priority: Priority,
+    ) -> Result<(), StateError> {
+        let fresh = self.path.join(format!("{name}.new"));
+        let written = self.with_room(bytes.len(), priority, || write(&fresh, bytes));
+        written.map_err(discard(&fresh))?;
+        self.swap(name, old)
+    }
+
+    /// Renames `name.new` to `name`.
+    fn swap(&self, name: &str, old: Option<&Path>) -> Result<(), StateError> {
+        let path = self.path.join(name);
+        if let Some(Err(error)) = old.map(|old| fs::rename(&path, old))
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            return Err(failed("keep", &path)(error));
         }
+        let fresh = self.path.join(format!("{name}.new"));
         fs::rename(&fresh, &path).map_err(failed("replace", &path))?;
         sync_dir(&self.path).map_err(failed("sync", &self.path))
     }
@@ -148,24 +263,45 @@ impl StateDir {
 
     /// A name in `corrupt/` for a damaged file, beside earlier ones.
     fn aside(&self, kind: &Kind) -> Result<PathBuf, StateError> {
-        let corrupt = Self::open(&self.path.join("corrupt"))?.path;
+        let corrupt = self.path.join(CORRUPT_DIR);
+        let created = self.with_room(0, Priority::Vital, || create_dir(&corrupt));
+        created.map_err(failed("create", &corrupt))?;
         let named = |n: u32| corrupt.join(format!("{}.{n}", kind.name));
         let free = (1..CORRUPT_MAX).map(named).find(|name| !name.exists());
         Ok(free.unwrap_or_else(|| named(CORRUPT_MAX)))
     }
 }
 
-/// Writes a new file of mode 0600 and syncs it.
+/// Creates a directory of mode 0700 with its parents, unless it exists.
+pub(crate) fn create_dir(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
+}
+
+/// Writes a file of mode 0600 and syncs it. An existing file keeps its blocks.
 pub(crate) fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut options = OpenOptions::new();
     let mut file = options
         .write(true)
         .create(true)
-        .truncate(true)
+        .truncate(false)
         .mode(0o600)
         .open(path)?;
     file.write_all(bytes)?;
+    file.set_len(bytes.len() as u64)?;
     file.sync_all()
+}
+
+/// Whether an error reports a full disk or an exhausted quota.
+pub(crate) fn is_full(error: &io::Error) -> bool {
+    [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded].contains(&error.kind())
+}
+
+/// The error of a failed write. Deletes the partial file, which would hold on to scarce space.
+fn discard(fresh: &Path) -> impl FnOnce(io::Error) -> StateError {
+    move |error| {
+        drop(fs::remove_file(fresh));
+        failed("write", fresh)(error)
+    }
 }
 
 /// Makes renames in a directory last.

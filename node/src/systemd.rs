@@ -1,1 +1,88 @@
-//! The node as a service of systemd.
+//! The node as a service of systemd: its unit, its notifications, and its memory ceiling.
+
+mod notify;
+mod unit;
+
+use std::{fs, path::Path};
+
+pub use self::{
+    notify::Notifier,
+    unit::{SYSUSERS, Unit, UnitError},
+};
+use crate::{
+    config::{Config, Run},
+    runner::MEMORY_PER_SLOT,
+};
+
+/// Name of the unit.
+pub const UNIT: &str = "opus-node.service";
+
+/// Which instance of systemd runs the node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// The system's, as the user `opus`.
+    System,
+    /// A user's own.
+    User,
+}
+
+/// The memory at which the kernel kills the service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ceiling {
+    /// `MemoryMax` of the unit, bytes.
+    pub bytes: u64,
+    /// Where the unit is installed.
+    pub scope: Scope,
+}
+
+/// Memory that the node and all its components may use, bytes. They share the unit's ceiling.
+pub fn memory_bytes(config: &Config) -> u64 {
+    let slots = match config.apps.run {
+        Run::Approved => u64::from(config.market.slots),
+        Run::Relay | Run::Off => 0,
+    };
+    let components = slots * MEMORY_PER_SLOT;
+    config.limits.memory_bytes.saturating_add(components)
+}
+
+/// The ceiling of this process. `None`: it does not run in the node's unit, or that has none.
+pub fn memory_ceiling() -> Option<Ceiling> {
+    let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
+    ceiling(&groups, Path::new("/sys/fs/cgroup"))
+}
+
+/// `groups`: the content of `/proc/PID/cgroup`. `root`: where control groups are mounted.
+fn ceiling(groups: &str, root: &Path) -> Option<Ceiling> {
+    let own = Path::new(groups.lines().find_map(|line| line.strip_prefix("0::/"))?);
+    let unit = own.ancestors().find(|group| group.ends_with(UNIT))?;
+    let max = fs::read_to_string(root.join(unit).join("memory.max")).ok()?;
+    let is_users = unit.starts_with("user.slice");
+    Some(Ceiling {
+        bytes: max.trim().parse().ok()?,
+        scope: if is_users { Scope::User } else { Scope::System },
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_the_ceiling_of_the_nodes_unit_only() {
+        let root = tempfile::tempdir().unwrap();
+        let ceiling_of = |unit: &str, below: &str, max: &str| {
+            fs::create_dir_all(root.path().join(unit)).unwrap();
+            fs::write(root.path().join(unit).join("memory.max"), max).unwrap();
+            let found = ceiling(&format!("1:cpu:/\n0::/{unit}{below}\n"), root.path());
+            found.map(|found| (found.bytes, found.scope))
+        };
+        let (system, user) = (
+            "system.slice/opus-node.service",
+            "user.slice/a/opus-node.service",
+        );
+        assert_eq!(ceiling_of(system, "/node", "7\n"), Some((7, Scope::System)));
+        assert_eq!(ceiling_of(user, "", "8\n"), Some((8, Scope::User)));
+        assert_eq!(ceiling_of(system, "", "max\n"), None);
+        assert_eq!(ceiling_of("system.slice/ci.service", "", "7\n"), None);
+    }
+}

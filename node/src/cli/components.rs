@@ -56,6 +56,9 @@ pub(super) struct ComponentArgs {
     /// Slots that it may get
     #[arg(long, default_value_t = 1)]
     slots_max: u32,
+    /// Limit on its files, bytes
+    #[arg(long, default_value_t = runner::DISK_PER_SLOT)]
+    disk_bytes: u64,
     /// The directory of its group
     #[arg(long)]
     group: Option<PathBuf>,
@@ -88,6 +91,7 @@ pub(super) fn component(args: &ComponentArgs, output: &mut Output) -> Result<Exi
         args: args.args.clone(),
         slots: args.slots,
         slots_max: args.slots_max,
+        disk_bytes: args.disk_bytes,
         group: args.group.clone(),
         parent: args.parent,
     };

@@ -8,7 +8,6 @@ use tokio::time::sleep;
 use crate::{
     net::addr::{Reach, is_relayed, peer_of, reach_of},
     runtime::{Handle, Stopped},
-    service::Caution,
     state::{Kind, Loaded, StateDir, StateError},
 };
 
@@ -44,10 +43,10 @@ pub(super) struct Anchors {
 }
 
 impl Anchors {
-    /// Reads the anchors of the last run. A damaged file is put aside and reported.
-    pub(super) fn load(dir: StateDir, cautions: &mut Vec<Caution>) -> Self {
-        let saved = load(&dir, cautions);
-        Self { dir, saved }
+    /// Reads the anchors of the last run. Also returns a sentence about a damaged file.
+    pub(super) fn load(dir: StateDir) -> (Self, Option<String>) {
+        let (saved, damage) = load(&dir);
+        (Self { dir, saved }, damage)
     }
 
     /// Addresses in the file, each ending in `/p2p/ID`.
@@ -74,7 +73,9 @@ impl Anchors {
         if anchors == self.saved {
             return Ok(());
         }
-        match save(&self.dir, &anchors) {
+        let (dir, saving) = (self.dir.clone(), anchors.clone());
+        let saved = tokio::task::spawn_blocking(move || save(&dir, &saving)).await;
+        match saved.map_err(|_| Stopped)? {
             Ok(()) => self.saved = anchors,
             Err(error) => tracing::warn!(%error, "failed to save the peers for the next start"),
         }
@@ -100,36 +101,24 @@ fn merge(mut connected: Vec<Multiaddr>, earlier: &[Multiaddr]) -> Vec<Multiaddr>
     connected
 }
 
-fn load(dir: &StateDir, cautions: &mut Vec<Caution>) -> Vec<Multiaddr> {
-    let payload = match dir.load(&KIND) {
-        Ok(Loaded::Good(payload)) => payload,
-        Ok(Loaded::Absent | Loaded::Newer(_)) => return Vec::new(),
+fn load(dir: &StateDir) -> (Vec<Multiaddr>, Option<String>) {
+    let (payload, damage) = match dir.load(&KIND) {
+        Ok(Loaded::Good(payload)) => (payload, None),
+        Ok(Loaded::Absent | Loaded::Newer(_)) => (Vec::new(), None),
         Ok(Loaded::Recovered {
             payload,
             damage,
             aside,
         }) => {
-            cautions.push(Caution {
-                name: "state",
-                cause: format!("the anchors were damaged ({damage})"),
-                fix: format!("nothing; the damaged file is {}", aside.display()),
-            });
-            payload.unwrap_or_default()
+            let aside = aside.display();
+            let msg = format!("the anchors were damaged ({damage}); the damaged file is {aside}");
+            (payload.unwrap_or_default(), Some(msg))
         }
-        Err(error) => {
-            cautions.push(Caution {
-                name: "state",
-                cause: error.to_string(),
-                fix: "opus-node doctor".to_owned(),
-            });
-            return Vec::new();
-        }
+        Err(error) => (Vec::new(), Some(error.to_string())),
     };
     let text = String::from_utf8_lossy(&payload);
-    text.lines()
-        .take(ANCHORS_MAX)
-        .filter_map(|line| line.parse().ok())
-        .collect()
+    let lines = text.lines().take(ANCHORS_MAX);
+    (lines.filter_map(|line| line.parse().ok()).collect(), damage)
 }
 
 /// Writes at most [`ANCHORS_MAX`] anchors. Errors: [`StateError`]; the old file stays.
@@ -156,13 +145,12 @@ mod tests {
             .map(|port| format!("/ip4/203.0.113.9/tcp/{port}").parse().unwrap())
             .collect();
         save(&dir, &anchors).unwrap();
-        let mut cautions = Vec::new();
-        assert_eq!(load(&dir, &mut cautions), anchors[..ANCHORS_MAX]);
-        assert!(cautions.is_empty());
+        assert_eq!(load(&dir), (anchors[..ANCHORS_MAX].to_vec(), None));
         std::fs::write(temp.path().join("anchors"), b"rubbish").unwrap();
-        assert!(load(&dir, &mut cautions).is_empty());
-        assert_eq!(cautions.len(), 1);
+        let (loaded, damage) = load(&dir);
+        assert!(loaded.is_empty() && damage.is_some());
     }
+
     #[test]
     fn public_peers_come_first_and_earlier_peers_last() {
         let address = |text: &str| -> Multiaddr {

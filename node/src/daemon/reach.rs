@@ -66,9 +66,11 @@ impl Proven {
             let lines = proven.iter().take(ADDRESSES_MAX);
             let lines: Vec<String> = lines.map(ToString::to_string).collect();
             let text = lines.join("\n");
-            match self.dir.save(&KIND, text.as_bytes()) {
-                Ok(()) => self.saved = proven,
-                Err(error) => tracing::warn!(%error, "failed to save the node's public addresses"),
+            let dir = self.dir.clone();
+            match tokio::task::spawn_blocking(move || dir.save(&KIND, text.as_bytes())).await {
+                Ok(Ok(())) => self.saved = proven,
+                Ok(Err(error)) => tracing::warn!(%error, "failed to save the public addresses"),
+                Err(_) => {}
             }
         }
     }

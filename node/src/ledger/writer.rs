@@ -17,6 +17,8 @@ use crate::state::{Journal, StateError};
 /// A file that is longer is summed up into the first record of the next one. With the previous file
 /// that is one to two days of eight leases.
 pub(super) const FILE_BYTES_MAX: usize = 8 << 20;
+/// A file is also summed up when it takes more than one of this many parts of `limits.disk`.
+const LIMIT_PARTS: u64 = 8;
 /// Bytes that wait for the disk. Overflow: they are summed up; sums stay exact, single epochs are
 /// lost.
 const WAITING_BYTES_MAX: usize = 1 << 20;
@@ -44,6 +46,8 @@ pub(super) struct Writer {
     journal: Option<Journal>,
     waiting: Vec<u8>,
     due: Due,
+    /// Length of the file when this process began it, bytes.
+    begun_bytes: usize,
     trouble: Trouble,
     /// Where the file lies that was damaged at the start.
     aside: Option<PathBuf>,
@@ -58,6 +62,7 @@ impl Writer {
             journal: Some(journal),
             waiting: Vec::new(),
             due: Due::Append,
+            begun_bytes: 0,
             trouble: Trouble::default(),
             aside: None,
         }
@@ -71,6 +76,7 @@ impl Writer {
             journal: None,
             waiting: Vec::new(),
             due: Due::Append,
+            begun_bytes: 0,
             trouble: Arc::new(Mutex::new(Some(why))),
             aside: None,
         }
@@ -161,19 +167,31 @@ impl Writer {
         if self.due == Due::Append && !self.waiting.is_empty() && !journal.is_whole() {
             self.sum_up(Due::Renew);
         }
+        if self.due == Due::Append && self.is_too_long(journal) {
+            self.sum_up(Due::Renew);
+        }
         while !self.waiting.is_empty() {
             match self.due {
                 Due::Append => journal.append(&self.waiting)?,
-                Due::Renew => journal.renew(&self.waiting)?,
+                Due::Renew => {
+                    journal.renew(&self.waiting)?;
+                    self.begun_bytes = journal.len();
+                }
                 Due::Mend => self.aside = Some(journal.mend(&self.waiting)?),
             }
             self.waiting.clear();
             self.due = Due::Append;
-            if journal.len() > FILE_BYTES_MAX {
+            if self.is_too_long(journal) {
                 self.sum_up(Due::Renew);
             }
         }
         Ok(())
+    }
+
+    fn is_too_long(&self, journal: &Journal) -> bool {
+        // Under a small limit, the sums alone may exceed the ledger's part.
+        let part = (journal.limit_bytes() / LIMIT_PARTS).max(2 * self.begun_bytes as u64);
+        journal.len() as u64 > part.min(FILE_BYTES_MAX as u64)
     }
 
     /// From here on the books begin a new file; what waits is in them.

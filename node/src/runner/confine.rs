@@ -78,7 +78,7 @@ pub fn launch(launch: &Launch) -> Result<Infallible, LaunchError> {
         let entered = std::fs::write(group.join("cgroup.procs"), "0");
         entered.map_err(step("enter its group"))?;
     }
-    limits::set(launch.slots, launch.slots_max).map_err(step("set limits"))?;
+    limits::set(launch).map_err(step("set limits"))?;
     let missing = confine(&[launch.program.as_path()], launch.read.as_deref(), &files)?;
     for what in missing {
         tracing::debug!("{what}");

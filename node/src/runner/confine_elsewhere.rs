@@ -16,7 +16,7 @@ pub fn probe() -> Result<Vec<&'static str>, &'static str> {
     Err(WHY)
 }
 
-pub(super) fn adjust(_: i32, _: u32, _: u32) -> io::Result<()> {
+pub(super) fn adjust(_: i32, _: u32, _: u32, _: u64) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 

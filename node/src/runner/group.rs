@@ -1,9 +1,8 @@
 //! The kernel's group of a component (cgroup v2): a share of the processor, memory, threads.
 //!
-//! Groups are the system's affair, and a node has some only if it was given them: it must run in
-//! one that is called `node`, and may write to the one above. A systemd unit does that by
-//! `Delegate=yes` and `DelegateSubgroup=node`. Where there are none, limits of the process and its
-//! low priority must do.
+//! A node has groups only if systemd delegates them (`Delegate=yes`). It must then run in a subgroup
+//! called `node`. In its own unit the node moves there itself, since `DelegateSubgroup=node` needs
+//! systemd 254. Without groups, resource limits and a low priority apply.
 
 use std::{
     fs, io,
@@ -13,6 +12,7 @@ use std::{
 use opus_core::OverlayId;
 
 use super::{MEMORY_PER_SLOT, THREADS_PER_SLOT};
+use crate::systemd::UNIT;
 
 /// Where the kernel shows groups.
 const ROOT: &str = "/sys/fs/cgroup";
@@ -31,9 +31,22 @@ pub(super) struct Group(PathBuf);
 /// Where this node may make groups, if anywhere.
 pub(super) fn home() -> Option<PathBuf> {
     let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
-    let home = above(&groups, Path::new(ROOT))?;
+    let root = Path::new(ROOT);
+    let home = above(&groups, root).or_else(|| leave_unit(&groups, root))?;
     let given = fs::write(home.join("cgroup.subtree_control"), "+cpu +memory +pids");
     given.is_ok().then_some(home)
+}
+
+/// Moves the node from the group of its unit into a subgroup, and returns the unit's group. The
+/// kernel enables controllers only for the children of a group without processes.
+fn leave_unit(groups: &str, root: &Path) -> Option<PathBuf> {
+    let unit = root.join(groups.lines().find_map(|line| line.strip_prefix("0::/"))?);
+    if !unit.ends_with(UNIT) || !unit.join("cgroup.controllers").exists() {
+        return None;
+    }
+    fs::create_dir_all(unit.join(OWN)).ok()?;
+    fs::write(unit.join(OWN).join("cgroup.procs"), "0").ok()?;
+    Some(unit)
 }
 
 /// The group above ours, if ours is the node's own; by what the kernel says of our groups.
@@ -65,7 +78,7 @@ impl Group {
         fs::write(self.0.join("memory.max"), memory)?;
         fs::write(
             self.0.join("pids.max"),
-            (THREADS_PER_SLOT * slots).to_string(),
+            (THREADS_PER_SLOT * slots + 1).to_string(),
         )
     }
 

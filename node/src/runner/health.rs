@@ -13,6 +13,9 @@ const PERIODS_MAX: u32 = 3;
 /// First and longest pause before a component starts again.
 const PAUSES: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(60)];
 
+/// A process that has run for this long is no longer failing.
+pub(super) const STABLE_AFTER: Duration = PAUSES[1];
+
 /// What is known of a running component.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Health {

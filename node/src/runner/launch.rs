@@ -17,6 +17,8 @@ pub struct Launch {
     pub slots: u32,
     /// Slots that it may get while it runs.
     pub slots_max: u32,
+    /// Limit on its files, bytes.
+    pub disk_bytes: u64,
     /// The directory of its group, if it has one.
     pub group: Option<PathBuf>,
     /// The node.

@@ -18,7 +18,7 @@ use tokio::{
 };
 
 use super::{
-    DISK_PER_SLOT, Runner, THREADS_PER_SLOT, confine,
+    Runner, STACK_BYTES, THREADS_PER_SLOT, confine,
     group::Group,
     health::Backoff,
     logs::Log,
@@ -27,7 +27,10 @@ use super::{
     ports, process,
     wanted::{Grant, Wanted},
 };
-use crate::service::NodeService;
+use crate::{
+    service::NodeService,
+    state::{self, Priority},
+};
 
 /// Between two looks at what a component uses and does.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
@@ -53,11 +56,21 @@ pub(super) struct Life {
 struct Ground {
     place: Place,
     port: Option<TcpListener>,
+    is_service: bool,
+    /// Whether the open port is on loopback. `None`: no port is open.
+    loopback: Option<bool>,
     group: Option<Group>,
 }
 
 /// Why a process ended, or must.
 struct Failed(String);
+
+impl Ground {
+    /// Whether `grant` requires the port of a service at another address.
+    fn must_move(&self, grant: &Grant) -> bool {
+        self.is_service && self.loopback != Some(grant.loopback)
+    }
+}
 
 impl From<io::Error> for Failed {
     fn from(error: io::Error) -> Self {
@@ -68,23 +81,22 @@ impl From<io::Error> for Failed {
 impl Life {
     /// Runs the component as long as there is a grant.
     pub(super) async fn live(self, mut grants: watch::Receiver<Option<Grant>>) {
-        let mut ground = None;
+        let mut ground: Option<Ground> = None;
         let mut backoff = Backoff::default();
         loop {
             let Some(grant) = grants.borrow_and_update().clone() else {
                 break;
             };
             let started = self.runner.now();
-            let over = match &ground {
+            let over = match &mut ground {
+                Some(ground) if ground.must_move(&grant) => self.open_port(&grant, ground),
                 Some(ground) => self.run(&grant, &mut grants, ground).await,
-                None => self
-                    .ground(grant.slots)
-                    .map(|made| ground = Some(made))
-                    .map_err(Failed::from),
+                None => self.ground(&grant).map(|made| ground = Some(made)),
             };
             let Err(Failed(why)) = over else {
                 continue;
             };
+            self.runner.fail(self.app.overlay, &why);
             let pause = backoff.next(self.runner.now() - started);
             self.say(&format!("{why}; it starts again in {} s", pause.as_secs()));
             let port = ground.as_ref().and_then(|ground| ground.port.as_ref());
@@ -99,22 +111,38 @@ impl Life {
         self.runner.leave(self.app.overlay);
     }
 
-    /// A directory, and for a service the port at which it is asked.
-    fn ground(&self, slots: u32) -> io::Result<Ground> {
+    /// A directory, and a control group.
+    fn ground(&self, grant: &Grant) -> Result<Ground, Failed> {
         let place = Place::make(self.runner.root(), self.app.overlay)?;
-        let mut port = None;
-        if self.app.kind == Kind::Service {
-            let options = self.runner.options();
-            let listener = ports::open(options.apps.ports, options.loopback)?;
-            let number = listener.local_addr()?.port();
-            self.runner.set_port(self.app.overlay, number);
-            self.say(&format!("it is asked at port {number}"));
-            port = Some(listener);
-        }
-        // One that cannot be made is done without, as where there are none.
+        // A group that cannot be created is omitted, as on systems without groups.
         let home = self.runner.groups();
-        let group = home.and_then(|home| Group::make(home, self.app.overlay, slots).ok());
-        Ok(Ground { place, port, group })
+        let group = home.and_then(|home| Group::make(home, self.app.overlay, grant.slots).ok());
+        Ok(Ground {
+            place,
+            port: None,
+            is_service: self.app.kind == Kind::Service,
+            loopback: None,
+            group,
+        })
+    }
+
+    /// Opens the port of a service. A port that moves to or from loopback keeps its number.
+    fn open_port(&self, grant: &Grant, ground: &mut Ground) -> Result<(), Failed> {
+        let config = self.runner.0.settings.current();
+        ground.loopback = None;
+        let old = ground.port.take().and_then(|old| old.local_addr().ok());
+        let same = old.and_then(|old| ports::open((old.port(), old.port()), grant.loopback).ok());
+        let listener = same.map_or_else(|| ports::open(config.apps.ports, grant.loopback), Ok)?;
+        let number = listener.local_addr()?.port();
+        let is_behind_gateways = grant.loopback && !config.is_loopback_only();
+        self.runner
+            .set_port(self.app.overlay, number, is_behind_gateways);
+        if is_behind_gateways {
+            self.say("it listens on loopback because of a traffic limit; clients use gateways");
+        }
+        self.say(&format!("it is asked at port {number}"));
+        (ground.port, ground.loopback) = (Some(listener), Some(grant.loopback));
+        Ok(())
     }
 
     /// One process, from its start to its end.
@@ -125,9 +153,21 @@ impl Life {
         ground: &Ground,
     ) -> Result<(), Failed> {
         let place = &ground.place;
-        if !self.fits(grant.slots, place).await {
+        if !self.fits(grant, place).await {
             place.clear()?;
         }
+        ground
+            .group
+            .iter()
+            .try_for_each(|it| it.adjust(grant.slots))?;
+        let slots_max = self
+            .runner
+            .0
+            .settings
+            .current()
+            .market
+            .slots
+            .max(grant.slots);
         if let Some(digest) = grant.wasm {
             tokio::select! {
                 brought = self.bring(digest, place) => brought?,
@@ -140,7 +180,7 @@ impl Life {
         }
         place.free_socket()?;
         let listener = UnixListener::bind(place.socket())?;
-        let command = self.command(grant, ground)?;
+        let command = self.command(grant, slots_max, ground)?;
         let mut child = self.runner.spawner()?.spawn(command).await?;
         let pid = process::pid(&child);
         self.say(&format!("started as process {}", pid.unwrap_or_default()));
@@ -155,7 +195,9 @@ impl Life {
         let mut accepting = JoinSet::new();
         accepting.spawn(accept(listener, server.clone(), pid, self.app.app.clone()));
         let mut words = self.listen(&mut child);
-        let over = self.watch(&mut child, grant, grants, ground, &server).await;
+        let over = self
+            .watch(&mut child, (grant, slots_max), grants, ground, &server)
+            .await;
         if over.is_ok() {
             server.goaway("the lease is over", 0);
             process::end(&mut child).await;
@@ -169,6 +211,11 @@ impl Life {
         let silence = async { while words.join_next().await.is_some() {} };
         // Who holds the pipe open beyond the end of the process is not listened to.
         drop(timeout(LAST_WORDS, silence).await);
+        // At once: the files count towards `limits.disk` during the pause too.
+        let last = grants.borrow().clone();
+        if over.is_err() && !self.fits(last.as_ref().unwrap_or(grant), place).await {
+            place.clear()?;
+        }
         over
     }
 
@@ -186,8 +233,15 @@ impl Life {
             let why = format!("no node that was asked has its program {digest}");
             return Err(Failed(why));
         };
-        tokio::fs::write(place.program(), program).await?;
-        Ok(())
+        let (dir, path) = (self.runner.0.dir.clone(), place.program());
+        let write = move || {
+            dir.with_room(program.len(), Priority::Ordinary, || {
+                state::write(&path, &program)
+            })
+        };
+        let written = tokio::task::spawn_blocking(write).await;
+        let written = written.unwrap_or_else(|error| Err(io::Error::other(error)));
+        written.map_err(|error| Failed(format!("cannot store its program: {error}")))
     }
 
     /// Keeps what it prints.
@@ -206,8 +260,10 @@ impl Life {
     }
 
     /// The node itself, which becomes the program.
-    fn command(&self, grant: &Grant, ground: &Ground) -> io::Result<Command> {
-        let Ground { place, port, group } = ground;
+    fn command(&self, grant: &Grant, slots_max: u32, ground: &Ground) -> io::Result<Command> {
+        let Ground {
+            place, port, group, ..
+        } = ground;
         let wasm = grant.wasm.map(|_| place.program());
         let mut command = Command::new("/proc/self/exe");
         command
@@ -216,7 +272,8 @@ impl Life {
             .arg(&grant.program.path)
             .args(["--digest", &HEXLOWER.encode(&grant.program.digest)])
             .args(["--slots", &grant.slots.to_string()])
-            .args(["--slots-max", &self.slots_max().to_string()])
+            .args(["--slots-max", &slots_max.to_string()])
+            .args(["--disk-bytes", &grant.disk_bytes.to_string()])
             .args(["--parent", &std::process::id().to_string()])
             .args(
                 group
@@ -235,6 +292,11 @@ impl Life {
             .env("OPUS_APP", &self.app.app)
             .env("OPUS_LEASE", HEXLOWER.encode(&grant.lease.to_be_bytes()))
             .env("OPUS_SLOTS", grant.slots.to_string())
+            // Threads of Rust programs ignore the stack limit.
+            .envs(
+                wasm.is_none()
+                    .then(|| ("RUST_MIN_STACK", STACK_BYTES.to_string())),
+            )
             .current_dir(place.files())
             .stdin(match port {
                 Some(listener) => Stdio::from(OwnedFd::from(listener.try_clone()?)),
@@ -247,22 +309,17 @@ impl Life {
         Ok(command)
     }
 
-    /// All slots of the node may become its own.
-    fn slots_max(&self) -> u32 {
-        self.runner.options().slots
-    }
-
     /// Returns when the process has ended, or must: well, if its grant did.
     async fn watch(
         &self,
         child: &mut Child,
-        grant: &Grant,
+        (grant, slots_max): (&Grant, u32),
         grants: &mut watch::Receiver<Option<Grant>>,
         ground: &Ground,
         server: &Server,
     ) -> Result<(), Failed> {
         let pid = process::pid(child);
-        let mut slots = grant.slots;
+        let mut current = grant.clone();
         let mut look = interval(LOOK_INTERVAL);
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         self.runner.begin(self.app.overlay, grant.wasm.is_some());
@@ -274,13 +331,14 @@ impl Life {
                     let Some(now) = now.filter(|now| now.runs_the_same(grant)) else {
                         return Ok(());
                     };
-                    if changed.is_err() {
+                    // A running process can neither raise its hard limits nor change its port.
+                    if changed.is_err() || now.slots > slots_max || ground.must_move(&now) {
                         return Ok(());
                     }
-                    slots = now.slots;
-                    ground.group.iter().try_for_each(|group| group.adjust(slots))?;
+                    ground.group.iter().try_for_each(|group| group.adjust(now.slots))?;
+                    current = now;
                 }
-                _ = look.tick() => self.look(pid, slots, &ground.place, server).await?,
+                _ = look.tick() => self.look(pid, (&current, slots_max), ground, server).await?,
             }
         }
     }
@@ -289,21 +347,23 @@ impl Life {
     async fn look(
         &self,
         pid: Option<i32>,
-        slots: u32,
-        place: &Place,
+        (grant, slots_max): (&Grant, u32),
+        ground: &Ground,
         server: &Server,
     ) -> Result<(), Failed> {
-        if !self.fits(slots, place).await {
+        let slots = grant.slots;
+        if !self.fits(grant, &ground.place).await {
             let why = "its files are more than its slots allow, and are removed";
             return Err(Failed(why.to_owned()));
         }
         // Each time, since a process that is just starting sets its first limits itself. One that
         // has ended meanwhile needs none.
-        if let Some(Err(error)) = pid.map(|pid| confine::adjust(pid, slots, self.slots_max())) {
+        let adjust = |pid| confine::adjust(pid, slots, slots_max, grant.disk_bytes);
+        if let Some(Err(error)) = pid.map(adjust) {
             tracing::debug!(%error, "limits of a component are not set");
         }
         let threads = pid.and_then(confine::threads).unwrap_or(0);
-        if threads > THREADS_PER_SLOT * u64::from(slots.max(1)) {
+        if threads > THREADS_PER_SLOT * u64::from(slots.max(1)) + 1 {
             return Err(Failed(format!("{threads} threads are too many")));
         }
         let programs = server.connections().into_iter().map(|(conn, _)| conn.id);
@@ -315,10 +375,10 @@ impl Life {
     }
 
     /// Whether its files are within what its slots allow.
-    async fn fits(&self, slots: u32, place: &Place) -> bool {
-        let slots = u64::from(slots.max(1));
+    async fn fits(&self, grant: &Grant, place: &Place) -> bool {
+        let (slots, bytes) = (u64::from(grant.slots.max(1)), grant.disk_bytes);
         let files = place.files();
-        let fits = move || place::fits(&files, DISK_PER_SLOT * slots, ENTRIES_MAX * slots);
+        let fits = move || place::fits(&files, bytes, ENTRIES_MAX * slots);
         tokio::task::spawn_blocking(fits).await.unwrap_or(true)
     }
 

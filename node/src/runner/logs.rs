@@ -40,6 +40,8 @@ struct Lines {
     kept: VecDeque<(Time, String)>,
     bytes: usize,
     next: u64,
+    /// The last line that a program printed and that is not blank.
+    last_output: Option<String>,
 }
 
 /// Lines from some number on.
@@ -63,16 +65,26 @@ impl Default for Log {
 }
 
 impl Log {
-    /// Keeps a line. What would steer a terminal is replaced.
+    /// Keeps a line of the node's own.
     pub(super) fn push(&self, now: Time, line: &str) {
-        let plain = |c: char| {
-            if c.is_control() && c != '\t' {
-                '\u{fffd}'
-            } else {
-                c
-            }
-        };
-        let line: String = line.chars().map(plain).collect();
+        self.keep(now, printable(line));
+    }
+
+    /// Keeps a line that a program printed.
+    fn push_output(&self, now: Time, line: &str) {
+        let line = printable(line);
+        if !line.trim().is_empty() {
+            self.lines().last_output = Some(line.clone());
+        }
+        self.keep(now, line);
+    }
+
+    /// The last line that a program printed and that is not blank.
+    pub(super) fn last_output(&self) -> Option<String> {
+        self.lines().last_output.clone()
+    }
+
+    fn keep(&self, now: Time, line: String) {
         let mut lines = self.lines();
         lines.bytes += line.len();
         lines.kept.push_back((now, line));
@@ -115,7 +127,9 @@ impl Log {
         let mut begun = Vec::new();
         while let Ok(bytes) = from.read(&mut buffer).await {
             let now = clock.now();
-            cut(&mut begun, &buffer[..bytes], |line| self.push(now, line));
+            cut(&mut begun, &buffer[..bytes], |line| {
+                self.push_output(now, line);
+            });
             if bytes == 0 {
                 return;
             }
@@ -129,6 +143,16 @@ impl Log {
     fn lines(&self) -> MutexGuard<'_, Lines> {
         self.lines.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Replaces characters that control a terminal or reverse the direction of text.
+fn printable(line: &str) -> String {
+    let steers = |c: char| {
+        (c.is_control() && c != '\t')
+            || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    };
+    let replace = |c| if steers(c) { '\u{fffd}' } else { c };
+    line.chars().map(replace).collect()
 }
 
 /// Cuts `bytes`, which follow those in `begun`, into lines; no more bytes end the last one.

@@ -6,15 +6,14 @@
 use std::{
     fs::{self, DirBuilder},
     io,
-    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _},
+    os::unix::fs::{DirBuilderExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
 };
 
 use opus_core::OverlayId;
 use opus_ipc::endpoint::PATH_MAX;
 
-/// A file of the system counts its space in these, whatever the disk's own unit.
-const BLOCK: u64 = 512;
+use crate::state;
 
 /// Files and directories of a slot.
 pub(super) const ENTRIES_MAX: u64 = 1_024;
@@ -129,7 +128,7 @@ pub(super) fn fits(top: &Path, bytes_max: u64, entries_max: u64) -> bool {
                 continue;
             };
             entries += 1;
-            bytes = bytes.saturating_add(metadata.blocks().saturating_mul(BLOCK));
+            bytes = bytes.saturating_add(state::size(&metadata));
             if metadata.is_dir() {
                 unseen.push(entry.path());
             }

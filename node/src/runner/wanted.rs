@@ -4,8 +4,9 @@
 use opus_core::OverlayId;
 use opus_site::spec::{Component, Kind};
 
+use super::DISK_PER_SLOT;
 use crate::{
-    config::{Apps, Program},
+    config::{Apps, Program, Run},
     runtime::{Core, Stands},
 };
 
@@ -33,6 +34,10 @@ pub(super) struct Grant {
     /// The lease that has most slots.
     pub(super) lease: u64,
     pub(super) slots: u32,
+    /// Limit on its files, bytes.
+    pub(super) disk_bytes: u64,
+    /// Whether a service's port is on loopback.
+    pub(super) loopback: bool,
 }
 
 impl Grant {
@@ -74,6 +79,9 @@ impl Wanted {
     /// What it gets of an operator who approved these programs; `None`: none of them is its own.
     /// `host` runs WebAssembly.
     pub(super) fn grant(&self, apps: &Apps, host: Option<&Program>) -> Option<Grant> {
+        if apps.run != Run::Approved {
+            return None;
+        }
         let of = |component: &Component| match component {
             Component::Relay => None,
             Component::Native(digest) => Some((apps.native(&self.owner, digest)?.clone(), None)),
@@ -88,6 +96,8 @@ impl Wanted {
             wasm,
             lease: self.lease,
             slots: self.slots,
+            disk_bytes: DISK_PER_SLOT * u64::from(self.slots.max(1)),
+            loopback: false,
         })
     }
 }
@@ -123,6 +133,7 @@ mod tests {
         let wanted = wanted([1, 2, 3].map(|of| Component::Native([of; 32])).to_vec());
         let runs = |approved: &[Program]| {
             let apps = Apps {
+                run: Run::Approved,
                 approved: approved.to_vec(),
                 ..Apps::default()
             };
@@ -140,6 +151,7 @@ mod tests {
         let host = program(6, &[]);
         let runs = |wasm, host| {
             let apps = Apps {
+                run: Run::Approved,
                 wasm,
                 approved: vec![program(5, &[])],
                 ..Apps::default()

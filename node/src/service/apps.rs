@@ -34,6 +34,12 @@ impl Inner {
             .ask(move |core| core.deploy(signed, dry_run))
             .await?;
         let (app, version) = answer.await.map_err(|_| Stopped)?.map_err(refused)?;
+        if !dry_run
+            && let Some(specs) = &self.facts.specs
+            && let Ok(signed) = SignedApp::decode(&spec)
+        {
+            specs.deployed_here(*signed.owner(), &self.handle).await;
+        }
         Ok(Deployed {
             app: app.to_string(),
             version,
@@ -59,15 +65,14 @@ impl Inner {
         }
         let program = Bytes::from(program);
         let digest = Digest::of(&program).0.to_vec();
-        if let Some(data_dir) = &self.facts.data_dir {
-            let (programs, program) = (Programs::below(data_dir), program.clone());
+        if let Some(dir) = &self.facts.state {
+            let (programs, program) = (Programs::below(dir), program.clone());
             let kept = tokio::task::spawn_blocking(move || programs.keep(&program)).await;
             kept.unwrap_or_else(|error| Err(io::Error::other(error)))
                 .map_err(|error| {
-                    Fault::new(
-                        Code::Unavailable,
-                        format!("cannot keep the program: {error}"),
-                    )
+                    let msg = format!("cannot store the program: {error}");
+                    Fault::new(Code::Unavailable, msg)
+                        .help("free some disk space, or: opus-node limit --disk SIZE")
                 })?;
         }
         self.handle.ask(move |core| core.hold(program)).await?;

@@ -1,67 +1,106 @@
-//! The checks of `doctor` for the files and the components of a node.
+//! The checks of `doctor` for the files, the service and the components of a node.
 
-use std::{path::Path, sync::PoisonError, time::Duration};
+use std::{io, path::Path, sync::PoisonError, time::Duration};
 
+use opus_core::NodeId;
 use opus_ipc::message::Check;
+use tokio::{task::spawn_blocking, time::timeout};
 
 use super::{
     Inner,
     look::{bad, good},
 };
+use crate::{
+    identity::{self, Identity, IdentityError},
+    state::{self, StateDir},
+    systemd,
+};
 
-/// What was found of the disk is good for so long.
-const DISK_AGE_MAX: Duration = Duration::from_secs(30);
-/// A disk that takes longer than this to make an empty file is not well.
-const DISK_LIMIT: Duration = Duration::from_secs(1);
+/// Time for which the result of a probe is reused.
+const PROBE_AGE_MAX: Duration = Duration::from_millis(500);
+/// Longest wait for the disk. A slow disk must not delay `status` further.
+const DISK_WAIT: Duration = Duration::from_secs(1);
+/// A probe that has not ended after this time means that the disk hangs.
+const PROBE_TIME_MAX: Duration = Duration::from_secs(10);
 
 impl Inner {
     pub(super) async fn file_checks(&self) -> Vec<Check> {
         let checks = [
             self.disk_check().await,
+            self.identity_check().await,
+            self.specs_check(),
             self.ledger_check(),
             self.sandbox_check(),
+            self.service_check(),
         ];
         checks.into_iter().flatten().collect()
     }
 
-    /// Whether the state can be written. Looked at off the loop, and not more often than needed: a
-    /// disk that hangs must not hang `status`.
+    /// Whether the data directory accepts data, and is within its limit.
     async fn disk_check(&self) -> Option<Check> {
-        let dir = self.facts.data_dir.clone()?;
+        let dir = self.facts.state.clone()?;
         let now = self.handle.clock().now();
-        if let Some((at, check)) = self
-            .disk
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
-            && now - at <= DISK_AGE_MAX
-        {
-            return Some(check);
-        }
-        let looking = tokio::task::spawn_blocking(move || disk_check(&dir));
-        let check = match tokio::time::timeout(DISK_LIMIT, looking).await {
-            Ok(Ok(check)) => check,
-            Ok(Err(_)) | Err(_) => bad(
-                "disk",
-                "the disk of the data directory does not answer".to_owned(),
-                "look at the system's log".to_owned(),
-            ),
+        // The start of the last probe, and the last result.
+        let cache = || self.disk.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = {
+            let mut cache = cache();
+            let last = match cache.clone() {
+                Some((at, _)) if dir.is_probing() && now - at > PROBE_TIME_MAX => {
+                    let cause = format!("the disk of {} does not respond", dir.path().display());
+                    return Some(bad("disk", cause, "journalctl --dmesg".to_owned()));
+                }
+                Some((at, last)) if dir.is_probing() || now - at <= PROBE_AGE_MAX => {
+                    return Some(last);
+                }
+                Some((_, last)) => last,
+                None => good("disk"),
+            };
+            *cache = Some((now, last.clone()));
+            last
         };
-        *self.disk.lock().unwrap_or_else(PoisonError::into_inner) = Some((now, check.clone()));
+        let Ok(Ok(check)) = timeout(DISK_WAIT, spawn_blocking(move || disk_check(&dir))).await
+        else {
+            return Some(last);
+        };
+        *cache() = Some((now, check.clone()));
         Some(check)
+    }
+
+    /// Whether the next start finds this node's key.
+    async fn identity_check(&self) -> Option<Check> {
+        let dir = self.facts.state.as_ref()?;
+        let hangs = {
+            let cache = self.disk.lock().unwrap_or_else(PoisonError::into_inner);
+            let now = self.handle.clock().now();
+            cache
+                .as_ref()
+                .is_some_and(|(at, _)| now - *at > PROBE_TIME_MAX)
+        };
+        if hangs {
+            return None;
+        }
+        let (path, me) = (dir.path().join(identity::FILE), self.handle.me());
+        let checking = spawn_blocking(move || identity_check(&path, me));
+        timeout(DISK_WAIT, checking).await.ok()?.ok()
+    }
+
+    fn specs_check(&self) -> Option<Check> {
+        let trouble = self.facts.specs.as_ref()?.trouble();
+        let check = trouble.map(|trouble| bad("specs", trouble.cause, trouble.fix.to_owned()));
+        Some(check.unwrap_or_else(|| good("specs")))
     }
 
     fn ledger_check(&self) -> Option<Check> {
         let trouble = self.facts.ledger.as_ref()?.trouble();
         let check = trouble.map(|why| {
-            let cause = format!("{why}: what leases earned waits in memory");
-            let fix = "free some space there; it is then written by itself".to_owned();
+            let cause = format!("{why}: new records of the ledger wait in memory");
+            let fix = "free some disk space; the node then writes them".to_owned();
             bad("ledger", cause, fix)
         });
         Some(check.unwrap_or_else(|| good("ledger")))
     }
 
-    /// Whether components are kept to themselves, where some may run.
+    /// Whether the sandbox is complete, on a node that may run components.
     fn sandbox_check(&self) -> Option<Check> {
         let missing = self.facts.runner.as_ref()?.missing()?;
         if missing.is_empty() {
@@ -70,15 +109,94 @@ impl Inner {
         let fix = "run a newer kernel, or approve only programs that you trust as your own";
         Some(bad("sandbox", missing.join("; "), fix.to_owned()))
     }
+
+    /// Whether systemd allows the service as much memory as its settings do.
+    fn service_check(&self) -> Option<Check> {
+        let config = self.facts.settings.as_ref()?.current();
+        let ceiling = systemd::memory_ceiling()?;
+        let needed = systemd::memory_bytes(&config);
+        if ceiling.bytes >= needed {
+            return Some(good("service"));
+        }
+        let cause = format!(
+            "systemd kills the node at {} MiB (MemoryMax), which is less than limits.memory and \
+             the slots of components allow",
+            ceiling.bytes >> 20
+        );
+        let fix = match ceiling.scope {
+            systemd::Scope::System => "sudo opus-node service install",
+            systemd::Scope::User => "opus-node service install --user",
+        };
+        Some(bad("service", cause, fix.to_owned()))
+    }
 }
 
-fn disk_check(data_dir: &Path) -> Check {
-    match tempfile::tempfile_in(data_dir) {
-        Ok(_) => good("disk"),
-        Err(error) => bad(
-            "disk",
-            format!("cannot write to {}: {error}", data_dir.display()),
-            "free some space there, or give --data-dir another folder".to_owned(),
+fn disk_check(dir: &StateDir) -> Check {
+    let path = absolute(dir.path());
+    let (used, limit) = (dir.used_bytes(), dir.limit_bytes());
+    let (cause, fix) = match dir.probe() {
+        Ok(()) if used <= limit => return good("disk"),
+        Ok(()) => (
+            format!("{path} holds {used} bytes, more than limits.disk ({limit} bytes)"),
+            "remove other programs' files from it, or: opus-node limit --disk SIZE".to_owned(),
         ),
-    }
+        Err(error) if state::is_full(&error) => (
+            format!("the disk of {path} is full"),
+            "free some space on that disk".to_owned(),
+        ),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => (
+            format!("the data directory {path} was deleted"),
+            "restore it from a backup, or restart the node with a new identity".to_owned(),
+        ),
+        Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => (
+            format!("the disk of {path} is read-only"),
+            "check the disk for errors (journalctl --dmesg), and mount it for writing".to_owned(),
+        ),
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => (
+            format!("the node has no permission to write to {path}"),
+            format!("make the node's user its owner, and: chmod 700 {path}"),
+        ),
+        Err(error) => (
+            format!("cannot write to {path}: {error}"),
+            "journalctl --dmesg".to_owned(),
+        ),
+    };
+    bad("disk", cause, fix)
+}
+
+fn identity_check(file: &Path, me: NodeId) -> Check {
+    let path = absolute(file);
+    let restore = || format!("restore {path} from a backup, or accept a new identity");
+    let (cause, fix) = match Identity::load(file) {
+        Ok(found) if found.node() == me => return good("identity"),
+        Ok(found) => (
+            format!(
+                "the key file {path} was replaced: the next start uses the identity {}",
+                found.peer()
+            ),
+            "restore the old file, or restart the node".to_owned(),
+        ),
+        Err(IdentityError::Permissions { mode, .. }) => (
+            format!(
+                "other users can access the key file {path} (mode {mode:o}): the next start fails"
+            ),
+            format!("chmod 600 {path}"),
+        ),
+        Err(IdentityError::File { error, .. }) if error.kind() == io::ErrorKind::NotFound => (
+            format!("the key file {path} is gone: the next start creates a new identity"),
+            restore(),
+        ),
+        Err(IdentityError::File { error, .. }) => (
+            format!("cannot read the key file {path}: {error}"),
+            format!("make the node's user its owner, and: chmod 600 {path}"),
+        ),
+        Err(error) => (error.to_string(), restore()),
+    };
+    bad("identity", cause, fix)
+}
+
+/// A path that also holds in the client's working directory.
+fn absolute(path: &Path) -> String {
+    let absolute = std::path::absolute(path);
+    absolute.as_deref().unwrap_or(path).display().to_string()
 }

@@ -7,10 +7,10 @@ use std::{
     fs::{self, OpenOptions},
     io,
     os::unix::fs::FileExt,
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
-use super::{Damage, Kind, StateDir, StateError, failed, read};
+use super::{Damage, Kind, Priority, StateDir, StateError, failed, read};
 
 /// See the module.
 #[derive(Debug)]
@@ -20,6 +20,7 @@ pub struct Journal {
     kind: Kind,
     /// So many bytes of the file are in force; what follows is overwritten.
     bytes: usize,
+    priority: Priority,
 }
 
 /// The payloads of a journal's bytes, each with where it ends. Ends at the first damage.
@@ -44,6 +45,7 @@ impl Journal {
             dir: dir.clone(),
             kind,
             bytes: 0,
+            priority: Priority::Ordinary,
         };
         let path = journal.path();
         if !path.exists() {
@@ -57,6 +59,20 @@ impl Journal {
         }
         let bytes = read(&path, bytes_max)?;
         Ok((journal, bytes))
+    }
+
+    /// Lets the journal's writes use the directory's reserve.
+    #[must_use]
+    pub fn reserved(self) -> Self {
+        Self {
+            priority: Priority::Reserved,
+            ..self
+        }
+    }
+
+    /// The directory's limit in force, bytes.
+    pub fn limit_bytes(&self) -> u64 {
+        self.dir.limit_bytes()
     }
 
     /// What the file before this one holds, at most one byte more than `bytes_max`.
@@ -108,7 +124,8 @@ impl Journal {
             file.set_len((self.bytes + frames.len()) as u64)?;
             file.sync_data()
         };
-        append().map_err(failed("append to", &path))?;
+        let appended = self.dir.with_room(frames.len(), self.priority, append);
+        appended.map_err(failed("append to", &path))?;
         self.bytes += frames.len();
         Ok(())
     }
@@ -117,10 +134,14 @@ impl Journal {
     ///
     /// Errors: [`StateError`]; the file from before is in force.
     pub fn renew(&mut self, frames: &[u8]) -> Result<(), StateError> {
-        self.dir
-            .install(&self.kind, frames, &self.previous_path())?;
-        self.bytes = frames.len();
-        Ok(())
+        self.install(frames, Some(&self.previous_path()))
+    }
+
+    /// Begins a new file with these frames, and deletes the old one.
+    ///
+    /// Errors: [`StateError`]; the old file is in force.
+    pub fn replace(&mut self, frames: &[u8]) -> Result<(), StateError> {
+        self.install(frames, None)
     }
 
     /// Begins a new file with these frames; the damaged one from before goes to `corrupt/`, under
@@ -129,9 +150,21 @@ impl Journal {
     /// Errors: [`StateError`]; nothing was moved.
     pub fn mend(&mut self, frames: &[u8]) -> Result<PathBuf, StateError> {
         let aside = self.dir.aside(&self.kind)?;
-        self.dir.install(&self.kind, frames, &aside)?;
-        self.bytes = frames.len();
+        self.install(frames, Some(&aside))?;
         Ok(aside)
+    }
+
+    fn install(&mut self, frames: &[u8], old: Option<&Path>) -> Result<(), StateError> {
+        // Above a lowered limit, only a shorter file leads back below it.
+        let is_over = self.dir.used_bytes() > self.dir.limit_bytes();
+        let priority = if is_over && frames.len() < self.bytes {
+            Priority::Vital
+        } else {
+            self.priority
+        };
+        self.dir.install(self.kind.name, frames, old, priority)?;
+        self.bytes = frames.len();
+        Ok(())
     }
 
     fn path(&self) -> PathBuf {

@@ -75,7 +75,11 @@ const OLD: &[c_long] = &[
     sys::SYS_alarm, sys::SYS_pause, sys::SYS_getpgrp, sys::SYS_getrlimit, sys::SYS_getdents,
     sys::SYS_arch_prctl,
 ];
-#[cfg(not(target_arch = "x86_64"))]
+/// `renameat` and `getrlimit`, by their numbers in `asm-generic/unistd.h`. ARM64 has both, and its
+/// C library renames files with the first, but the crate `libc` names them only for musl.
+#[cfg(target_arch = "aarch64")]
+const OLD: &[c_long] = &[38, 163];
+#[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
 const OLD: &[c_long] = &[];
 
 /// Who may say to whom a file's signals go can send any signal to others: `F_SETOWN`, `F_SETSIG`

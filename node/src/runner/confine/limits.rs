@@ -4,7 +4,9 @@ use std::{fs, io};
 
 use rustix::process::{Pid, Resource, Rlimit, geteuid, getrlimit, prlimit, setrlimit};
 
-use crate::runner::{DISK_PER_SLOT, MEMORY_PER_SLOT, THREADS_PER_SLOT};
+use crate::runner::{
+    DISK_PER_SLOT, MEMORY_PER_SLOT, STACK_BYTES, THREADS_PER_SLOT, launch::Launch,
+};
 
 /// Open files and connections of a slot.
 const HANDLES_PER_SLOT: u64 = 128;
@@ -19,10 +21,19 @@ fn by(slots: u32) -> [(Resource, u64); 3] {
     ]
 }
 
-/// Limits this process to `slots`, and for ever to `slots_max`.
-pub(super) fn set(slots: u32, slots_max: u32) -> io::Result<()> {
-    for (resource, limit) in limits(slots, slots_max) {
+/// Limits this process to its slots, and for ever to `slots_max`.
+pub(super) fn set(launch: &Launch) -> io::Result<()> {
+    let slots_max = launch.slots_max;
+    for (resource, limit) in limits(launch.slots, slots_max, launch.disk_bytes) {
         setrlimit(resource, limit)?;
+    }
+    // The C library gives each thread a stack of this limit. The host of WebAssembly has few
+    // threads, and its compiler needs the usual stack.
+    if launch.read.is_none() {
+        setrlimit(
+            Resource::Stack,
+            within(Resource::Stack, STACK_BYTES, STACK_BYTES),
+        )?;
     }
     for resource in [Resource::Core, Resource::Memlock, Resource::Msgqueue] {
         setrlimit(resource, within(resource, 0, 0))?;
@@ -35,18 +46,23 @@ pub(super) fn set(slots: u32, slots_max: u32) -> io::Result<()> {
     Ok(())
 }
 
-/// Limits the process `pid`, which began with the same `slots_max`, to `slots`.
-pub(crate) fn adjust(pid: i32, slots: u32, slots_max: u32) -> io::Result<()> {
+/// Limits the process `pid`, which began with the same `slots_max`, to `slots`, and each of its
+/// files to `disk_bytes`.
+pub(crate) fn adjust(pid: i32, slots: u32, slots_max: u32, disk_bytes: u64) -> io::Result<()> {
     let pid = Pid::from_raw(pid).ok_or(io::ErrorKind::NotFound)?;
-    for (resource, limit) in limits(slots, slots_max) {
+    for (resource, limit) in limits(slots, slots_max, disk_bytes) {
         prlimit(Some(pid), resource, limit)?;
     }
     Ok(())
 }
 
-fn limits(slots: u32, slots_max: u32) -> impl Iterator<Item = (Resource, Rlimit)> {
+fn limits(slots: u32, slots_max: u32, disk_bytes: u64) -> impl Iterator<Item = (Resource, Rlimit)> {
     let both = by(slots).into_iter().zip(by(slots_max));
-    both.map(|((resource, now), (_, most))| (resource, within(resource, now, most)))
+    both.map(move |((resource, now), (_, most))| {
+        let is_file = resource == Resource::Fsize;
+        let now = if is_file { now.min(disk_bytes) } else { now };
+        (resource, within(resource, now, most))
+    })
 }
 
 /// What the system allows the node is not raised.
@@ -93,7 +109,7 @@ mod tests {
         let pid = i32::try_from(child.id()).unwrap();
         let mut allowed = Vec::new();
         for slots in [3, 1, 4] {
-            adjust(pid, slots, 4).unwrap();
+            adjust(pid, slots, 4, u64::MAX).unwrap();
             let limits = fs::read_to_string(format!("/proc/{pid}/limits")).unwrap();
             let size = limits
                 .lines()

@@ -1,0 +1,284 @@
+//! The runner's loop: follows the settings and the leases, and grants each component its share.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    path::PathBuf,
+    process::Stdio,
+    sync::Arc,
+    time::Duration,
+};
+
+use data_encoding::HEXLOWER;
+use opus_core::OverlayId;
+use opus_ipc::serve::About;
+use opus_site::spec::Component;
+use tokio::{
+    process::Command,
+    sync::{broadcast::error::RecvError, watch},
+    task::{JoinHandle, spawn_blocking},
+    time::{MissedTickBehavior, interval},
+};
+
+use super::{
+    DISK_PER_SLOT, Runner, digest, group,
+    life::Life,
+    lock, place,
+    process::Spawner,
+    wanted::{self, Grant, Wanted},
+};
+use crate::{
+    config::{Apps, Config, Offer, Program, Run, Trusted},
+    service::NodeService,
+};
+
+/// File name of the program that runs WebAssembly.
+const HOST: &str = "opus-apphost";
+
+/// Time between two checks. Specs change without news of leases.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// State of the loop.
+pub(super) struct Supervisor {
+    runner: Runner,
+    service: NodeService,
+    about: About,
+    /// The settings as the owner last gave them.
+    configured: Option<(Apps, Offer)>,
+    /// The part of these settings that this system can carry out.
+    apps: Apps,
+    /// The program that runs WebAssembly.
+    host: Option<Program>,
+    /// Features of the sandbox that this system lacks, once they were probed.
+    lacking: Option<Vec<String>>,
+    tenants: BTreeMap<OverlayId, Tenant>,
+    /// Applications that have slots but no approved program. Each is reported once.
+    refused: BTreeSet<OverlayId>,
+}
+
+/// A component's task, and the channel of its grant.
+struct Tenant {
+    grant: watch::Sender<Option<Grant>>,
+    life: JoinHandle<()>,
+}
+
+impl Supervisor {
+    pub(super) fn new(runner: Runner, service: NodeService, about: About) -> Self {
+        Self {
+            runner,
+            service,
+            about,
+            configured: None,
+            apps: Apps::default(),
+            host: None,
+            lacking: None,
+            tenants: BTreeMap::new(),
+            refused: BTreeSet::new(),
+        }
+    }
+
+    /// Runs until the runner stops and all components have ended.
+    pub(super) async fn run(mut self) {
+        let inner = Arc::clone(&self.runner.0);
+        if let Err(error) = place::remove(&inner.root) {
+            let msg = format!("failed to remove component files of the last run: {error}");
+            self.runner.tell(msg);
+        }
+        let Ok(mut news) = inner.handle.ask(|core| core.watch_leases()).await else {
+            return;
+        };
+        let (mut stop, mut settings) = (inner.stop.subscribe(), inner.settings.watch());
+        let mut checks = interval(CHECK_INTERVAL);
+        checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            let config = Arc::clone(&settings.borrow_and_update());
+            self.configure(&config).await;
+            let is_active = self.apps.run == Run::Approved || !self.tenants.is_empty();
+            if is_active {
+                let Ok(wanted) = inner.handle.ask(wanted::read).await else {
+                    break;
+                };
+                self.settle(&config, wanted).await;
+            }
+            tokio::select! {
+                _ = checks.tick(), if is_active => {}
+                heard = news.recv() => if matches!(heard, Err(RecvError::Closed)) { break },
+                Ok(()) = settings.changed() => {}
+                _ = stop.wait_for(|stop| *stop) => break,
+            }
+        }
+        for tenant in self.tenants.values() {
+            tenant.grant.send_replace(None);
+        }
+        for tenant in self.tenants.into_values() {
+            // A task that panicked has ended too.
+            drop(tenant.life.await);
+        }
+    }
+
+    /// Applies changed settings, and passes them to the market.
+    async fn configure(&mut self, config: &Config) {
+        let configured = (config.apps.clone(), config.market);
+        let before = self.configured.replace(configured);
+        let handle = self.runner.0.handle.clone();
+        let offer = config.market;
+        if before.as_ref().is_some_and(|(_, old)| *old != offer) {
+            handle.order(move |core| core.set_offer(offer));
+        }
+        if before.is_some_and(|(old, _)| old == config.apps) {
+            return;
+        }
+        // At once, so that no other application gets slots while the sandbox is probed.
+        let apps = config.apps.clone();
+        handle.order(move |core| core.serve_as(apps));
+        self.apps = config.apps.clone();
+        let missing = match self.apps.run {
+            Run::Approved => Some(self.prepare().await),
+            Run::Relay | Run::Off => None,
+        };
+        *lock(&self.runner.0.missing) = missing;
+        if self.apps != config.apps {
+            let apps = self.apps.clone();
+            handle.order(move |core| core.serve_as(apps));
+        }
+    }
+
+    /// Prepares to run programs, and drops from `apps` what cannot run. Returns what is missing.
+    async fn prepare(&mut self) -> Vec<String> {
+        let inner = &self.runner.0;
+        inner.groups.get_or_init(group::home);
+        if inner.spawner.get().is_none() {
+            match Spawner::start(inner.barred.clone()) {
+                Ok(spawner) => drop(inner.spawner.set(spawner)),
+                Err(error) => {
+                    (self.apps.run, self.apps.wasm) = (Run::Relay, Trusted::Nobody);
+                    return vec![format!("no component can start: {error}")];
+                }
+            }
+        }
+        if self.lacking.is_none() {
+            self.lacking = Some(probe().await);
+        }
+        let mut missing = self.lacking.clone().unwrap_or_default();
+        self.host = None;
+        if self.apps.wasm != Trusted::Nobody {
+            match find_host(self.apps.host.clone()).await {
+                Ok(host) => self.host = Some(host),
+                Err(why) => {
+                    missing.push(why);
+                    self.apps.wasm = Trusted::Nobody;
+                }
+            }
+        }
+        missing
+    }
+
+    /// Updates the grant of each component, and starts new components.
+    async fn settle(&mut self, config: &Config, wanted: Vec<Wanted>) {
+        let mut grants = BTreeMap::new();
+        let mut refused = BTreeSet::new();
+        for app in wanted {
+            if let Some(grant) = app.grant(&self.apps, self.host.as_ref()) {
+                grants.insert(app.overlay, (grant, app));
+            } else {
+                self.report_refused(&app);
+                refused.insert(app.overlay);
+            }
+        }
+        self.refused = refused;
+        let disk_per_slot = self
+            .claim_disk(grants.values().map(|it| &it.0).collect())
+            .await;
+        for (grant, _) in grants.values_mut() {
+            grant.disk_bytes = disk_per_slot * u64::from(grant.slots.max(1));
+            // The meter cannot see traffic on a component's own port.
+            grant.loopback = config.is_loopback_only() || config.limits.owner_limits_traffic();
+        }
+        self.tenants.retain(|_, tenant| !tenant.life.is_finished());
+        for (overlay, tenant) in &self.tenants {
+            let grant = grants.remove(overlay).map(|(grant, _)| grant);
+            tenant.grant.send_if_modified(|before| {
+                let changes = *before != grant;
+                *before = grant;
+                changes
+            });
+        }
+        for (overlay, (grant, app)) in grants {
+            let life = Life {
+                runner: self.runner.clone(),
+                log: self.runner.enter(overlay),
+                app,
+                service: self.service.clone(),
+                about: self.about.clone(),
+            };
+            let (grant, granted) = watch::channel(Some(grant));
+            let life = tokio::spawn(life.live(granted));
+            self.tenants.insert(overlay, Tenant { grant, life });
+        }
+    }
+
+    /// Sets disk space aside for these components. Returns the bytes of each slot.
+    async fn claim_disk(&self, grants: Vec<&Grant>) -> u64 {
+        let slots: u64 = grants.iter().map(|it| u64::from(it.slots.max(1))).sum();
+        let programs = grants.iter().filter_map(|grant| grant.wasm);
+        let running = programs.map(|digest| HEXLOWER.encode(&digest)).collect();
+        let dir = self.runner.0.dir.clone();
+        let claim = move || dir.claim_for_components(slots * DISK_PER_SLOT, running);
+        spawn_blocking(claim).await.unwrap_or(0) / slots.max(1)
+    }
+
+    fn report_refused(&self, app: &Wanted) {
+        if let Some(Component::Native(digest) | Component::Wasm(digest)) = app.components.first()
+            && !self.refused.contains(&app.overlay)
+        {
+            let (app, digest) = (&app.app, HEXLOWER.encode(digest));
+            let msg = format!("{app} has slots, but its program {digest} is not approved here");
+            self.runner.tell(msg);
+        }
+    }
+}
+
+/// Features of the sandbox that this system lacks. A child process tries them.
+async fn probe() -> Vec<String> {
+    let mut command = Command::new("/proc/self/exe");
+    command.args(["component", "--probe"]).env_clear();
+    command.stdin(Stdio::null()).kill_on_drop(true);
+    match command.output().await {
+        Ok(output) if output.status.success() => {
+            let text = String::from_utf8_lossy(&output.stdout);
+            text.lines().map(str::to_owned).collect()
+        }
+        Ok(output) => vec![String::from_utf8_lossy(&output.stderr).trim().to_owned()],
+        Err(error) => vec![format!("components cannot be started: {error}")],
+    }
+}
+
+/// The program that runs WebAssembly: `named`, or the one next to this program.
+async fn find_host(named: Option<PathBuf>) -> Result<Program, String> {
+    let path = match named {
+        Some(path) => path,
+        None => std::env::current_exe()
+            .map_err(|error| format!("no WebAssembly runs: {error}"))?
+            .with_file_name(HOST),
+    };
+    let read = {
+        let path = path.clone();
+        move || digest(&std::fs::File::open(path)?)
+    };
+    let digest = spawn_blocking(read).await;
+    let digest = digest.unwrap_or_else(|error| Err(io::Error::other(error)));
+    match digest {
+        Ok(digest) => Ok(Program {
+            path,
+            digest,
+            owners: Vec::new(),
+            args: Vec::new(),
+        }),
+        Err(error) => {
+            let path = path.display();
+            Err(format!(
+                "no WebAssembly runs, as {path} cannot be read: {error}; set apps.host"
+            ))
+        }
+    }
+}

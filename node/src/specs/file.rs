@@ -1,0 +1,340 @@
+//! The journal `specs`. Each record is a tag byte, followed by a signed spec or an owner's key.
+//!
+//! New versions are appended. When outdated records outweigh the current ones, the file is
+//! compacted: a new file with only the current records replaces it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use opus_core::OverlayId;
+use opus_site::spec::{App, SignedApp};
+
+use super::Trouble;
+use crate::state::{Damage, Frames, Journal, Kind, StateDir, StateError};
+
+const KIND: Kind = Kind {
+    name: "specs",
+    tag: *b"SPEC",
+    version: 1,
+    bytes_max: 1 + SignedApp::LIMITS.bytes,
+};
+
+/// Tag of a record with a signed spec.
+const SPEC: u8 = 1;
+/// Tag of a record with the key of an owner who deployed through this node's socket.
+const OWNER: u8 = 2;
+
+/// Upper bound of the bytes around a spec: envelope, tag, owner and signature.
+const SPEC_OVERHEAD_BYTES: usize = 160;
+/// Bytes of an owner's record with its envelope.
+const OWNER_RECORD_BYTES: usize = 63;
+
+/// Bytes of all current specs. 64 MiB hold 8,000 specs of the largest size. Overflow: specs of
+/// local owners are stored first, then new versions of stored ones.
+const CURRENT_BYTES_MAX: usize = 64 << 20;
+
+/// Current specs also take at most one of this many parts of `limits.disk`. Outdated records and
+/// the copy during a compaction take up to two more.
+const LIMIT_PARTS: u64 = 6;
+
+/// Outdated bytes that never cause a compaction.
+const SLACK_BYTES: usize = 8 << 10;
+
+/// The open journal.
+#[derive(Debug)]
+pub(super) struct SpecFile {
+    journal: Journal,
+    /// Highest version of each application in the file.
+    versions: BTreeMap<OverlayId, u64>,
+    owners: BTreeSet<[u8; 32]>,
+    condition: Condition,
+}
+
+/// What the journal held at the start.
+#[derive(Debug)]
+pub(super) struct Contents {
+    /// The verified specs, signed, each in its highest version. Retired ones come last.
+    pub(super) specs: Vec<Vec<u8>>,
+    /// A sentence about the damage, if the file had any.
+    pub(super) damage: Option<String>,
+}
+
+/// A spec in the site manager's directory.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Known {
+    overlay: OverlayId,
+    version: u64,
+    pub(super) owner: [u8; 32],
+    /// Upper bound of the size of its record.
+    bytes: usize,
+}
+
+/// The next write.
+#[derive(Debug)]
+pub(super) struct Plan {
+    /// All specs that belong in the file.
+    current: BTreeSet<OverlayId>,
+    /// The current specs that the file lacks.
+    missing: BTreeSet<OverlayId>,
+    owners: BTreeSet<[u8; 32]>,
+    has_new_owners: bool,
+    rewrite: bool,
+    /// Number of specs that do not fit.
+    left_out: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Condition {
+    Intact,
+    /// The file does not exist yet, or was deleted.
+    Absent,
+    /// The next rewrite moves the file to `corrupt/`.
+    Damaged,
+}
+
+impl SpecFile {
+    /// Reads the journal, and verifies each spec for `network`.
+    ///
+    /// Errors: the file is unreadable, or a newer release wrote it. It is unchanged.
+    pub(super) fn open(dir: &StateDir, network: &str) -> Result<(Self, Contents), Trouble> {
+        let opened = Journal::open(dir, KIND, 3 * CURRENT_BYTES_MAX);
+        let (journal, bytes) = opened.map_err(|error| Trouble {
+            cause: format!("specs are not stored: {error}"),
+            fix: "make the file readable for the node's user, and restart the node",
+        })?;
+        let mut file = Self {
+            journal: journal.reserved(),
+            versions: BTreeMap::new(),
+            owners: BTreeSet::new(),
+            condition: bytes
+                .as_ref()
+                .map_or(Condition::Absent, |_| Condition::Intact),
+        };
+        let (apps, flaws) = file.read(&bytes.unwrap_or_default(), network)?;
+        let damage = (flaws > 0).then(|| {
+            file.condition = Condition::Damaged;
+            format!(
+                "the file of specs has {flaws} records that are damaged or of another network, \
+                 and moves to corrupt/; {} specs are intact",
+                apps.len()
+            )
+        });
+        let mut apps: Vec<App> = apps.into_values().collect();
+        apps.sort_by_key(|app| (app.spec.retired, !file.owners.contains(app.signed.owner())));
+        file.versions = apps
+            .iter()
+            .map(|it| (it.overlay, it.spec.version))
+            .collect();
+        let specs = apps.iter().map(|app| app.signed.encode()).collect();
+        Ok((file, Contents { specs, damage }))
+    }
+
+    /// The local owners in the file.
+    pub(super) const fn owners(&self) -> &BTreeSet<[u8; 32]> {
+        &self.owners
+    }
+
+    /// Decides how to bring the file up to date with the `known` specs and the local `owners`.
+    pub(super) fn plan(&self, mut known: Vec<Known>, owners: BTreeSet<[u8; 32]>) -> Plan {
+        let budget = usize::try_from(self.journal.limit_bytes() / LIMIT_PARTS);
+        let budget = budget.map_or(CURRENT_BYTES_MAX, |it| it.min(CURRENT_BYTES_MAX));
+        known.sort_by_key(|spec| {
+            let is_stored = self.versions.contains_key(&spec.overlay);
+            (!owners.contains(&spec.owner), !is_stored)
+        });
+        let mut bytes = owners.len() * OWNER_RECORD_BYTES;
+        let total = known.len();
+        known.retain(|spec| {
+            let fits = bytes + spec.bytes <= budget;
+            bytes += if fits { spec.bytes } else { 0 };
+            fits
+        });
+        let is_missing = |spec: &&Known| self.versions.get(&spec.overlay) < Some(&spec.version);
+        let missing = known.iter().filter(is_missing).map(|spec| spec.overlay);
+        let missing: BTreeSet<_> = missing.collect();
+        let has_new_owners = !owners.is_subset(&self.owners);
+        let rewrite = match self.condition {
+            Condition::Intact => self.journal.len() > 2 * bytes + SLACK_BYTES,
+            Condition::Absent => has_new_owners || !known.is_empty(),
+            Condition::Damaged => true,
+        };
+        Plan {
+            current: known.iter().map(|spec| spec.overlay).collect(),
+            missing,
+            owners,
+            has_new_owners,
+            rewrite,
+            left_out: total - known.len(),
+        }
+    }
+
+    /// Carries out `plan`. `signed`: version and bytes of the specs of [`Plan::overlays`].
+    ///
+    /// Errors: the disk fails or is full. The records from before stay in force.
+    pub(super) fn write(
+        &mut self,
+        plan: &Plan,
+        signed: &BTreeMap<OverlayId, (u64, Vec<u8>)>,
+    ) -> Result<(), Trouble> {
+        if !self.journal.is_whole() {
+            self.condition = Condition::Absent;
+        }
+        let written = match (plan.rewrite, self.condition) {
+            // The next plan includes all specs.
+            (false, Condition::Absent) => Ok(()),
+            (false, _) => self.append(plan, signed),
+            (true, Condition::Absent) => self.rewrite(plan, signed),
+            // A full disk may have room for the difference, but not for a second copy.
+            (true, _) => self
+                .rewrite(plan, signed)
+                .or_else(|_| self.append(plan, signed)),
+        };
+        written.map_err(|error| Trouble {
+            cause: format!("new specs are not stored: {error}"),
+            fix: "free some disk space, or: opus-node limit --disk SIZE",
+        })
+    }
+
+    /// Returns the newest spec of each application, and the number of unusable records.
+    fn read(
+        &mut self,
+        bytes: &[u8],
+        network: &str,
+    ) -> Result<(BTreeMap<OverlayId, App>, usize), Trouble> {
+        let mut apps = BTreeMap::<OverlayId, App>::new();
+        let mut flaws = 0;
+        let mut frames = Frames::new(KIND, bytes);
+        loop {
+            for record in frames.by_ref() {
+                flaws += usize::from(self.take(record, network, &mut apps).is_none());
+            }
+            let Some(damage) = frames.damage() else {
+                break;
+            };
+            if let Damage::Newer(version) = damage {
+                return Err(Trouble {
+                    cause: format!(
+                        "specs are not stored: their file has the newer version {version}"
+                    ),
+                    fix: "run the newer release, or move the file specs away and restart the node",
+                });
+            }
+            let is_last = !frames.skip_damage();
+            // A crash during an append leaves a torn tail, which the next append overwrites.
+            let is_torn = is_last && damage == Damage::Length && frames.end() > 0;
+            flaws += usize::from(!is_torn);
+            if is_last {
+                break;
+            }
+        }
+        self.journal.keep(frames.end());
+        Ok((apps, flaws))
+    }
+
+    /// Adds one record. `None`: it is invalid.
+    fn take(
+        &mut self,
+        record: &[u8],
+        network: &str,
+        apps: &mut BTreeMap<OverlayId, App>,
+    ) -> Option<()> {
+        match record.split_first()? {
+            (&SPEC, signed) => {
+                let app = SignedApp::decode(signed).ok()?.verify(network).ok()?;
+                let stored = apps.get(&app.overlay);
+                if stored.is_none_or(|stored| stored.spec.version < app.spec.version) {
+                    apps.insert(app.overlay, app);
+                }
+            }
+            (&OWNER, key) => {
+                self.owners.insert(key.try_into().ok()?);
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+
+    fn append(
+        &mut self,
+        plan: &Plan,
+        signed: &BTreeMap<OverlayId, (u64, Vec<u8>)>,
+    ) -> Result<(), StateError> {
+        let missing = signed.iter().filter(|(id, _)| plan.missing.contains(id));
+        let specs = missing.clone().map(|(_, (_, bytes))| bytes);
+        let frames = records(plan.owners.difference(&self.owners), specs);
+        if !frames.is_empty() {
+            self.journal.append(&frames)?;
+        }
+        self.owners.extend(&plan.owners);
+        let versions = missing.map(|(id, (version, _))| (*id, *version));
+        self.versions.extend(versions);
+        Ok(())
+    }
+
+    fn rewrite(
+        &mut self,
+        plan: &Plan,
+        signed: &BTreeMap<OverlayId, (u64, Vec<u8>)>,
+    ) -> Result<(), StateError> {
+        let frames = records(plan.owners.iter(), signed.values().map(|(_, bytes)| bytes));
+        if self.condition == Condition::Damaged {
+            self.journal.mend(&frames)?;
+        } else {
+            self.journal.replace(&frames)?;
+        }
+        self.condition = Condition::Intact;
+        self.owners.clone_from(&plan.owners);
+        self.versions = signed.iter().map(|(id, spec)| (*id, spec.0)).collect();
+        Ok(())
+    }
+}
+
+impl Known {
+    pub(super) fn of(app: &App) -> Self {
+        Self {
+            overlay: app.overlay,
+            version: app.spec.version,
+            owner: *app.signed.owner(),
+            bytes: app.signed.spec_bytes().len() + SPEC_OVERHEAD_BYTES,
+        }
+    }
+}
+
+impl Plan {
+    /// Whether the file is up to date.
+    pub(super) fn is_empty(&self) -> bool {
+        !self.rewrite && !self.has_new_owners && self.missing.is_empty()
+    }
+
+    /// The overlays whose signed specs the write needs.
+    pub(super) fn overlays(&self) -> BTreeSet<OverlayId> {
+        if self.rewrite {
+            self.current.clone()
+        } else {
+            self.missing.clone()
+        }
+    }
+
+    /// The report about specs that do not fit, if there are any.
+    pub(super) fn trouble(&self) -> Option<Trouble> {
+        (self.left_out > 0).then(|| Trouble {
+            cause: format!(
+                "{} specs are not stored: specs may take a sixth of limits.disk",
+                self.left_out
+            ),
+            fix: "opus-node limit --disk SIZE",
+        })
+    }
+}
+
+fn records<'a>(
+    owners: impl Iterator<Item = &'a [u8; 32]>,
+    specs: impl Iterator<Item = &'a Vec<u8>>,
+) -> Vec<u8> {
+    let record = |tag: u8, content: &[u8]| KIND.seal(&[&[tag], content].concat());
+    let owners = owners.flat_map(|key| record(OWNER, key));
+    let specs = specs.flat_map(|signed| record(SPEC, signed));
+    owners.chain(specs).collect()
+}
+
+#[cfg(test)]
+mod tests;
