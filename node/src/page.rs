@@ -114,7 +114,7 @@ fn summary(status: &Status) -> Markup {
             }
             @if let Some(cause) = &status.cause {
                 p .cause {
-                    (findings::without_addresses(cause)) ". "
+                    (findings::message(cause)) ". "
                     a href="#health" { "See what to do" }
                 }
             }

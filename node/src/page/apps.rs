@@ -21,6 +21,7 @@ pub(super) fn section(status: &Status) -> Markup {
             p #no-apps .empty { "No application has used this node since it started." }
         } @else {
             (table(&apps))
+            p #ended .aside { "Applications that have ended stay listed until the node restarts." }
         }
         @if let Some(traffic) = status.traffic {
             h3 #since { "Since the node started" }

@@ -18,7 +18,7 @@ pub(super) fn section(status: &Status) -> Markup {
     let (passed, failed): (Vec<_>, Vec<_>) = checks.partition(|check| check.ok);
     let content = html! {
         @if failed.is_empty() {
-            p #no-findings { "The node checks itself continuously, and finds nothing wrong." }
+            p #no-findings { "The node's checks find nothing wrong." }
         } @else {
             ul #findings { @for check in &failed { (finding(check)) } }
             p #more .aside {
@@ -38,11 +38,23 @@ fn finding(check: &Check) -> Markup {
     html! {
         li {
             h3 { "Problem: " (title(&check.name)) }
-            @if let Some(cause) = &check.cause { p { (without_addresses(cause)) } }
+            @if let Some(cause) = &check.cause { p { (message(cause)) } }
             @if let Some(fix) = &check.fix {
-                p { strong { "What to do: " } (without_addresses(fix)) }
+                p { strong { "What to do: " } (message(fix)) }
             }
         }
+    }
+}
+
+/// A cause or fix without addresses. Text in backticks becomes code.
+pub(super) fn message(text: &str) -> Markup {
+    let text = without_addresses(text);
+    html! {
+        @if text.matches('`').count().is_multiple_of(2) {
+            @for (index, part) in text.split('`').enumerate() {
+                @if index.is_multiple_of(2) { (part) } @else { code { (part) } }
+            }
+        } @else { (text) }
     }
 }
 
@@ -63,7 +75,7 @@ fn title(name: &str) -> &str {
 }
 
 /// `text` without multiaddresses, IP addresses, `host:port` pairs and the host names in them.
-pub(super) fn without_addresses(text: &str) -> String {
+fn without_addresses(text: &str) -> String {
     let is_inside = |c: char| c.is_alphanumeric() || "./:-_%[]".contains(c);
     let words = || text.split(move |c| !is_inside(c));
     // An error of the resolver repeats the host name outside its multiaddress.
@@ -139,6 +151,12 @@ mod tests {
         let cause = r#"/dns4/boot.example/tcp/1 does not answer (no record for "boot.example.")"#;
         let wanted = r#"[address] does not answer (no record for "[address].")"#;
         assert_eq!(without_addresses(cause), wanted);
+    }
+
+    #[test]
+    fn paired_backticks_become_code() {
+        assert_eq!(message("set `<a>`").0, "set <code>&lt;a&gt;</code>");
+        assert_eq!(message("it`s").0, "it`s");
     }
 
     #[test]

@@ -1,9 +1,12 @@
 //! The page's section with the commands for lending less.
 
-use std::path::Path;
+use std::path::{Path, absolute};
 
 use maud::{Markup, html};
-use opus_ipc::{endpoint::NETWORK, message::Status};
+use opus_ipc::{
+    endpoint::{NETWORK, SYSTEM_DIR},
+    message::Status,
+};
 
 use super::words::{self, Unit};
 
@@ -26,18 +29,22 @@ struct Suggestion {
 }
 
 pub(super) fn section(status: &Status) -> Markup {
-    let command = command(status);
+    let selector = selector(status);
     let content = html! {
         p {
             "Run a command in a terminal on this computer. It takes effect at once, and the \
              change survives a restart. You can choose any amount; " code { "none" }
             " removes a limit."
+            @if Path::new(&status.socket).starts_with(SYSTEM_DIR) {
+                " This node is a system service: put " code { "sudo" } " before the command, \
+                 unless you are in the group " code { "opus-admin" } "."
+            }
         }
         ul #commands {
             @for Suggestion { id, effect, options } in suggestions(status) {
                 li id={ "lend-" (id) } {
                     span { (effect) }
-                    code { (command) (options) }
+                    code { "opus-node limit" (options) (selector) }
                     button .copy type="button" aria-label={ "Copy command: " (effect) } { "Copy" }
                 }
             }
@@ -84,8 +91,8 @@ fn half_of(limit: Option<u64>, steps: &[u64]) -> Option<u64> {
     steps.iter().copied().find(|&step| step <= half)
 }
 
-/// `opus-node limit`, with the option that selects this node if its socket is not the default.
-fn command(status: &Status) -> String {
+/// The option that selects this node; empty if commands find it by themselves.
+fn selector(status: &Status) -> String {
     let Status {
         socket, network, ..
     } = status;
@@ -93,9 +100,13 @@ fn command(status: &Status) -> String {
     let in_runtime_dir = socket.starts_with("/run/") && is_default("opus");
     let in_data_dir = is_default(&format!(".local/share/opus/{network}/run"));
     match (in_runtime_dir || in_data_dir, network == NETWORK) {
-        (true, true) => "opus-node limit".to_owned(),
-        (true, false) => format!("opus-node --network {} limit", quoted(network)),
-        (false, _) => format!("opus-node --socket {} limit", quoted(socket)),
+        (true, true) => String::new(),
+        (true, false) => format!(" --network {}", quoted(network)),
+        (false, _) => {
+            // The reader's terminal has another working directory than the node.
+            let socket = absolute(socket).unwrap_or_else(|_| socket.into());
+            format!(" --socket {}", quoted(&socket.to_string_lossy()))
+        }
     }
 }
 
@@ -132,18 +143,19 @@ mod tests {
     #[test]
     fn command_selects_this_node() {
         let of = |network: &str, socket: &str| {
-            command(&Status {
+            selector(&Status {
                 network: network.to_owned(),
                 socket: socket.to_owned(),
                 ..sample::status()
             })
         };
-        assert_eq!(of("main", "/run/opus/main.sock"), "opus-node limit");
+        assert_eq!(of("main", "/run/opus/main.sock"), "");
         let without_runtime_dir = "/u/.local/share/opus/main/run/main.sock";
-        assert_eq!(of("main", without_runtime_dir), "opus-node limit");
+        assert_eq!(of("main", without_runtime_dir), "");
         let lab = of("lab", "/run/user/1000/opus/lab.sock");
-        assert_eq!(lab, "opus-node --network lab limit");
+        assert_eq!(lab, " --network lab");
         let odd = of("main", "/srv/it's $HOME/s");
-        assert_eq!(odd, r"opus-node --socket '/srv/it'\''s $HOME/s' limit");
+        assert_eq!(odd, r" --socket '/srv/it'\''s $HOME/s'");
+        assert!(of("main", "relative").starts_with(" --socket /"));
     }
 }

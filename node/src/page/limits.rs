@@ -65,8 +65,8 @@ fn month(status: &Status, now_s: u64) -> Markup {
     html! {
         p #month {
             @if let Some(resources) = &status.resources {
-                "The month ends on " (moment("resources.month_ends_s", resources.month_ends_s))
-                ". Sent and received data both count. "
+                "Sent and received data both count for the month, which ends on "
+                (moment("resources.month_ends_s", resources.month_ends_s)) ". "
             }
             @match words::outlook(status, now_s) {
                 None => {},
@@ -76,7 +76,8 @@ fn month(status: &Status, now_s: u64) -> Markup {
                         "At this month's average rate, the budget runs out on "
                         (moment("resources.month_runs_out_s", at_s)) "."
                     }
-                    " The node then disconnects until the month ends."
+                    " The node takes no new work for others from 90 % on, and disconnects at \
+                     100 % until the month ends."
                 },
                 Some(Outlook::UsedUp) => {
                     strong { "The budget is used up." }

@@ -24,11 +24,7 @@ impl Unit {
     pub(crate) fn about(self, value: u64) -> String {
         match self {
             Self::Bytes => units::about(value),
-            Self::Rate => match value {
-                0..1_000 => format!("{value} bit/s"),
-                1_000..1_000_000 => format!("{:.1} kbit/s", value as f64 / 1e3),
-                _ => format!("{:.1} Mbit/s", value as f64 / 1e6),
-            },
+            Self::Rate => units::about_rate(value),
         }
     }
 
@@ -121,7 +117,7 @@ pub(crate) fn outlook(status: &Status, now_s: u64) -> Option<Outlook> {
     })
 }
 
-/// What happens to the month's budget at the month's mean rate.
+/// The fate of the month's budget at the month's mean rate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outlook {
     Lasts,
@@ -148,7 +144,7 @@ pub(crate) fn name_and_owner(app: &str) -> (&str, Option<String>) {
     }
 }
 
-/// What a value of `carry` means, completing "This node ...". `None` for an unknown value.
+/// The meaning of a value of `carry`, completing "This node ...". `None` for an unknown value.
 pub(crate) fn carry(policy: &str) -> Option<&'static str> {
     Some(match policy {
         "all" => "also forwards data for other people's applications",

@@ -1,4 +1,4 @@
-//! The open connections of the HTTP listener, bounded so that idle clients lock nobody out.
+//! The open connections of the HTTP listener, bounded so that idle clients cannot block it.
 //!
 //! A full table closes an old connection instead of refusing the new one. A real client sends its
 //! request at once, so it is served long before its connection becomes the oldest.
@@ -55,7 +55,7 @@ impl Connections {
     /// Runs the task of a new connection.
     ///
     /// A full table closes a denied connection first, then the oldest that waits for its client.
-    /// If there is none, this waits. A denied client never displaces an admitted one.
+    /// If all are new or busy, this waits. A denied client never displaces an admitted one.
     pub(super) async fn spawn<F>(&mut self, is_denied: bool, task: impl FnOnce(Busy) -> F)
     where
         F: Future<Output = ()> + Send + 'static,

@@ -15,7 +15,7 @@ pub(super) const HEAD_BYTES_MAX: usize = 32 << 10;
 /// Most headers of a request.
 const HEADERS_MAX: usize = 64;
 
-/// What a client may read.
+/// The paths that a client may read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Access {
     /// The page and the metrics: the listener is on loopback.
@@ -26,7 +26,7 @@ pub(super) enum Access {
     Denied(IpAddr),
 }
 
-/// What a valid request asks for.
+/// The target of a valid request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Route {
     Page,
