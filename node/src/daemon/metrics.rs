@@ -70,8 +70,6 @@ pub(super) async fn start(
     let page = is_local.then(|| format!("http://{address}/"));
     if let Some(url) = &page {
         service.set_page(url.clone());
-    } else if config.metrics_allow.is_empty() {
-        tracing::info!("only this machine may read the metrics; add scrapers to `metrics_allow`");
     }
     let server = Arc::new(Server {
         service: service.clone(),

@@ -57,26 +57,31 @@ impl Series {
     /// Adds the growth since the previous call. Statuses must arrive in order.
     pub(super) fn update(&mut self, apps: &[AppTraffic]) {
         let previous = std::mem::take(&mut self.previous);
+        let (overflow, mut named): (Vec<_>, Vec<_>) =
+            apps.iter().partition(|it| it.app == OVERFLOW);
         // The busiest applications get the remaining labels.
-        let mut apps: Vec<_> = apps.iter().collect();
-        apps.sort_by_key(|app| Reverse(app.carried));
-        for app in apps {
-            if self.labelled.len() < APPS_MAX && app.app != OVERFLOW {
+        named.sort_by_key(|app| Reverse(app.carried));
+        for app in named {
+            if self.labelled.len() < APPS_MAX {
                 self.labelled.insert(app.app.clone());
             }
-            let label = self.labelled.get(&app.app).map_or(OTHER, String::as_str);
-            let key = (label.to_owned(), app.why.clone());
-            let counter = self.counters.entry(key).or_default();
             let before = previous.get(&app.app).copied().unwrap_or_default();
-            let AppTraffic {
-                carried, dropped, ..
-            } = *app;
-            let add = |sum: u64, now: u64, before| sum.saturating_add(now.saturating_sub(before));
-            counter.carried = add(counter.carried, carried, before.carried);
-            counter.dropped = add(counter.dropped, dropped, before.dropped);
-            let totals = Counts { carried, dropped };
-            self.previous.insert(app.app.clone(), totals);
+            self.add(app, Counts::of(app).minus(before));
+            self.previous.insert(app.app.clone(), Counts::of(app));
         }
+        // This row absorbs rows that the counters include already, so only the rest is growth.
+        if let Some(overflow) = overflow.first() {
+            let total = Counts::sum(apps.iter().map(Counts::of));
+            let counted = Counts::sum(self.counters.values().copied());
+            self.add(overflow, total.minus(counted));
+        }
+    }
+
+    fn add(&mut self, app: &AppTraffic, growth: Counts) {
+        let label = self.labelled.get(&app.app).map_or(OTHER, String::as_str);
+        let key = (label.to_owned(), app.why.clone());
+        let counter = self.counters.entry(key).or_default();
+        *counter = counter.plus(growth);
     }
 
     /// Whether the application has a label of its own.
@@ -88,5 +93,32 @@ impl Series {
     pub(super) fn iter(&self) -> impl Iterator<Item = (&str, &str, Counts)> {
         let counters = self.counters.iter();
         counters.map(|((app, why), counts)| (app.as_str(), why.as_str(), *counts))
+    }
+}
+
+impl Counts {
+    const fn of(app: &AppTraffic) -> Self {
+        Self {
+            carried: app.carried,
+            dropped: app.dropped,
+        }
+    }
+
+    fn sum(parts: impl Iterator<Item = Self>) -> Self {
+        parts.fold(Self::default(), Self::plus)
+    }
+
+    const fn plus(self, other: Self) -> Self {
+        Self {
+            carried: self.carried.saturating_add(other.carried),
+            dropped: self.dropped.saturating_add(other.dropped),
+        }
+    }
+
+    const fn minus(self, other: Self) -> Self {
+        Self {
+            carried: self.carried.saturating_sub(other.carried),
+            dropped: self.dropped.saturating_sub(other.dropped),
+        }
     }
 }

@@ -78,6 +78,16 @@ fn labels_are_limited_and_stay_with_their_applications() {
 }
 
 #[test]
+fn row_that_moves_to_the_overflow_counts_once() {
+    let mut series = Series::default();
+    carried(&mut series, &[app("a.x", "plan", 100)]);
+    let samples = carried(&mut series, &[app("*", "plan", 107), app("b.x", "plan", 1)]);
+    assert_eq!(samples["{app=a.x,why=plan}"], 100);
+    assert_eq!(samples["{app=other,why=plan}"], 7);
+    assert_eq!(samples.values().sum::<u64>(), 108);
+}
+
+#[test]
 fn classic_format_declares_counters_with_their_suffix() {
     let open = "# TYPE a counter\n# HELP a Two words.\na_total 1\n\
                 # TYPE b_seconds gauge\n# UNIT b_seconds seconds\n# HELP b_seconds B.\n# EOF\n";
