@@ -14,8 +14,11 @@ mod connect;
 mod dicast;
 mod doctor;
 mod exit;
+mod find;
 mod identify;
+mod invite;
 mod keys;
+mod limit;
 mod look;
 mod market;
 mod output;
@@ -31,15 +34,18 @@ mod trade;
 mod tune;
 mod usage;
 
-use std::{io::Write, process::ExitCode};
+use std::process::ExitCode;
 
 use clap::Parser;
+use serde_json::json;
+use tracing::Level;
 
 use self::{
     args::{Cli, Verb},
     exit::{Exit, Failure},
     output::Output,
 };
+use crate::daemon::write_stderr;
 
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
@@ -55,7 +61,8 @@ pub fn main() -> ExitCode {
     match done {
         Ok(exit) => exit.into(),
         Err(failure) => {
-            complain(&failure.to_string());
+            let fields = json!({"message": failure.message, "help": failure.help});
+            write_stderr(Level::ERROR, &format!("opus-node: {failure}"), &fields);
             failure.exit.into()
         }
     }
@@ -65,6 +72,10 @@ fn dispatch(cli: &Cli, output: &mut Output) -> Result<Exit, Failure> {
     let global = &cli.global;
     match &cli.verb {
         Verb::Run(args) => run::run(global, args),
+        Verb::Join(args) => invite::join(global, args),
+        Verb::Invite(args) => blocking(invite::invite(global, args, output)),
+        Verb::Limit(args) => blocking(limit::limit(global, args, output)),
+        Verb::Reload => blocking(limit::reload(global, output)),
         Verb::Config(args) => configure::config(global, args, output),
         Verb::Service(args) => service::service(global, args, output),
         Verb::Env => configure::env(output),
@@ -90,10 +101,7 @@ fn dispatch(cli: &Cli, output: &mut Output) -> Result<Exit, Failure> {
 }
 
 /// Runs the future of one verb on this thread.
-fn blocking<F>(verb: F) -> Result<Exit, Failure>
-where
-    F: Future<Output = Result<Exit, Failure>>,
-{
+fn blocking<T>(verb: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().build().map_err(|error| {
         Failure::new(Exit::Failed, format!("cannot start the runtime: {error}"))
@@ -116,6 +124,11 @@ fn refuse(error: &clap::Error) -> ExitCode {
     } else {
         Exit::Done
     };
+    let words = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
+    if error.use_stderr() && run::adopt_log_format_of(&words.collect::<Vec<_>>()) {
+        write_stderr(Level::ERROR, "", &json!({"message": error.to_string()}));
+        return exit.into();
+    }
     match error.print() {
         Ok(()) => exit.into(),
         Err(_) => Exit::Failed.into(),
@@ -124,5 +137,20 @@ fn refuse(error: &clap::Error) -> ExitCode {
 
 /// One line on standard error; if even that fails, the exit code is left to tell.
 fn complain(text: &str) {
-    drop(writeln!(std::io::stderr(), "opus-node: {text}"));
+    write_stderr(
+        Level::ERROR,
+        &format!("opus-node: {text}"),
+        &json!({"message": text}),
+    );
+}
+
+/// A warning on standard error.
+fn warn(text: &str) {
+    let line = format!("opus-node: warning: {text}");
+    write_stderr(Level::WARN, &line, &json!({"message": text}));
+}
+
+/// A remark for people on standard error.
+fn note(text: &str) {
+    write_stderr(Level::INFO, text, &json!({"message": text}));
 }

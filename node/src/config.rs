@@ -16,6 +16,7 @@ pub mod layers;
 pub mod owner;
 mod paths;
 mod places;
+pub mod preflight;
 pub mod prices;
 mod profile;
 pub mod programs;

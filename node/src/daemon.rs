@@ -46,7 +46,7 @@ use crate::{
 
 pub use self::{
     listen::ListenError,
-    log::{FilterHandle, start_log},
+    log::{FilterHandle, set_log_format, start_log, write_stderr},
 };
 
 /// The node does not run.
@@ -111,6 +111,7 @@ pub(crate) async fn run(
     let dir = StateDir::open(&config.data_dir)?;
     let bound = socket::bind(&config)?;
     let mut files = Files::open(&dir, &config)?;
+    settings.record_socket(&dir);
     let (identity, anchors) = (files.identity.clone(), files.anchors.saved());
     let (runtime, handle) = parts::build(&config, &identity, files.boots, anchors)?;
     files.hand_over(&dir, &handle).await;

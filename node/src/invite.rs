@@ -1,1 +1,176 @@
-//! Invitation codes.
+//! Invitations: everything that a new node needs to join a network, as one line of text.
+//!
+//! An invitation is input from a stranger. It can name a network and its addresses, and propose
+//! limits; it can never name programs, owners or paths. `code` is the format, and [`addresses`]
+//! chooses the addresses.
+
+pub mod addresses;
+mod code;
+mod proposal;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    fmt,
+    fs::{self, DirBuilder, Permissions},
+    io::{self, Write},
+    os::unix::fs::{DirBuilderExt, PermissionsExt},
+    path::{self, Path, PathBuf},
+};
+
+use data_encoding::BASE32_NOPAD;
+use libp2p::{Multiaddr, pnet::PreSharedKey};
+
+pub use self::{code::CodeError, proposal::Proposal};
+pub use crate::config::JOINED_FILE;
+
+/// The file next to [`JOINED_FILE`] that holds the key of a private network.
+pub const KEY_FILE: &str = "joined.psk";
+
+/// Most addresses in an invitation.
+pub const ADDRESSES_MAX: usize = 3;
+
+/// The content of a code. Parse it with [`str::parse`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Invite {
+    /// Name of the network.
+    pub network: String,
+    /// One to three addresses of members, the best first. Each ends in `/p2p/ID`.
+    pub addresses: Vec<Multiaddr>,
+    /// The network's `market.authority`.
+    pub authority: Option<[u8; 32]>,
+    /// Whether the network needs a key.
+    pub access: Access,
+    /// Proposed settings; at most one for each key.
+    pub proposals: Vec<Proposal>,
+}
+
+/// Whether a network needs a key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Access {
+    /// It needs none.
+    Open,
+    /// It needs a key that the invitation does not contain.
+    Private,
+    /// It needs this key, which makes the invitation a secret.
+    Key([u8; 32]),
+}
+
+/// The files that [`Invite::store`] wrote.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Stored {
+    /// [`JOINED_FILE`], mode 0644.
+    pub config: PathBuf,
+    /// [`KEY_FILE`], mode 0600, if the invitation has a key.
+    pub key: Option<PathBuf>,
+}
+
+/// A file of an invitation cannot be written. That file is unchanged.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot write {path}: {error}")]
+pub struct StoreError {
+    /// The file or its directory.
+    pub path: PathBuf,
+    /// The error of the system.
+    pub error: io::Error,
+}
+
+impl Invite {
+    /// The keys and values that the invitation sets, if its files are in `dir`.
+    pub fn settings(&self, dir: &Path) -> Vec<(&'static str, toml::Value)> {
+        let addresses: Vec<String> = self.addresses.iter().map(ToString::to_string).collect();
+        let mut settings = vec![
+            ("network", self.network.as_str().into()),
+            ("bootstrap", addresses.into()),
+        ];
+        if let Some(authority) = &self.authority {
+            let text = BASE32_NOPAD.encode(authority).to_lowercase();
+            settings.push(("market.authority", text.into()));
+        }
+        if let Access::Key(_) = self.access {
+            let file = dir.join(KEY_FILE);
+            let file = path::absolute(&file).unwrap_or(file);
+            settings.push(("psk_file", file.to_string_lossy().as_ref().into()));
+        }
+        settings.extend(
+            self.proposals
+                .iter()
+                .map(|it| (it.key(), it.value().clone())),
+        );
+        settings
+    }
+
+    /// The text of [`JOINED_FILE`] in `dir`.
+    pub fn to_toml(&self, dir: &Path) -> String {
+        let head =
+            "# From an invitation; the next one replaces this file. opus.toml overrides it.\n";
+        let settings = self.settings(dir).into_iter();
+        let lines = settings.map(|(key, value)| format!("{key} = {value}\n"));
+        std::iter::once(head.to_owned()).chain(lines).collect()
+    }
+
+    /// Writes the invitation's files into `dir`, each atomically. Creates `dir` if necessary.
+    ///
+    /// Errors: [`StoreError`].
+    pub fn store(&self, dir: &Path) -> Result<Stored, StoreError> {
+        let created = DirBuilder::new().recursive(true).mode(0o755).create(dir);
+        created.map_err(|error| StoreError {
+            path: dir.to_owned(),
+            error,
+        })?;
+        let key = match self.access {
+            Access::Key(key) => {
+                let text = PreSharedKey::new(key).to_key_file();
+                Some(replace(dir, KEY_FILE, &text, 0o600)?)
+            }
+            Access::Open | Access::Private => None,
+        };
+        let config = replace(dir, JOINED_FILE, &self.to_toml(dir), 0o644)?;
+        Ok(Stored { config, key })
+    }
+}
+
+impl Access {
+    /// Reads the key file of a private network. Errors: it is unreadable, or has another format.
+    pub fn from_key_file(path: &Path) -> io::Result<Self> {
+        let key: PreSharedKey = fs::read_to_string(path)?
+            .parse()
+            .map_err(io::Error::other)?;
+        // libp2p reveals the bytes only as the last line of a key file.
+        let text = key.to_key_file();
+        let bytes = text
+            .lines()
+            .last()
+            .and_then(crate::config::programs::digest);
+        bytes
+            .map(Self::Key)
+            .ok_or_else(|| io::ErrorKind::InvalidData.into())
+    }
+}
+
+impl fmt::Debug for Access {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Open => "Open",
+            Self::Private => "Private",
+            Self::Key(_) => "Key(..)",
+        })
+    }
+}
+
+fn replace(dir: &Path, name: &str, text: &str, mode: u32) -> Result<PathBuf, StoreError> {
+    let path = dir.join(name);
+    let write = || {
+        let mut file = tempfile::NamedTempFile::new_in(dir)?;
+        file.write_all(text.as_bytes())?;
+        file.as_file()
+            .set_permissions(Permissions::from_mode(mode))?;
+        file.as_file().sync_all()?;
+        file.persist(&path)?;
+        fs::File::open(dir)?.sync_all()
+    };
+    match write() {
+        Ok(()) => Ok(path),
+        Err(error) => Err(StoreError { path, error }),
+    }
+}

@@ -8,6 +8,7 @@
 mod apps;
 mod attach;
 pub(crate) mod clock;
+mod config;
 mod dicast;
 mod files;
 mod frames;
@@ -67,6 +68,9 @@ struct Inner {
 impl NodeService {
     /// A service of the node behind `handle`.
     pub fn new(handle: Handle, facts: Facts) -> Self {
+        if let Some(settings) = &facts.settings {
+            tokio::spawn(prices::follow(handle.clone(), settings.watch()));
+        }
         Self(Arc::new(Inner {
             handle,
             facts,
@@ -162,23 +166,21 @@ impl Inner {
             }
             Request::NodeLogSet(params, reply) => reply.end(self.log_set(&params)),
             Request::NodeUsage(params, reply) => reply.end(self.usage(params).await),
+            Request::NodeConfig(_, reply) => reply.end(self.config(conn.peer.role).await),
+            Request::NodeConfigCheck(_, reply) => reply.end(self.config_check().await),
+            Request::NodeReload(_, reply) => reply.end(self.reload().await),
+            Request::NodeLimitSet(params, reply) => reply.end(self.limit_set(params).await),
             Request::AppDeploy(params, reply) => {
-                reply.end(
-                    self.deploy(params.signed, params.dry_run == Some(true))
-                        .await,
-                );
+                let dry_run = params.dry_run == Some(true);
+                reply.end(self.deploy(params.signed, dry_run).await);
             }
             Request::AppUpdate(params, reply) => {
-                reply.end(
-                    self.deploy(params.signed, params.dry_run == Some(true))
-                        .await,
-                );
+                let dry_run = params.dry_run == Some(true);
+                reply.end(self.deploy(params.signed, dry_run).await);
             }
             Request::AppRetire(params, reply) => {
-                reply.end(
-                    self.retire(params.signed, params.dry_run == Some(true))
-                        .await,
-                );
+                let dry_run = params.dry_run == Some(true);
+                reply.end(self.retire(params.signed, dry_run).await);
             }
             Request::AppProgram(params, reply) => reply.end(self.program(params.program).await),
             Request::AppList(params, reply) => reply.end(self.list(params).await),

@@ -1,33 +1,232 @@
 //! The configuration of a running node, and how it changes.
+//!
+//! `reload`, SIGHUP and `limit` validate first, and then publish a new [`Config`]. Each part of the
+//! node follows it by [`Settings::watch`]. Keys that need a restart keep their first values.
 
-use std::sync::Arc;
+use std::{
+    fs, io,
+    net::TcpListener,
+    path::{self, Path, PathBuf},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
 
-use tokio::sync::watch;
+use opus_ipc::message::{LimitsSet, Reloaded};
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    sync::watch,
+    task::AbortHandle,
+};
 
-use crate::config::Config;
+use crate::{
+    config::{
+        Config, ConfigError, Origin, Settled, Sources,
+        keys::{KEYS, Key},
+        owner::{self, Change},
+    },
+    state::{StateDir, StateError},
+};
+
+/// The file in the data directory that names the node's socket, for `--data-dir` of clients.
+const SOCKET_FILE: &str = "socket.path";
 
 /// The configuration in force. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Settings(Arc<watch::Sender<Arc<Config>>>);
+pub struct Settings(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    sources: Sources,
+    config: watch::Sender<Arc<Config>>,
+    /// The values of `config`, with their origins. Locked for the whole of a change.
+    settled: Mutex<Settled>,
+}
+
+/// Why `limit` failed. Nothing has changed.
+#[derive(Debug, thiserror::Error)]
+pub enum LimitError {
+    /// The new values contradict others.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// `owner.toml` cannot be written.
+    #[error(transparent)]
+    Store(#[from] StateError),
+}
 
 impl Settings {
-    /// Starts with `config`.
-    pub fn new(config: Config) -> Self {
-        Self(Arc::new(watch::Sender::new(Arc::new(config))))
+    /// Reads all sources. Errors: [`ConfigError`].
+    pub fn load(mut sources: Sources) -> Result<Self, ConfigError> {
+        let (config, settled) = Config::load(&sources)?;
+        sources.owner_dir = Some(config.data_dir.clone());
+        Ok(Self(Arc::new(Shared {
+            sources,
+            config: watch::Sender::new(Arc::new(config)),
+            settled: Mutex::new(settled),
+        })))
     }
 
     /// The configuration in force.
     pub fn current(&self) -> Arc<Config> {
-        Arc::clone(&self.0.borrow())
+        Arc::clone(&self.0.config.borrow())
     }
 
     /// Follows the configuration in force. Keys that need a restart keep their first values.
     pub fn watch(&self) -> watch::Receiver<Arc<Config>> {
-        self.0.subscribe()
+        self.0.config.subscribe()
+    }
+
+    /// The values in force, with their origins. Blocks during a change.
+    pub fn settled(&self) -> Settled {
+        self.lock().clone()
+    }
+
+    /// Reads all sources again, without applying them. Blocks. Errors: [`ConfigError`].
+    pub fn read_sources(&self) -> Result<Settled, ConfigError> {
+        // A second read of a pipe would block, or silently drop all its settings.
+        if let Some(path) = &self.0.sources.file
+            && self.0.sources.has_pipe()
+        {
+            let error = io::Error::other("it is a pipe, which can be read only once");
+            let path = path.clone();
+            return Err(ConfigError::Read { path, error });
+        }
+        Ok(Config::load(&self.0.sources)?.1)
+    }
+
+    /// Reads all sources again, and applies the live keys. Blocks.
+    ///
+    /// Errors: [`ConfigError`]; nothing has changed.
+    pub fn reload(&self) -> Result<Reloaded, ConfigError> {
+        let mut in_force = self.lock();
+        let wanted = self.read_sources()?;
+        let is_live = |name: &str| Key::find(name).is_some_and(|key| key.is_live);
+        let layers = in_force.layers.updated(&wanted.layers, is_live);
+        let (config, settled) = Config::of_layers(layers, &self.0.sources.places)?;
+        probe_gateways(&self.current(), &config, &settled)?;
+        // Keys that merely follow from another key are left out.
+        let restart = keys(|name| {
+            settled.value(name) != wanted.value(name)
+                && settled.layers.value(name) != wanted.layers.value(name)
+        });
+        let changed = self.publish(&mut in_force, config, settled);
+        for warning in &wanted.warnings {
+            tracing::warn!("{warning}");
+        }
+        tracing::info!(?changed, "reloaded the configuration");
+        if !restart.is_empty() {
+            tracing::warn!(keys = ?restart, "these settings take effect at the next start");
+        }
+        Ok(Reloaded {
+            changed,
+            restart,
+            warnings: wanted.warnings,
+        })
+    }
+
+    /// Stores `changes` in `owner.toml` and applies them. Reads no configuration file. Blocks.
+    ///
+    /// Errors: [`LimitError`].
+    pub fn set_limits(&self, dir: &StateDir, changes: &[Change]) -> Result<LimitsSet, LimitError> {
+        let mut in_force = self.lock();
+        let data_dir = self.current().data_dir.clone();
+        let mut layers = in_force.layers.clone();
+        owner::apply(&mut layers, &data_dir, changes);
+        let (config, settled) = Config::of_layers(layers, &self.0.sources.places)?;
+        let text = owner::changed_file(&in_force.layers, &data_dir, changes);
+        dir.replace(owner::FILE, text.as_bytes())?;
+        let overridden = keys(|name| {
+            let differs = |(key, value): &Change| {
+                *key == name && value.is_some() && value.as_ref() != settled.value(name)
+            };
+            changes.iter().any(differs)
+        });
+        let in_effect = self.publish(&mut in_force, config, settled);
+        tracing::info!(changed = ?in_effect, "the owner set limits");
+        Ok(LimitsSet {
+            changed: in_effect,
+            overridden,
+        })
     }
 
     /// Reloads the configuration on each SIGHUP. Install it first: by default, the signal kills.
-    pub fn reload_on_hangup(&self) -> std::io::Result<tokio::task::AbortHandle> {
-        Ok(tokio::spawn(std::future::ready(())).abort_handle())
+    pub fn reload_on_hangup(&self) -> io::Result<AbortHandle> {
+        let mut hangups = signal(SignalKind::hangup())?;
+        let settings = self.clone();
+        let task = tokio::spawn(async move {
+            while hangups.recv().await.is_some() {
+                let settings = settings.clone();
+                if let Ok(Err(error)) = tokio::task::spawn_blocking(move || settings.reload()).await
+                {
+                    tracing::error!(%error, "failed to reload the configuration; nothing changed");
+                }
+            }
+        });
+        Ok(task.abort_handle())
     }
+
+    /// Records the socket's path in the data directory. Call it while holding the directory's lock.
+    pub fn record_socket(&self, dir: &StateDir) {
+        let Ok(socket) = path::absolute(&self.current().socket) else {
+            return;
+        };
+        if recorded_socket(dir.path()).as_ref() != Some(&socket)
+            && let Err(error) = dir.replace(SOCKET_FILE, socket.to_string_lossy().as_bytes())
+        {
+            tracing::info!(%error, "clients need --socket to find this node");
+        }
+    }
+
+    /// Puts a configuration in force. Returns the keys that changed.
+    fn publish(&self, in_force: &mut Settled, config: Config, settled: Settled) -> Vec<String> {
+        // A profile's traffic limit exempts the local network; the same value from the owner
+        // does not.
+        let is_exempt = |of: &Settled, name: &str| {
+            ["limits.up", "limits.down", "limits.month"].contains(&name)
+                && matches!(of.origin(name), Some(Origin::Profile(_)))
+        };
+        let changed = keys(|name| {
+            in_force.value(name) != settled.value(name)
+                || is_exempt(in_force, name) != is_exempt(&settled, name)
+        });
+        *in_force = settled;
+        if *self.current() != config {
+            self.0.config.send_replace(Arc::new(config));
+        }
+        changed
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Settled> {
+        self.0
+            .settled
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The socket of the last node that ran in `data_dir`. Another node may have that socket now.
+pub fn recorded_socket(data_dir: &Path) -> Option<PathBuf> {
+    fs::read_to_string(data_dir.join(SOCKET_FILE))
+        .ok()
+        .map(PathBuf::from)
+}
+
+fn keys(select: impl Fn(&str) -> bool) -> Vec<String> {
+    let selected = KEYS.iter().filter(|key| select(key.name));
+    selected.map(|key| key.name.to_owned()).collect()
+}
+
+/// Checks that the ports of new gateways are free.
+fn probe_gateways(old: &Config, new: &Config, settled: &Settled) -> Result<(), ConfigError> {
+    let is_ours = |port| old.gateway.iter().any(|gate| gate.listen.port() == port);
+    let mut probes = Vec::new();
+    for gate in new.gateway.iter().filter(|it| !is_ours(it.listen.port())) {
+        let probe = TcpListener::bind(gate.listen).map_err(|error| {
+            settled.invalid(
+                "gateway",
+                format!("cannot listen on {}: {error}", gate.listen),
+            )
+        });
+        probes.push(probe?);
+    }
+    drop(probes);
+    Ok(())
 }

@@ -5,6 +5,7 @@
 
 pub mod activity;
 pub mod app;
+pub mod config;
 pub mod dicast;
 pub mod frame;
 pub mod frames;
@@ -24,6 +25,10 @@ pub use self::{
         LeaseKind, MemberItem, MemberState, MembershipWatch, PlanSink, PlanView, Port, ProgramKept,
         Proto, Quote, Resume, Value,
     },
+    config::{
+        ConfigView, LimitsSet, NodeConfig, NodeConfigCheck, NodeLimitSet, NodeReload, Reloaded,
+        Setting,
+    },
     dicast::{
         Answer, ClusterLine, Defined, DicastDefine, DicastSet, DicastShow, DicastUnset, DicastView,
         KeyLine, KeyName, PartLine, QuantileLine, Scope, SeatLine, TopLine, Tree, View,
@@ -33,8 +38,8 @@ pub use self::{
     lease::{LeaseItem, LeaseState, LeaseWatch},
     logs::{AppLogs, LogItem, LogLine},
     market::{
-        AppWhy, Approx, CellLine, Certified, LeaseLine, MarketItem, MarketShow, MarketView,
-        MarketWant, MarketWatch, WhyLine, WhyView,
+        AppWhy, Approx, CellLine, Certified, Failing, LeaseLine, MarketItem, MarketShow,
+        MarketView, MarketWant, MarketWatch, WhyLine, WhyView,
     },
     node::{
         Check, EventItem, EventLine, IpcSchema, NodeDoctor, NodeDrain, NodeEvents, NodeLogSet,

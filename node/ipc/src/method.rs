@@ -4,14 +4,15 @@ use crate::{
     body::Body,
     message::{
         AppAttach, AppDeploy, AppDetach, AppLine, AppList, AppLogs, AppProgram, AppReport,
-        AppRetire, AppShow, AppUpdate, AppView, AppWhy, Attached, Check, Defined, Deployed,
-        DicastDefine, DicastSet, DicastShow, DicastUnset, DicastView, Empty, EventItem, Frame,
-        FramesFlush, FramesRecv, FramesSend, IpcSchema, LeaseItem, LeaseWatch, LogItem, MarketItem,
-        MarketShow, MarketView, MarketWant, MarketWatch, MemberItem, MembershipWatch, NodeDoctor,
-        NodeDrain, NodeEvents, NodeLogSet, NodePeers, NodeStatus, NodeUsage, OverlayLine,
+        AppRetire, AppShow, AppUpdate, AppView, AppWhy, Attached, Check, ConfigView, Defined,
+        Deployed, DicastDefine, DicastSet, DicastShow, DicastUnset, DicastView, Empty, EventItem,
+        Frame, FramesFlush, FramesRecv, FramesSend, IpcSchema, LeaseItem, LeaseWatch, LimitsSet,
+        LogItem, MarketItem, MarketShow, MarketView, MarketWant, MarketWatch, MemberItem,
+        MembershipWatch, NodeConfig, NodeConfigCheck, NodeDoctor, NodeDrain, NodeEvents,
+        NodeLimitSet, NodeLogSet, NodePeers, NodeReload, NodeStatus, NodeUsage, OverlayLine,
         OverlayList, OverlayPriceSet, OverlayPrices, OverlayShow, OverlayView, PeerLine,
-        PricesView, ProgramKept, Role, RouteResolve, RouteWatch, Routes, Sent, Status, Tree,
-        UsageLine, View, WhyView,
+        PricesView, ProgramKept, Reloaded, Role, RouteResolve, RouteWatch, Routes, Sent, Status,
+        Tree, UsageLine, View, WhyView,
     },
 };
 
@@ -58,6 +59,10 @@ macro_rules! for_each_method {
             NodeDrain, "node.drain", Admin, call, Empty;
             NodeLogSet, "node.log_set", Admin, call, Empty;
             NodeUsage, "node.usage", App, call, Vec<UsageLine>;
+            NodeConfig, "node.config", App, call, ConfigView;
+            NodeConfigCheck, "node.config_check", App, call, Vec<Check>;
+            NodeReload, "node.reload", Admin, call, Reloaded;
+            NodeLimitSet, "node.limit_set", Admin, call, LimitsSet;
             AppDeploy, "app.deploy", App, call, Deployed;
             AppUpdate, "app.update", App, call, Deployed;
             AppRetire, "app.retire", App, call, Deployed;
@@ -191,7 +196,16 @@ mod tests {
             .filter(|method| method.role() == Role::Admin)
             .map(|method| method.name())
             .collect();
-        assert_eq!(marked, ["node.drain", "node.log_set", "overlay.price_set"]);
+        assert_eq!(
+            marked,
+            [
+                "node.drain",
+                "node.log_set",
+                "node.reload",
+                "node.limit_set",
+                "overlay.price_set"
+            ]
+        );
     }
 
     #[test]

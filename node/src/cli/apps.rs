@@ -1,11 +1,6 @@
 //! `app`: describe and sign offline, then hand over; list and show.
 
-use std::{
-    fs, io,
-    io::Write,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{fs, io, io::Write, path::Path, time::Duration};
 
 use data_encoding::BASE32_NOPAD;
 use opus_core::codec;
@@ -18,9 +13,9 @@ use opus_site::spec::{AppRef, Claim, SignedApp, SignedGrant, Spec, overlay_of};
 use serde_json::json;
 
 use super::{
-    args::{AppArgs, AppKind, AppVerb, Global, NodeArgs, SignedArgs},
+    args::{AppArgs, AppKind, AppVerb, Global, SignedArgs},
     blocking, components,
-    connect::{connect, settle},
+    connect::{connect, network},
     exit::{Exit, Failure},
     market,
     output::{Output, table},
@@ -28,7 +23,7 @@ use super::{
     trade::GrantArgs,
     tune,
 };
-use crate::{config::layers::Values, daemon::since_1970, identity::Identity, service::clock};
+use crate::{daemon::since_1970, identity::Identity, service::clock};
 
 /// The verbs of `app`.
 pub(super) fn app(global: &Global, args: &AppArgs, output: &mut Output) -> Result<Exit, Failure> {
@@ -163,15 +158,6 @@ fn grant(global: &Global, args: &GrantArgs, output: &mut Output) -> Result<Exit,
         )
     })?;
     Ok(Exit::Done)
-}
-
-/// The network's name only: signing needs no place for state.
-fn network(global: &Global) -> Result<String, Failure> {
-    let node = NodeArgs {
-        data_dir: Some(PathBuf::from("/nowhere")),
-        ..NodeArgs::default()
-    };
-    Ok(settle(global, &node, Values::new())?.0.network)
 }
 
 async fn deploy(global: &Global, args: &SignedArgs, output: &mut Output) -> Result<Exit, Failure> {

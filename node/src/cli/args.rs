@@ -6,6 +6,8 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use super::{
     components::{ComponentArgs, LogsArgs},
+    invite::{InviteArgs, JoinArgs},
+    limit::LimitArgs,
     prices::PricesArgs,
     publish::PublishArgs,
     resolve::ResolveArgs,
@@ -50,6 +52,17 @@ pub(super) struct Global {
         value_name = "NAME"
     )]
     pub(super) network: Option<String>,
+    /// The node's data directory
+    #[arg(
+        help = "The node's data directory: identity and state [env: OPUS_DATA_DIR]",
+        long,
+        global = true,
+        value_name = "DIR"
+    )]
+    pub(super) data_dir: Option<PathBuf>,
+    /// Configuration file on top of the usual ones
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(super) config: Option<PathBuf>,
     /// Print the result as one JSON document
     #[arg(long, global = true)]
     pub(super) json: bool,
@@ -60,8 +73,16 @@ pub(super) struct Global {
 pub(super) enum Verb {
     /// Run a node in the foreground
     Run(RunArgs),
-    /// Show how the node is
+    /// Store the settings of an invitation code, and run a node
+    Join(JoinArgs),
+    /// Print a code with which others join this node's network
+    Invite(InviteArgs),
+    /// Show node status
     Status(StatusArgs),
+    /// Show or change what the node may use, and for whom
+    Limit(LimitArgs),
+    /// Read the configuration again, as SIGHUP does
+    Reload,
     /// List connected peers
     Peers,
     /// Show the tree of all nodes, and what is known of the whole
@@ -97,7 +118,7 @@ pub(super) enum Verb {
     Service(super::service::ServiceArgs),
     /// List the environment variables
     Env,
-    /// Find what is wrong
+    /// Diagnose problems
     Doctor(NodeArgs),
     /// Leave all overlays in order, then stop
     Drain(DrainArgs),
@@ -108,19 +129,9 @@ pub(super) enum Verb {
     },
 }
 
-/// Where a node's configuration and state are.
+/// Settings on the command line.
 #[derive(Args, Clone, Debug, Default)]
 pub(super) struct NodeArgs {
-    /// Configuration file on top of the usual ones
-    #[arg(long, value_name = "FILE")]
-    pub(super) config: Option<PathBuf>,
-    /// Identity and state
-    #[arg(
-        help = "Identity and state [env: OPUS_DATA_DIR]",
-        long,
-        value_name = "DIR"
-    )]
-    pub(super) data_dir: Option<PathBuf>,
     /// Set any key of the configuration, such as limits.memory="1 GiB"
     #[arg(long, value_name = "KEY=VALUE")]
     pub(super) set: Vec<String>,
@@ -132,7 +143,7 @@ pub(super) struct NodeArgs {
 /// `run`
 #[derive(Args, Clone, Debug, Default)]
 pub(super) struct RunArgs {
-    /// Where configuration and state are.
+    /// Settings on the command line.
     #[command(flatten)]
     pub(super) node: NodeArgs,
     /// home, server or isolated
@@ -333,7 +344,7 @@ pub(super) enum IdVerb {
         /// This key file instead of the node's
         #[arg(long, value_name = "FILE")]
         key: Option<PathBuf>,
-        /// Where configuration and state are.
+        /// Settings on the command line.
         #[command(flatten)]
         node: NodeArgs,
     },
@@ -492,75 +503,4 @@ pub(super) struct CallArgs {
 }
 
 #[cfg(test)]
-mod tests {
-    use clap::CommandFactory;
-
-    use super::*;
-
-    #[test]
-    fn the_definition_is_sound() {
-        Cli::command().debug_assert();
-    }
-
-    #[test]
-    fn lines_that_scripts_rely_on_are_understood() {
-        for line in [
-            "run --data-dir D --socket S --listen /ip4/127.0.0.1/tcp/0 \
-             --listen /ip4/127.0.0.1/udp/0/quic-v1 --bootstrap A --no-mdns",
-            "--socket S status --json",
-            "id new --out owner.key",
-            "id new --psk --out psk --json",
-            "app sign app.toml --key owner.key --out x.app",
-            "--socket S app deploy x.app",
-            "app init ticker.toml --kind multicast",
-            "config show --origin",
-            "publish ticker --file F",
-            "subscribe ticker --out F",
-            "events -f",
-            "overlays --json",
-            "overlays ticker",
-            "prices --json",
-            "prices set --link-price 2.5 --provider AS1234 --inside 0.3 --link P=400 --link Q=none",
-            "prices reset",
-            "app tune ticker --alpha 1.1 --key owner.key",
-            "app tune chat --k 2 --key owner.key --dry-run",
-            "app tune ticker --auto --key owner.key",
-            "dicast --json",
-            "dicast load --scope cluster",
-            "dicast 40 --level 2",
-            "dicast load --parts --json",
-            "--socket S dicast define my-app.t --function mean --min -40 --max 60 --eps .5 --json",
-            "dicast define n --function count --min 0 --max 1 --eager --inexact --age 500",
-            "dicast set my-app.t -3.5 --hold",
-            "dicast set w 1 --weight 0.5",
-            "dicast --socket S --json set w 1",
-            "app logs ticker -f",
-            "app digest ./kv --json",
-            "resolve kv --near 12D3KooW --count 2 --json",
-            "resolve kv -w",
-            "call node.status {}",
-        ] {
-            let words = std::iter::once("opus-node").chain(line.split_whitespace());
-            assert!(Cli::try_parse_from(words).is_ok(), "{line}");
-        }
-    }
-
-    #[test]
-    fn numbers_that_are_none_are_refused() {
-        for line in [
-            "dicast set t nan",
-            "app tune ticker --key owner.key",
-            "app tune ticker --alpha 2 --k 2 --key owner.key",
-            "app tune ticker --alpha wide --key owner.key",
-            "dicast set t inf",
-            "dicast set t warm",
-            "prices set",
-            "prices set --link P",
-            "prices set --link P=cheap",
-            "dicast define t --function mean --min 0",
-        ] {
-            let words = std::iter::once("opus-node").chain(line.split_whitespace());
-            assert!(Cli::try_parse_from(words).is_err(), "{line}");
-        }
-    }
-}
+mod tests;

@@ -1,12 +1,13 @@
 //! `config`, `env`, `completions`: what may be set, what is set, and where it is from.
 
 use clap::CommandFactory;
+use opus_ipc::message::{NodeConfig, Setting};
 use serde_json::{Map, Value, json};
 
 use super::{
     args::{Cli, ConfigArgs, ConfigVerb, Global, RunArgs},
-    complain,
-    connect::{run_flags, settle},
+    blocking,
+    connect::{connect, is_for_next_start, names_node, run_flags, settle},
     exit::{Exit, Failure},
     output::{Output, table},
 };
@@ -24,43 +25,60 @@ pub(super) fn config(
     }
 }
 
-/// The values in force, as a configuration file could say them.
+/// The values in force, in the syntax of a configuration file.
 fn show(
     global: &Global,
     run: &RunArgs,
     origin: bool,
     output: &mut Output,
 ) -> Result<Exit, Failure> {
-    let (_, settled) = settle(global, &run.node, run_flags(run))?;
-    warn(&settled);
-    let rows: Vec<(&str, &toml::Value, String)> = KEYS
-        .iter()
-        .filter_map(|key| {
-            let (value, from) = settled.values.get(key.name)?;
-            Some((key.name, value, from.to_string()))
-        })
-        .collect();
-    let document: Map<String, Value> = rows
-        .iter()
-        .map(|(name, value, from)| {
-            let shown = json!({"value": value, "origin": from});
-            (
-                (*name).to_owned(),
-                if origin { shown } else { json!(value) },
-            )
-        })
-        .collect();
-    output.result(&document, |to| {
-        for (name, value, from) in &rows {
+    let settings = if let Some(settings) = of_running_node(global, run)? {
+        settings
+    } else {
+        let (_, settled) = settle(global, &run.node, run_flags(run))?;
+        warn(&settled);
+        settled.settings()
+    };
+    let entry = |it: &Setting| {
+        let with_origin = json!({"value": it.value, "origin": it.origin});
+        (
+            it.key.clone(),
             if origin {
-                writeln!(to, "{name} = {value}  # {from}")?;
+                with_origin
             } else {
-                writeln!(to, "{name} = {value}")?;
+                it.value.clone()
+            },
+        )
+    };
+    let document: Map<String, Value> = settings.iter().map(entry).collect();
+    output.result(&document, |to| {
+        for setting in &settings {
+            let value = toml::Value::try_from(&setting.value).map_err(std::io::Error::other)?;
+            if origin {
+                writeln!(to, "{} = {value}  # {}", setting.key, setting.origin)?;
+            } else {
+                writeln!(to, "{} = {value}", setting.key)?;
             }
         }
         Ok(())
     })?;
     Ok(Exit::Done)
+}
+
+/// The settings of the node that the options name. `None`: the options describe a next start.
+///
+/// Errors: no node answers at `--socket`.
+fn of_running_node(global: &Global, run: &RunArgs) -> Result<Option<Vec<Setting>>, Failure> {
+    let is_preview =
+        global.config.is_some() || !run.node.set.is_empty() || !run_flags(run).is_empty();
+    if is_preview || !names_node(global) {
+        return Ok(None);
+    }
+    match blocking(async { Ok(connect(global).await?.call(&NodeConfig {}).await?) }) {
+        Ok(view) => Ok(Some(view.settings)),
+        Err(failure) if is_for_next_start(global, &failure) => Ok(None),
+        Err(failure) => Err(failure),
+    }
 }
 
 /// Says "ok", or fails; warnings go to standard error.
@@ -76,7 +94,7 @@ fn check(global: &Global, run: &RunArgs, output: &mut Output) -> Result<Exit, Fa
 
 fn warn(settled: &Settled) {
     for warning in &settled.warnings {
-        complain(&format!("warning: {warning}"));
+        super::warn(warning);
     }
 }
 

@@ -2,16 +2,18 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use opus_ipc::{
-    client::{self, Client},
-    endpoint::SYSTEM_DIR,
-};
+use opus_ipc::client::Client;
 
 use super::{
     args::{Global, NodeArgs, RunArgs},
-    exit::Failure,
+    exit::{Exit, Failure},
+    find::{self, Search},
 };
-use crate::config::{Config, Origin, Settled, Sources, keys::Key, layers::Values, socket_in};
+use crate::config::{
+    Config, Settled, Sources,
+    keys::{KEYS, Key, nearest},
+    layers::Values,
+};
 
 /// Connects to the node that the options mean; does not wait for one that is not there.
 pub(super) async fn connect(global: &Global) -> Result<Client, Failure> {
@@ -23,11 +25,7 @@ pub(super) async fn connect_patiently(
     global: &Global,
     patience: Duration,
 ) -> Result<Client, Failure> {
-    let paths = sockets(global)?;
-    let mut config = client::Config::new("opus-node");
-    config.patience = patience;
-    let dial = Box::new(client::Paths::new(paths));
-    Ok(Client::with(dial, config).await?)
+    Search::new(global)?.connect(patience).await
 }
 
 /// The lease of a component: where the node started this process, its attachments have it.
@@ -36,31 +34,70 @@ pub(super) fn lease() -> Option<Vec<u8>> {
     data_encoding::HEXLOWER.decode(lease.as_bytes()).ok()
 }
 
-/// The sockets to try, in order: what was said, or the user's node before the system's.
-fn sockets(global: &Global) -> Result<Vec<PathBuf>, Failure> {
-    // A component has no home but the directory in which it was started.
-    let node = NodeArgs {
-        data_dir: lease().map(|_| PathBuf::from(".")),
-        ..NodeArgs::default()
+/// Whether a flag or a variable names a node's socket or data directory.
+pub(super) fn names_node(global: &Global) -> bool {
+    let is_set = |variable| std::env::var_os(variable).is_some();
+    global.socket.is_some()
+        || global.data_dir.is_some()
+        || is_set("OPUS_SOCKET")
+        || is_set("OPUS_DATA_DIR")
+}
+
+/// Whether a command may describe the node's next start, after `failure` to reach it. A socket
+/// alone does not identify a configuration.
+pub(super) fn is_for_next_start(global: &Global, failure: &Failure) -> bool {
+    failure.exit == Exit::NoNode && (global.socket.is_none() || global.data_dir.is_some())
+}
+
+/// The network to sign for: as `--network` names it, else that of the node which `--socket` or
+/// `--data-dir` names, else that of the configuration.
+pub(super) fn network(global: &Global) -> Result<String, Failure> {
+    let is_given = global.network.is_some() || std::env::var_os("OPUS_NETWORK").is_some();
+    if names_node(global) && !is_given {
+        let asked = super::blocking(async { Ok(connect(global).await?.welcome().network) });
+        if let Ok(network) = asked {
+            return Ok(network);
+        }
+    }
+    let without_socket = Global {
+        socket: None,
+        ..global.clone()
     };
-    let (config, settled) = settle(global, &node, Values::new())?;
-    let derived = matches!(settled.values["socket"].1, Origin::Rule(_));
-    let system = derived.then(|| socket_in(SYSTEM_DIR.as_ref(), &config.network));
-    Ok(std::iter::once(config.socket).chain(system).collect())
+    match find::locate(&without_socket)? {
+        // The invalid line may be the one that names the network.
+        (_, Some(problem)) if !is_given => Err(problem.into()),
+        (settled, _) => {
+            let network = settled.value("network").and_then(toml::Value::as_str);
+            Ok(network.unwrap_or_default().to_owned())
+        }
+    }
 }
 
 /// The configuration that the options mean.
 pub(super) fn settle(
     global: &Global,
     node: &NodeArgs,
-    mut flags: Values,
+    flags: Values,
 ) -> Result<(Config, Settled), Failure> {
+    Ok(Config::load(&sources(global, node, flags)?)?)
+}
+
+/// The sources of settings that the options mean. Errors: `--set` names no key.
+pub(super) fn sources(
+    global: &Global,
+    node: &NodeArgs,
+    mut flags: Values,
+) -> Result<Sources, Failure> {
     for assignment in &node.set {
         let (name, text) = assignment
             .split_once('=')
             .ok_or_else(|| Failure::usage(format!("--set {assignment}: must be KEY=VALUE")))?;
         let key = Key::find(name).ok_or_else(|| {
-            Failure::usage(format!("--set {name}: there is no such key")).help("opus-node env")
+            let near = nearest(name, KEYS.iter().map(|key| key.name));
+            let help = near.map_or("opus-node env".to_owned(), |key| {
+                format!("--set {key}={text}")
+            });
+            Failure::usage(format!("--set {name}: there is no such key")).help(help)
         })?;
         flags.insert(key.name, key.read(text));
     }
@@ -69,13 +106,16 @@ pub(super) fn settle(
     let said = [
         ("socket", text(&global.socket)),
         ("network", text(&global.network)),
-        ("data_dir", path(&node.data_dir)),
+        ("data_dir", path(&global.data_dir)),
     ];
     for (name, value) in said {
         flags.extend(value.map(|value| (name, value)));
     }
-    let sources = Sources::of_process(node.config.clone(), flags, node.strict);
-    Ok(Config::load(&sources)?)
+    Ok(Sources::of_process(
+        global.config.clone(),
+        flags,
+        node.strict,
+    ))
 }
 
 /// What the flags of `run` say.
@@ -106,11 +146,10 @@ pub(super) fn run_flags(run: &RunArgs) -> Values {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::exit::Exit;
+    use crate::config::Origin;
 
     fn node(set: &[&str]) -> NodeArgs {
         NodeArgs {
-            data_dir: Some("/nowhere".into()),
             set: set.iter().map(|&text| text.to_owned()).collect(),
             ..NodeArgs::default()
         }
@@ -126,6 +165,7 @@ mod tests {
         };
         let global = Global {
             socket: Some("/nowhere/s".to_owned()),
+            data_dir: Some("/nowhere".into()),
             ..Global::default()
         };
         let set = node(&["limits.memory=1 GiB", "relay_server=yes"]);

@@ -10,6 +10,7 @@ use opus_ipc::{
 use crate::{
     config::{ConfigError, Origin},
     identity::IdentityError,
+    invite::{CodeError, StoreError},
 };
 
 /// The exit codes of docs/operations.md.
@@ -154,6 +155,18 @@ impl From<ConfigError> for Failure {
             | ConfigError::Toml { .. }
             | ConfigError::Strict(_) => Self::new(Exit::Failed, message),
         }
+    }
+}
+
+impl From<CodeError> for Failure {
+    fn from(error: CodeError) -> Self {
+        Self::usage(error.to_string())
+    }
+}
+
+impl From<StoreError> for Failure {
+    fn from(error: StoreError) -> Self {
+        Self::new(Exit::Failed, error.to_string())
     }
 }
 

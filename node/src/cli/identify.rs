@@ -1,13 +1,16 @@
 //! `id`: the identity of a node, and the keys of owners and private networks.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use data_encoding::BASE32_NOPAD;
+use opus_core::NodeId;
+use opus_ipc::message::NodeConfig;
 use serde_json::json;
 
 use super::{
     args::{Global, IdArgs, IdVerb},
-    connect::settle,
+    blocking,
+    connect::{connect, is_for_next_start, names_node, settle},
     exit::{Exit, Failure},
     output::Output,
 };
@@ -23,6 +26,14 @@ pub(super) fn id(global: &Global, args: &IdArgs, output: &mut Output) -> Result<
         IdVerb::New { psk: false, out } => (out.clone(), Identity::create(out)?),
         IdVerb::Show { key: Some(key), .. } => (key.clone(), Identity::load(key)?),
         IdVerb::Show { key: None, node } => {
+            // The files of a named data directory answer even while its node does not.
+            if names_node(global) && global.data_dir.is_none() && node.set.is_empty() {
+                match blocking(of_running_node(global)) {
+                    Ok((path, public)) => return show(&path, public, output),
+                    Err(failure) if is_for_next_start(global, &failure) => {}
+                    Err(failure) => return Err(failure),
+                }
+            }
             let (config, _) = settle(global, node, Values::new())?;
             let path = config.data_dir.join(identity::FILE);
             let identity = Identity::load(&path).map_err(Failure::from);
@@ -36,7 +47,15 @@ pub(super) fn id(global: &Global, args: &IdArgs, output: &mut Output) -> Result<
             (path, identity)
         }
     };
-    show(&path, &identity, output)
+    show(&path, identity.node(), output)
+}
+
+/// The key file and the identity of the node that the options name. Older nodes report no file.
+async fn of_running_node(global: &Global) -> Result<(PathBuf, NodeId), Failure> {
+    let client = connect(global).await?;
+    let config = client.call(&NodeConfig {}).await.ok();
+    let file = config.and_then(|it| Some(it.path("data_dir")?.join(identity::FILE)));
+    Ok((file.unwrap_or_default(), client.welcome().id))
 }
 
 /// The fingerprint tells whether two nodes have the same key, without revealing it.
@@ -55,9 +74,9 @@ fn new_psk(path: &Path, output: &mut Output) -> Result<Exit, Failure> {
 }
 
 /// A peer id for the network, an owner for `name.owner`.
-fn show(path: &Path, identity: &Identity, output: &mut Output) -> Result<Exit, Failure> {
-    let peer = identity.peer().to_string();
-    let owner = BASE32_NOPAD.encode(identity.public()).to_lowercase();
+fn show(path: &Path, node: NodeId, output: &mut Output) -> Result<Exit, Failure> {
+    let peer = opus_swarm::peer_id(&node).to_string();
+    let owner = BASE32_NOPAD.encode(&node.0).to_lowercase();
     let file = path.display().to_string();
     let document = json!({"peer_id": peer, "owner": owner, "file": file});
     output.result(&document, |to| {

@@ -4,29 +4,68 @@ use std::{io, sync::Arc};
 
 use super::{
     args::{Global, RunArgs},
-    complain,
-    connect::{run_flags, settle},
+    connect::{run_flags, sources},
     exit::{Exit, Failure},
+    warn,
 };
-use crate::{daemon, settings::Settings};
+use crate::{
+    config::{self, LogFormat, Sources},
+    daemon,
+    settings::Settings,
+};
 
 /// Runs a node until it is told to stop.
 pub(super) fn run(global: &Global, args: &RunArgs) -> Result<Exit, Failure> {
-    let (config, settled) = settle(global, &args.node, run_flags(args))?;
-    for warning in &settled.warnings {
-        complain(&format!("warning: {warning}"));
+    let settings = Settings::load(prepare(global, args)?)?;
+    for warning in &settings.settled().warnings {
+        warn(warning);
     }
-    let log = daemon::start_log(&config.log).map_err(Failure::usage)?;
+    let log = daemon::start_log(&settings.current().log).map_err(Failure::usage)?;
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let runtime = builder
         .enable_all()
         .build()
         .map_err(|error| unstarted(&error))?;
-    let ended = runtime.block_on(daemon::run(Settings::new(config), Some(Arc::new(log))));
+    runtime.spawn(log.clone().follow(settings.watch()));
+    let ended = runtime.block_on(daemon::run(settings, Some(Arc::new(log))));
     // Whatever still blocks a thread must not keep a node that has left.
     runtime.shutdown_background();
     ended.map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
     Ok(Exit::Done)
+}
+
+/// The sources of the node's settings. From here on, errors have the format of its log.
+pub(super) fn prepare(global: &Global, args: &RunArgs) -> Result<Sources, Failure> {
+    let sources = sources(global, &args.node, run_flags(args));
+    let readable = match &sources {
+        Ok(sources) => sources.clone(),
+        Err(_) => Sources::of_process(global.config.clone(), run_flags(args), false),
+    };
+    adopt_log_format(readable);
+    sources
+}
+
+/// Gives an error in the command line of `run` or `join` the format of the node's log.
+/// Returns whether that format is JSON.
+pub(super) fn adopt_log_format_of(words: &[String]) -> bool {
+    if !words.iter().any(|word| word == "run" || word == "join") {
+        return false;
+    }
+    let line = words.join("=").to_lowercase();
+    let mut flags = config::layers::Values::new();
+    if line.contains("--log-format=json") || line.contains("log.format=json") {
+        flags.insert("log.format", "json".into());
+    }
+    adopt_log_format(Sources::of_process(None, flags, false))
+}
+
+fn adopt_log_format(sources: Sources) -> bool {
+    let (settled, _) = config::load_leniently(&sources.without_pipe());
+    let is_json = settled.value("log.format").and_then(toml::Value::as_str) == Some("json");
+    if is_json {
+        daemon::set_log_format(LogFormat::Json);
+    }
+    is_json
 }
 
 fn unstarted(error: &io::Error) -> Failure {

@@ -7,8 +7,10 @@ use super::{Profile, kind::fold, prices::HALF_MS_MAX, programs::Run};
 
 /// Lowest rate limit, bit/s. Below it, a handshake takes longer than its timeout.
 const RATE_MIN: u64 = 8_000;
-/// Lowest limit for the month and the disk, bytes: about one handshake, or the identity's files.
-const SIZE_MIN: u64 = 10_000;
+/// Lowest limit for the month, bytes: about one handshake.
+const MONTH_MIN: u64 = 10_000;
+/// Lowest disk limit, bytes: the node's own files.
+const DISK_MIN: u64 = 64 << 10;
 /// Lowest memory limit, bytes. It catches a forgotten unit.
 const MEMORY_MIN: u64 = 1_000_000;
 
@@ -149,7 +151,7 @@ pub const KEYS: &[Key] = &[
     ),
     live(
         "limits.disk",
-        Kind::Size(SIZE_MIN),
+        Kind::Size(DISK_MIN),
         "all files below the data directory, or none",
     ),
     live("limits.up", Kind::Rate(RATE_MIN), "upload rate, or none"),
@@ -160,7 +162,7 @@ pub const KEYS: &[Key] = &[
     ),
     live(
         "limits.month",
-        Kind::Size(SIZE_MIN),
+        Kind::Size(MONTH_MIN),
         "bytes sent and received in a calendar month (UTC), or none",
     ),
     live(
@@ -203,7 +205,7 @@ pub const KEYS: &[Key] = &[
         Kind::PublicKey,
         "public key of the authority that grants weight to applications; the same on all nodes",
     ),
-    key(
+    live(
         "apps.run",
         Kind::Choice(&Run::NAMES),
         "programs that run in slots: the node's own relay, also approved programs, or none",
@@ -223,17 +225,17 @@ pub const KEYS: &[Key] = &[
         Kind::Apps,
         "the only applications that get slots here, as name.owner; all unless set",
     ),
-    key(
+    live(
         "apps.host",
         Kind::Path,
         "program that runs WebAssembly; opus-apphost in the same folder unless set",
     ),
-    key(
+    live(
         "apps.port_first",
         Kind::Count(0, 65_535),
         "first port for services; 0 is any free port",
     ),
-    key(
+    live(
         "apps.port_last",
         Kind::Count(0, 65_535),
         "last port for services; 0 is port_first",
@@ -263,7 +265,7 @@ pub const KEYS: &[Key] = &[
         Kind::Listener,
         "address of the page and of /metrics; on is 127.0.0.1:4880 or the next free port; or off",
     ),
-    key(
+    live(
         "metrics_allow",
         Kind::Blocks,
         "addresses and blocks that may read /metrics at a network address",

@@ -83,7 +83,7 @@ impl Kind {
     /// Checks `value` and returns its normal form, so that equal settings compare equal.
     ///
     /// Errors: a sentence that names the value, the cause and the valid values.
-    pub(super) fn accept(self, value: &Value) -> Result<Value, String> {
+    pub(crate) fn accept(self, value: &Value) -> Result<Value, String> {
         let written = match value.as_str() {
             Some(text) => plain(text),
             None => value.to_string(),

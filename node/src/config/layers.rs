@@ -4,6 +4,7 @@
 use std::{
     collections::BTreeMap,
     fmt, io,
+    os::unix::fs::FileTypeExt,
     path::{Path, PathBuf},
 };
 
@@ -126,6 +127,21 @@ impl Sources {
             owner_dir: None,
         }
     }
+
+    /// Whether `--config` names a pipe, which can be read only once.
+    pub fn has_pipe(&self) -> bool {
+        let metadata = self.file.as_ref().and_then(|path| path.metadata().ok());
+        metadata.is_some_and(|it| it.file_type().is_fifo() || it.file_type().is_socket())
+    }
+
+    /// The sources that can be read any number of times.
+    #[must_use]
+    pub fn without_pipe(mut self) -> Self {
+        if self.has_pipe() {
+            self.file = None;
+        }
+        self
+    }
 }
 
 impl Settled {
@@ -144,8 +160,21 @@ impl Settled {
         self.values.get(name).map(|(_, origin)| origin)
     }
 
+    /// The keys that are set, in the order of [`KEYS`].
+    pub fn settings(&self) -> Vec<opus_ipc::message::Setting> {
+        let setting = |key: &Key| {
+            let (value, origin) = self.values.get(key.name)?;
+            Some(opus_ipc::message::Setting {
+                key: key.name.to_owned(),
+                value: serde_json::to_value(value).ok()?,
+                origin: origin.to_string(),
+            })
+        };
+        KEYS.iter().filter_map(setting).collect()
+    }
+
     /// An error about the value in force.
-    pub(super) fn invalid(&self, name: &str, problem: String) -> ConfigError {
+    pub(crate) fn invalid(&self, name: &str, problem: String) -> ConfigError {
         ConfigError::Value {
             key: name.to_owned(),
             origin: self.origin(name).cloned().unwrap_or(Origin::Default),

@@ -1,12 +1,12 @@
 //! `owner.toml`: the settings of `opus-node limit`, in the data directory.
 
-use std::{fs, io, path::Path};
+use std::path::Path;
 
 use super::{
     Origin,
+    keys::Key,
     layers::{Entry, Layer, Layers, Reader},
 };
-use crate::state;
 
 /// Name of the file.
 pub const FILE: &str = "owner.toml";
@@ -24,39 +24,41 @@ pub const KEYS: [&str; 6] = [
 /// A key of [`KEYS`] and its new value in normal form. `None` removes the key from the file.
 pub type Change = (&'static str, Option<toml::Value>);
 
-/// Applies `changes` to the owner's layer; `data_dir` names the origin.
-pub fn apply(layers: &mut Layers, data_dir: &Path, changes: &[Change]) {
-    change(&mut layers.owner, data_dir, changes);
+/// Reads a new value; the text `default` removes the key. Errors: a sentence with the cause.
+pub fn change(name: &str, text: &str) -> Result<Change, String> {
+    let key = Key::find(name).filter(|key| KEYS.contains(&key.name));
+    let key = key.ok_or_else(|| format!("{name:?} is not one of {}", KEYS.join(", ")))?;
+    if text.trim().eq_ignore_ascii_case("default") {
+        return Ok((key.name, None));
+    }
+    match key.accept(&key.read(text)) {
+        Ok(value) => Ok((key.name, Some(value))),
+        Err(problem) => Err(format!("{}: {problem}", key.name)),
+    }
 }
 
-/// Applies `changes` to the file in `data_dir`, atomically. Other settings in the file stay; if it
-/// is damaged, those of `layers` replace them.
-///
-/// Errors: the file cannot be written, and is unchanged.
-pub fn store(layers: &Layers, data_dir: &Path, changes: &[Change]) -> io::Result<()> {
+/// Applies `changes` to the owner's layer; `data_dir` names the origin.
+pub fn apply(layers: &mut Layers, data_dir: &Path, changes: &[Change]) {
+    update(&mut layers.owner, data_dir, changes);
+}
+
+/// The new text of the file in `data_dir`. Its other settings stay; if it is damaged, those of
+/// `layers` replace them.
+pub fn changed_file(layers: &Layers, data_dir: &Path, changes: &[Change]) -> String {
     let mut reader = Reader::default();
     let mut layer = reader.owner_file(data_dir);
     if !reader.errors.is_empty() {
         layer.clone_from(&layers.owner);
     }
-    change(&mut layer, data_dir, changes);
-    let mut lines =
-        vec!["# Written by `opus-node limit`. Overrides the configuration files.\n".to_owned()];
-    lines.extend(
-        layer
-            .iter()
-            .map(|(name, it)| format!("{name} = {}\n", it.value)),
-    );
-    let temporary = data_dir.join(format!("{FILE}.new"));
-    let written = state::write(&temporary, lines.concat().as_bytes())
-        .and_then(|()| fs::rename(&temporary, data_dir.join(FILE)));
-    if written.is_err() {
-        drop(fs::remove_file(&temporary));
-    }
-    written.and_then(|()| state::sync_dir(data_dir))
+    update(&mut layer, data_dir, changes);
+    let head = "# Written by `opus-node limit`. Overrides the configuration files.\n";
+    let lines = layer
+        .iter()
+        .map(|(name, it)| format!("{name} = {}\n", it.value));
+    std::iter::once(head.to_owned()).chain(lines).collect()
 }
 
-fn change(layer: &mut Layer, data_dir: &Path, changes: &[Change]) {
+fn update(layer: &mut Layer, data_dir: &Path, changes: &[Change]) {
     for (name, value) in changes {
         layer.remove(name);
         let entry = value.clone().map(|value| Entry {

@@ -1,5 +1,7 @@
 //! Layers, origins and refusals of the configuration.
 
+mod saved;
+
 use std::{collections::BTreeMap, fs, path::Path};
 
 use super::*;

@@ -1,27 +1,90 @@
-//! The first lines that a node prints.
+//! The first lines that a node prints: what it will do for others, and how to reduce that.
 
-use std::io::Write;
+use opus_site::Carry;
+use serde_json::json;
 
+use super::log::write_stderr;
 use crate::{
-    config::Config,
+    config::{
+        Config, ProfileLimits,
+        units::{show_rate, show_size},
+    },
     identity::{self, Identity},
 };
 
 /// Prints the first lines for people on standard error; standard output is for programs.
-pub(super) fn print(config: &Config, identity: &Identity, fresh: bool, _page: Option<&str>) {
+pub(super) fn print(config: &Config, identity: &Identity, fresh: bool, page: Option<&str>) {
     let age = if fresh { "new, " } else { "" };
     let file = config.data_dir.join(identity::FILE);
+    let (peer, limits, socket) = (identity.peer(), limits(config), config.socket.display());
+    let lines = [
+        format!("  identity  {peer}  ({age}{})", file.display()),
+        format!("  network   {}", config.network),
+        format!("  limits    {limits}"),
+        format!(
+            "  carry     {}: {}",
+            config.carry.name(),
+            meaning(config.carry)
+        ),
+        format!("  ready     {socket}   {}", page.unwrap_or_default()),
+    ];
+    let fields = json!({
+        "message": "ready",
+        "identity": peer.to_string(),
+        "new_identity": fresh,
+        "network": config.network,
+        "limits": limits,
+        "carry": config.carry.name(),
+        "socket": socket.to_string(),
+        "page": page,
+    });
+    write_stderr(tracing::Level::INFO, lines.join("\n").trim_end(), &fields);
+}
+
+/// `home: 100 connections, 10 Mbit/s up, 50 down, 500 GiB a month`, and any exemption.
+fn limits(config: &Config) -> String {
     let limits = &config.limits;
-    let lines = format!(
-        "  identity  {}  ({age}{})\n  limits    {}: {} connections\n\
-           \x20 network   {}\n  ready     {}\n",
-        identity.peer(),
-        file.display(),
-        config.profile,
-        limits.connections,
-        config.network,
-        config.socket.display(),
+    let (up, down) = (
+        limits.up_bits_per_s.map(show_rate),
+        limits.down_bits_per_s.map(show_rate),
     );
-    // A closed terminal is no reason to stop a node.
-    drop(std::io::stderr().write_all(lines.as_bytes()));
+    let unit = up
+        .as_deref()
+        .and_then(|up| up.find(' ').map(|at| &up[at..]));
+    let down = down.as_deref().map(|down| {
+        let number = unit.and_then(|unit| down.strip_suffix(unit));
+        format!("{} down", number.unwrap_or(down))
+    });
+    let month = limits
+        .month_bytes
+        .map(|bytes| format!("{} a month", show_size(bytes)));
+    let traffic = [up.map(|up| format!("{up} up")), down, month];
+    let traffic: Vec<String> = traffic.into_iter().flatten().collect();
+    let head = format!("{}: {} connections", config.profile, limits.connections);
+    if traffic.is_empty() {
+        return format!("{head}, no limit on traffic");
+    }
+    let exemption = if limits.from_profile == ProfileLimits::default() {
+        ""
+    } else {
+        " (defaults exempt the local network)"
+    };
+    format!("{head}, {}{exemption}", traffic.join(", "))
+}
+
+fn meaning(carry: Carry) -> &'static str {
+    match carry {
+        Carry::All => {
+            "also forwards for other people's applications. \
+             To lend less: opus-node limit --carry attached"
+        }
+        Carry::Attached => {
+            "forwards only for applications that have a program here. \
+             To lend less: opus-node limit --carry nothing"
+        }
+        Carry::Own => {
+            "forwards only for your own applications. To lend less: opus-node limit --carry nothing"
+        }
+        Carry::Nothing => "forwards for no other node",
+    }
 }

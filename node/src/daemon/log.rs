@@ -1,13 +1,30 @@
-//! The log of the process, and how its filter changes while it runs.
+//! The log of the process on standard error. Its filter and format can change while it runs.
+//!
+//! In the format `json`, every line is a JSON document: also the first lines, errors before the
+//! log starts, and panics. Failed writes are ignored, since a closed terminal must not stop a node.
 
-use std::io::IsTerminal;
+use std::{
+    io::{self, IsTerminal, Write},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
+use serde_json::{Value, json};
+use tokio::sync::watch;
+use tracing::Level;
 use tracing_subscriber::{
-    EnvFilter, Registry, fmt, layer::SubscriberExt, reload, util::SubscriberInitExt,
+    EnvFilter, Layer, Registry,
+    filter::dynamic_filter_fn,
+    fmt::{self, format::Writer, time::FormatTime},
+    layer::SubscriberExt,
+    reload,
+    util::SubscriberInitExt,
 };
 
 use crate::{
-    config::{Log, LogFormat},
+    config::{Config, Log, LogFormat, filter},
     service::LogControl,
 };
 
@@ -15,9 +32,30 @@ use crate::{
 /// each first start. A filter that names libp2p's targets replaces it.
 const QUIET: &str = "libp2p_kad::behaviour=error";
 
+/// The format of standard error, which belongs to the whole process.
+static IS_JSON: AtomicBool = AtomicBool::new(false);
+
 /// Changes the filter of the running process.
 #[derive(Clone, Debug)]
 pub struct FilterHandle(reload::Handle<EnvFilter, Registry>);
+
+impl FilterHandle {
+    /// Applies the log settings of each new configuration.
+    pub async fn follow(self, mut configs: watch::Receiver<Arc<Config>>) {
+        let mut in_force = configs.borrow_and_update().log.clone();
+        while configs.changed().await.is_ok() {
+            let log = configs.borrow_and_update().log.clone();
+            set_log_format(log.format);
+            // An unchanged setting leaves the filter of `node.log_set` in place.
+            if log.filter != in_force.filter
+                && let Err(error) = self.set(&log.filter)
+            {
+                tracing::warn!(%error, "failed to change the log filter");
+            }
+            in_force = log;
+        }
+    }
+}
 
 impl LogControl for FilterHandle {
     fn set(&self, filter: &str) -> Result<String, String> {
@@ -31,25 +69,74 @@ impl LogControl for FilterHandle {
     }
 }
 
-/// Starts the log on standard error. Errors: the filter is none, or a log runs already.
+/// Starts the log. Errors: the filter is invalid, or a log runs already.
 pub fn start_log(log: &Log) -> Result<FilterHandle, String> {
-    let filter = parse(&log.filter);
-    let filter = filter.map_err(|error| format!("log filter {:?}: {error}", log.filter))?;
-    let (filter, handle) = reload::Layer::new(filter);
+    set_log_format(log.format);
+    let (filter, handle) = reload::Layer::new(parse(&log.filter)?);
+    // Both layers see all spans, so that either can take over.
+    let text = fmt::layer()
+        .with_writer(io::stderr)
+        .log_internal_errors(false)
+        .with_ansi(has_colours())
+        .with_target(false)
+        .with_filter(dynamic_filter_fn(|it, _| it.is_span() || !is_json()));
+    let json = fmt::layer()
+        .with_writer(io::stderr)
+        .log_internal_errors(false)
+        .json()
+        .with_filter(dynamic_filter_fn(|it, _| it.is_span() || is_json()));
     let registry = tracing_subscriber::registry().with(filter);
-    let colours = std::io::stderr().is_terminal();
-    let lines = fmt::layer().with_writer(std::io::stderr).with_ansi(colours);
-    let started = match log.format {
-        LogFormat::Text => registry.with(lines.with_target(false)).try_init(),
-        LogFormat::Json => registry.with(lines.json()).try_init(),
-    };
+    let started = registry.with(text).with(json).try_init();
     started.map_err(|error| error.to_string())?;
+    let report_as_text = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        if is_json() {
+            write_stderr(Level::ERROR, "", &json!({"message": panic.to_string()}));
+        } else {
+            report_as_text(panic);
+        }
+    }));
     Ok(FilterHandle(handle))
 }
 
-fn parse(filter: &str) -> Result<EnvFilter, String> {
-    let parsed = EnvFilter::try_new(filter).map_err(|error| error.to_string())?;
-    if filter.contains("libp2p") {
+/// Sets the format of standard error, even before the log starts.
+pub fn set_log_format(format: LogFormat) {
+    IS_JSON.store(format == LogFormat::Json, Ordering::Relaxed);
+}
+
+/// Writes to standard error regardless of the filter: `text`, or a JSON line with `fields`.
+pub fn write_stderr(level: Level, text: &str, fields: &Value) {
+    let line = if is_json() {
+        let mut timestamp = String::new();
+        let formatted = fmt::time::SystemTime.format_time(&mut Writer::new(&mut timestamp));
+        let document = json!({
+            "timestamp": formatted.ok().map(|()| timestamp),
+            "level": level.as_str(),
+            "fields": fields,
+            "target": "opus_node",
+        });
+        format!("{document}\n")
+    } else {
+        format!("{text}\n")
+    };
+    drop(io::stderr().write_all(line.as_bytes()));
+}
+
+fn is_json() -> bool {
+    IS_JSON.load(Ordering::Relaxed)
+}
+
+fn has_colours() -> bool {
+    io::stderr().is_terminal()
+        && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
+        && std::env::var_os("TERM").is_none_or(|name| name != "dumb")
+}
+
+/// A filter that names only targets still passes the warnings and errors of all others.
+fn parse(text: &str) -> Result<EnvFilter, String> {
+    let text = filter::with_default_level(&filter::normalize(text)?, "warn");
+    let parsed = EnvFilter::try_new(&text).map_err(|error| error.to_string())?;
+    if text.contains("libp2p") {
         return Ok(parsed);
     }
     let quiet = QUIET.parse().map_err(|error| format!("{QUIET}: {error}"))?;

@@ -31,6 +31,17 @@ impl Core {
         &self.prices
     }
 
+    /// Takes the prices of a reloaded configuration. If they are new, they replace those of
+    /// [`Self::set_prices`].
+    pub fn configure_prices(&mut self, prices: LinkPrices) {
+        if prices == self.prices.at_start {
+            return;
+        }
+        let before = std::mem::replace(&mut self.prices.in_force, prices.clone());
+        tell(self.behaviour(), &prices, &before);
+        self.prices.at_start = prices;
+    }
+
     /// From here on links cost this, in all overlays, until the node ends.
     pub fn set_prices(&mut self, prices: LinkPrices) {
         if prices == self.prices.in_force {

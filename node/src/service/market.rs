@@ -284,6 +284,7 @@ fn explained(core: &Core, terms: &AppTerms, offers: &Offers) -> WhyView {
         paths: Vec::new(),
         demand: offers.demand.into(),
         slots: offers.slots.0.into(),
+        failing: None,
     }
 }
 

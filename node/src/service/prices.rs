@@ -3,18 +3,21 @@
 //! Names and ranges are those of the configuration, and so is the word on a value that does not
 //! fit.
 
+use std::sync::Arc;
+
 use libp2p::PeerId;
 use opus_ipc::message::{Code, Fault, LinkCost, OverlayPriceSet, PricesView, overlay};
 use opus_overlay::price::LINKS_MAX;
+use tokio::sync::watch;
 
 use super::Inner;
 use crate::{
     config::{
-        LinkPrices,
+        Config, LinkPrices,
         keys::Key,
         prices::{cost_us, named, thousandths},
     },
-    runtime::Prices,
+    runtime::{Handle, Prices},
 };
 
 /// Longest name of a provider that is taken over the socket.
@@ -32,6 +35,14 @@ impl Inner {
             Ok(view(core.prices()))
         });
         set.await?
+    }
+}
+
+/// Applies the link prices of each new configuration.
+pub(super) async fn follow(handle: Handle, mut configs: watch::Receiver<Arc<Config>>) {
+    while configs.changed().await.is_ok() {
+        let prices = configs.borrow_and_update().prices.clone();
+        handle.order(move |core| core.configure_prices(prices));
     }
 }
 

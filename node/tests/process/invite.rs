@@ -1,1 +1,107 @@
-//! `invite` and `join`.
+//! `invite` and `join`: a second person, with another home directory, joins by a code.
+
+use std::{fs, os::unix::fs::PermissionsExt, process::Stdio};
+
+use tokio::{io::AsyncWriteExt, process::Child};
+
+use super::{
+    bench::{Bench, Node, TCP, code, errors},
+    settings::configure,
+};
+
+async fn invite(host: &Bench, flags: &str) -> (String, String) {
+    let output = host.run(&format!("--socket a/s invite {flags}")).await;
+    assert_eq!(code(&output), 0, "{}", errors(&output));
+    let line = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert_eq!(line.lines().count(), 1);
+    assert!(
+        line.starts_with("opus1") && (100..=200).contains(&line.trim().len()),
+        "{line}"
+    );
+    (line, errors(&output))
+}
+
+/// Runs `join WORDS` with `input`, until the new node is connected to `member`.
+async fn join(guest: &Bench, words: &str, input: &str, member: &Node) -> Child {
+    let mut command = guest.command(&format!("join {words} --socket g/s --listen {TCP}"));
+    let mut process = command
+        .stdin(Stdio::piped())
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap();
+    let mut stdin = process.stdin.take().unwrap();
+    stdin.write_all(input.as_bytes()).await.unwrap();
+    let id = guest.unstarted("g", "").answers_elsewhere().await.peer_id;
+    member.knows(&id).await;
+    process
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn proposals_that_lend_more_need_consent() {
+    let (host, guest) = (Bench::new(), Bench::new());
+    let authority = "a".repeat(52);
+    let flags = format!("--listen {TCP} --network lab --set market.authority={authority}");
+    let member = host.node("a", &flags).await;
+    let proposals = "--propose limits.up=200Mbit/s --propose limits.disk=5MB --propose site=x";
+    let (line, _) = invite(&host, proposals).await;
+    configure(&guest, "site = \"mine\"");
+    let mut node = join(&guest, &line, "y\n", &member).await;
+    let shown = guest.json("--socket g/s config show").await;
+    assert_eq!(
+        (&shown["network"], &shown["site"]),
+        (&"lab".into(), &"mine".into())
+    );
+    assert_eq!(shown["market.authority"], authority);
+    assert_eq!(
+        (&shown["limits.up"], &shown["limits.disk"]),
+        (&"10 Mbit/s".into(), &"5 MB".into())
+    );
+    node.kill().await.unwrap();
+
+    let wrapped = format!("{} {} --yes", &line[..60], line[60..].to_uppercase());
+    let _node = join(&guest, &wrapped, "", &member).await;
+    assert_eq!(guest.json("limit").await["up"]["limit"], 200_000_000);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn code_with_key_joins_a_private_network_for_good() {
+    let (host, guest) = (Bench::new(), Bench::new());
+    host.json("id new --psk --out psk").await;
+    let member = host
+        .node("a", &format!("--listen {TCP} --psk-file psk"))
+        .await;
+    assert!(invite(&host, "").await.1.contains("--with-key"));
+    let (line, warning) = invite(&host, "--with-key").await;
+    assert!(warning.contains("secret"), "{warning}");
+    join(&guest, "-", &line, &member)
+        .await
+        .kill()
+        .await
+        .unwrap();
+    let key = fs::metadata(guest.path(".config/opus/joined.psk")).unwrap();
+    assert_eq!(key.permissions().mode() & 0o777, 0o600);
+    let later = guest.node("h", &format!("--listen {TCP}")).await;
+    later.knows(&member.status().await.peer_id).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn invalid_code_or_proposal_changes_nothing() {
+    let (host, guest) = (Bench::new(), Bench::new());
+    let _member = host.node("a", &format!("--listen {TCP}")).await;
+    let (line, _) = invite(&host, "").await;
+    for words in [&line[..90], &line[5..], &format!("{line} --profile cloud")] {
+        let refused = guest
+            .run(&format!("join {words} --yes --listen {TCP}"))
+            .await;
+        assert_eq!(code(&refused), 2, "{}", errors(&refused));
+    }
+    assert_eq!(fs::read_dir(guest.path("")).unwrap().count(), 0);
+    for flags in [
+        "--propose apps.run=approved",
+        "--propose data_dir=/x",
+        "--with-key",
+    ] {
+        let refused = host.run(&format!("--socket a/s invite {flags}")).await;
+        assert_eq!((code(&refused), refused.stdout.len()), (2, 0), "{flags}");
+    }
+}

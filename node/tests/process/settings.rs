@@ -1,1 +1,244 @@
-//! `limit`, `reload`, and configuration files as people save them.
+//! `reload`, SIGHUP, `limit`, the log, and how commands find their node.
+
+use std::{fs, os::unix::fs::PermissionsExt, process::Stdio};
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
+
+use super::bench::{Bench, Node, TCP, code, errors, eventually};
+
+/// Writes the user's configuration file.
+pub(crate) fn configure(bench: &Bench, text: &str) {
+    fs::create_dir_all(bench.path(".config/opus")).unwrap();
+    fs::write(bench.path(".config/opus/opus.toml"), text).unwrap();
+}
+
+async fn start(bench: &Bench, flags: &str) -> Node {
+    bench.node("a", &format!("--listen {TCP} {flags}")).await
+}
+
+async fn setting(bench: &Bench, key: &str) -> Value {
+    bench.json("--socket a/s config show").await[key].clone()
+}
+
+async fn logs(node: &Node, text: &str) {
+    eventually(text, async || node.said().contains(text).then_some(())).await;
+}
+
+fn assert_json_lines(text: &str) {
+    assert!(!text.is_empty());
+    for line in text.lines() {
+        let document: Value = serde_json::from_str(line).unwrap_or_else(|_| panic!("{line}"));
+        assert!(
+            document["level"].is_string() && document["timestamp"].is_string(),
+            "{line}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reload_applies_live_keys_and_lists_the_others() {
+    let bench = Bench::new();
+    let mut node = start(&bench, "").await;
+    configure(
+        &bench,
+        "site = \"lab\"\nprofile = \"server\"\nlimits.up = \"2 mbps\"\noverlay.link_price_ms = 7",
+    );
+    let expected = json!({
+        "changed": ["limits.up", "overlay.link_price_ms"],
+        "restart": ["profile", "site"],
+    });
+    assert_eq!(bench.json("--socket a/s reload").await, expected);
+    assert_eq!(setting(&bench, "limits.up").await, "2 Mbit/s");
+    assert_eq!(setting(&bench, "limits.down").await, "50 Mbit/s");
+    assert_eq!(setting(&bench, "site").await, Value::Null);
+    eventually("the new price", async || {
+        let prices = bench.json("--socket a/s prices").await;
+        (prices["now"]["link_price_ms"] == 7.0).then_some(())
+    })
+    .await;
+    let again = bench.json("--socket a/s reload").await;
+    assert_eq!(
+        again,
+        json!({"changed": [], "restart": ["profile", "site"]})
+    );
+    node.kill().await;
+    node.start().await;
+    assert_eq!(setting(&bench, "site").await, "lab");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn invalid_configuration_changes_nothing_and_blocks_no_client() {
+    let bench = Bench::new();
+    let node = start(&bench, "").await;
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let gateway = format!("gateway = [\"kv={}\"]", taken.local_addr().unwrap());
+    for line in [gateway.as_str(), "limits.up = \"fast\"", "profile = home"] {
+        configure(&bench, &format!("carry = \"nothing\"\n{line}"));
+        let refused = bench.run("--socket a/s reload").await;
+        assert_eq!(code(&refused), 1);
+        assert!(errors(&refused).contains("line 2"), "{}", errors(&refused));
+    }
+    node.signal(Signal::HUP);
+    logs(&node, "failed to reload").await;
+    assert_eq!(setting(&bench, "carry").await, "all");
+    bench.json("status --data-dir a/d").await;
+    bench.json("--socket a/s limit --up 1Mbit/s").await;
+    assert_eq!(setting(&bench, "carry").await, "all");
+    let doctor = bench.run("--socket a/s doctor").await;
+    assert_eq!(code(&doctor), 5);
+    assert!(String::from_utf8_lossy(&doctor.stdout).contains("FAIL  config: "));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hangup_reloads_after_standard_error_has_closed() {
+    let bench = Bench::new();
+    let mut command = bench.command(&format!("run --data-dir a/d --socket a/s --listen {TCP}"));
+    let mut process = command.stderr(Stdio::piped()).spawn().unwrap();
+    drop(process.stderr.take());
+    let pid = bench.unstarted("a", "").answers_elsewhere().await.pid;
+    let pid = Pid::from_raw(i32::try_from(pid).unwrap()).unwrap();
+    for slots in [1, 2] {
+        configure(&bench, &format!("market.slots = {slots}\ncolour = 1"));
+        kill_process(pid, Signal::HUP).unwrap();
+        eventually("the new slots", async || {
+            (setting(&bench, "market.slots").await == slots).then_some(())
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn limit_persists_between_files_and_flags() {
+    let bench = Bench::new();
+    configure(&bench, "[limits]\nup = \"1 Mbit/s\"\ndisk = \"2 GB\"");
+    let mut node = start(&bench, "--set limits.down=3Mbit/s").await;
+    let set = bench
+        .json("--socket a/s limit --up 8 Mbit/s --month none --carry own")
+        .await;
+    assert_eq!(
+        set["changed"],
+        json!(["carry", "limits.up", "limits.month"])
+    );
+    let overridden = bench.run("--socket a/s limit --down 9Mbit/s").await;
+    assert!(errors(&overridden).contains("limits.down stays at 3 Mbit/s"));
+    for bad in ["--up 0", "--up 10M", "--carry some", "--disk 1GB --month x"] {
+        assert_eq!(
+            code(&bench.run(&format!("--socket a/s limit {bad}")).await),
+            2,
+            "{bad}"
+        );
+    }
+    node.kill().await;
+    node.start().await;
+    let shown = bench.json("--socket a/s limit").await;
+    let limits = ["up", "down", "month", "disk"].map(|name| shown[name]["limit"].as_u64());
+    assert_eq!(
+        limits,
+        [Some(8_000_000), Some(3_000_000), None, Some(2_000_000_000)]
+    );
+    assert_eq!(
+        shown["carry"],
+        json!({"value": "own", "source": "a/d/owner.toml"})
+    );
+    assert_eq!(shown["down"]["source"], "command line");
+    let restored = bench.json("--socket a/s limit --up default").await;
+    assert_eq!(restored["up"]["limit"], 1_000_000);
+    assert_eq!(
+        bench.json("--socket a/s reload").await["changed"],
+        json!([])
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_find_and_describe_the_named_node() {
+    let bench = Bench::new();
+    let node = start(&bench, "--network lab --set market.slots=7").await;
+    let id = node.status().await.peer_id;
+    for target in ["--socket a/s", "--data-dir a/d"] {
+        let ask = async |verb: &str| bench.json(&format!("{verb} {target}")).await;
+        assert_eq!(ask("status").await["peer_id"], id);
+        assert_eq!(ask("id show").await["peer_id"], id);
+        assert_eq!(ask("config show").await["market.slots"], 7);
+        assert_eq!(ask("app list").await, json!([]));
+    }
+    // A copy of the directory names the same socket, but no node runs in it.
+    fs::create_dir(bench.path("copy")).unwrap();
+    fs::copy(
+        bench.path("a/d/socket.path"),
+        bench.path("copy/socket.path"),
+    )
+    .unwrap();
+    assert_eq!(code(&bench.run("drain --data-dir copy").await), 3);
+    assert_eq!(code(&bench.run("config show --socket nowhere").await), 3);
+    fs::set_permissions(
+        bench.path("a/d/identity.key"),
+        fs::Permissions::from_mode(0o644),
+    )
+    .unwrap();
+    eventually("doctor reports the key", async || {
+        let doctor = bench.run("--socket a/s doctor").await;
+        let is_named = String::from_utf8_lossy(&doctor.stdout).contains("FAIL  identity");
+        (is_named && code(&doctor) == 5).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn first_start_explains_the_lending_without_a_warning() {
+    let bench = Bench::new();
+    let node = start(&bench, "").await;
+    logs(&node, "  ready     a/s").await;
+    let log = node.said();
+    assert!(
+        log.contains("home: 100 connections, 10 Mbit/s up, 50 down, 500 GiB a month"),
+        "{log}"
+    );
+    assert!(
+        log.contains("To lend less: opus-node limit --carry attached"),
+        "{log}"
+    );
+    assert!(!log.to_lowercase().contains("warn"), "{log}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn json_log_has_only_json_lines() {
+    let bench = Bench::new();
+    configure(&bench, "colour = 1\nlog.format = \"json\"");
+    let node = start(&bench, "").await;
+    logs(&node, "\"ready\"").await;
+    assert!(node.said().contains("unknown key colour"));
+    assert_json_lines(&node.said());
+    for line in [
+        "--data-dir a/d",
+        "--profile cloud",
+        "--set colour=1",
+        "--colour",
+        "--log inof",
+    ] {
+        let failed = bench.run(&format!("run --listen {TCP} {line}")).await;
+        assert_ne!(code(&failed), 0, "{line}");
+        assert_json_lines(&errors(&failed));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn log_changes_live_and_rejects_invalid_levels() {
+    let bench = Bench::new();
+    configure(&bench, "log.filter = \"error\"");
+    let node = start(&bench, "").await;
+    let refused = bench
+        .run("--socket a/s call node.log_set {\"filter\":\"inof\"}")
+        .await;
+    assert!(
+        errors(&refused).contains("not a log level"),
+        "{}",
+        errors(&refused)
+    );
+    configure(&bench, "log.filter = \"info\"\nlog.format = \"json\"");
+    eventually("a JSON line of level info", async || {
+        bench.json("--socket a/s reload").await;
+        node.said().contains("\"message\":\"reloaded").then_some(())
+    })
+    .await;
+}

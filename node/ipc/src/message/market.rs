@@ -195,6 +195,21 @@ pub struct WhyView {
     pub demand: f64,
     /// Slots that it has for them.
     pub slots: u64,
+    /// Set while the application's program keeps failing on this node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failing: Option<Failing>,
+}
+
+/// A component that has slots on this node and keeps failing.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failing {
+    /// Consecutive failures.
+    pub count: u64,
+    /// Cause of the last failure.
+    pub cause: String,
+    /// Last line that the program printed, without control characters.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_line: Option<String>,
 }
 
 bodies!(

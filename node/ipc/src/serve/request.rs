@@ -8,14 +8,15 @@ use crate::{
     body::Body,
     message::{
         AppAttach, AppDeploy, AppDetach, AppLine, AppList, AppLogs, AppProgram, AppReport,
-        AppRetire, AppShow, AppUpdate, AppView, AppWhy, Attached, Check, Defined, Deployed,
-        DicastDefine, DicastSet, DicastShow, DicastUnset, DicastView, Empty, EventItem, Fault,
-        Frame, FramesFlush, FramesRecv, FramesSend, LeaseItem, LeaseWatch, LogItem, MarketItem,
-        MarketShow, MarketView, MarketWant, MarketWatch, MemberItem, MembershipWatch, NodeDoctor,
-        NodeDrain, NodeEvents, NodeLogSet, NodePeers, NodeStatus, NodeUsage, OverlayLine,
+        AppRetire, AppShow, AppUpdate, AppView, AppWhy, Attached, Check, ConfigView, Defined,
+        Deployed, DicastDefine, DicastSet, DicastShow, DicastUnset, DicastView, Empty, EventItem,
+        Fault, Frame, FramesFlush, FramesRecv, FramesSend, LeaseItem, LeaseWatch, LimitsSet,
+        LogItem, MarketItem, MarketShow, MarketView, MarketWant, MarketWatch, MemberItem,
+        MembershipWatch, NodeConfig, NodeConfigCheck, NodeDoctor, NodeDrain, NodeEvents,
+        NodeLimitSet, NodeLogSet, NodePeers, NodeReload, NodeStatus, NodeUsage, OverlayLine,
         OverlayList, OverlayPriceSet, OverlayPrices, OverlayShow, OverlayView, PeerLine,
-        PricesView, ProgramKept, RouteResolve, RouteWatch, Routes, Sent, Status, Tree, UsageLine,
-        View, WhyView,
+        PricesView, ProgramKept, Reloaded, RouteResolve, RouteWatch, Routes, Sent, Status, Tree,
+        UsageLine, View, WhyView,
     },
     method::{Method, for_each_method},
 };
@@ -98,6 +99,10 @@ impl Request {
             | Self::NodeDoctor(..)
             | Self::NodeDrain(..)
             | Self::NodeLogSet(..)
+            | Self::NodeConfig(..)
+            | Self::NodeConfigCheck(..)
+            | Self::NodeReload(..)
+            | Self::NodeLimitSet(..)
             | Self::AppDeploy(..)
             | Self::AppUpdate(..)
             | Self::AppRetire(..)

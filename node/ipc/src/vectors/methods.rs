@@ -1,5 +1,6 @@
 //! At least three lawful frames for each method, and some for each frame without one.
 
+mod config;
 mod dicast;
 mod frames;
 mod logs;
@@ -47,6 +48,10 @@ pub(super) fn all() -> Vec<(&'static str, Vec<Vector>)> {
             Method::NodeDrain => node_drain(&mut of),
             Method::NodeLogSet => node_log_set(&mut of),
             Method::NodeUsage => usage::usage(&mut of),
+            Method::NodeConfig => config::config(&mut of),
+            Method::NodeConfigCheck => config::check(&mut of),
+            Method::NodeReload => config::reload(&mut of),
+            Method::NodeLimitSet => config::limit_set(&mut of),
             Method::AppDeploy => app_deploy(&mut of),
             Method::AppUpdate => app_update(&mut of),
             Method::AppRetire => app_retire(&mut of),
@@ -252,6 +257,7 @@ fn node_status(of: &mut Of) {
         age_ms: 1_250,
     });
     of.res("with the nodes of the network", 2, &status);
+    of.res("with traffic and limits", 2, &config::with_activity(status));
 }
 
 fn node_peers(of: &mut Of) {

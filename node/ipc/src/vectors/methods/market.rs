@@ -2,7 +2,7 @@
 
 use super::{APP, Of, PEER};
 use crate::message::{
-    AppWhy, Approx, CellLine, Certified, Code, Empty, Fault, LeaseLine, Lossy, MarketItem,
+    AppWhy, Approx, CellLine, Certified, Code, Empty, Failing, Fault, LeaseLine, Lossy, MarketItem,
     MarketShow, MarketView, MarketWant, MarketWatch, WhyLine, WhyView,
 };
 
@@ -117,7 +117,14 @@ pub(super) fn why(of: &mut Of) {
             ..line(PEER, "reached")
         }],
         demand: 3.5,
+        failing: None,
         slots: 2,
     };
     of.res("outbid", 2, &view);
+    let failing = Some(Failing {
+        count: 4,
+        cause: "exit status 1".to_owned(),
+        last_line: Some("cannot open the database".to_owned()),
+    });
+    of.res("its program keeps failing", 1, &WhyView { failing, ..view });
 }

@@ -1,0 +1,309 @@
+//! `invite` prints an invitation code, and `join` starts a node from one.
+
+use std::{
+    io::{self, BufRead, IsTerminal, Read, Write},
+    path::Path,
+    time::Duration,
+};
+
+use libp2p::{Multiaddr, multiaddr::Protocol};
+use opus_ipc::{
+    client::Client,
+    message::{ConfigView, NodeConfig, NodeStatus},
+};
+use serde_json::json;
+
+use super::{
+    args::{Global, RunArgs},
+    connect::connect,
+    exit::{Exit, Failure},
+    note,
+    output::Output,
+    run, warn,
+};
+use crate::{
+    config::{self, Config, Settled, Sources, keys::public_key, layers::Values},
+    invite::{ADDRESSES_MAX, Access, CodeError, Invite, JOINED_FILE, Proposal, addresses},
+    net::addr::{Reach, peer_of, reach_of},
+};
+
+/// A node's socket answers shortly before its listeners are up; `invite` waits this often.
+const LISTEN_ATTEMPTS: u32 = 30;
+const LISTEN_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Most bytes that `join -` reads; the longest code has under 1,000.
+const INPUT_BYTES_MAX: u64 = 4_096;
+
+/// Options of `invite`.
+#[derive(Clone, Debug, clap::Args)]
+pub(super) struct InviteArgs {
+    /// Include the key of the private network; the code is then secret
+    #[arg(long)]
+    with_key: bool,
+    /// Propose a setting: site, carry, limits.* or apps.run=relay; may be repeated
+    #[arg(long, value_name = "KEY=VALUE")]
+    propose: Vec<Proposal>,
+    /// Use this address instead of those that the node knows; up to three
+    #[arg(long, value_name = "MULTIADDR")]
+    address: Vec<Multiaddr>,
+}
+
+/// Options of `join`.
+#[derive(Clone, Debug, clap::Args)]
+pub(super) struct JoinArgs {
+    /// The code from `opus-node invite`, or - to read it from standard input
+    #[arg(required = true)]
+    code: Vec<String>,
+    /// Accept all proposals without asking
+    #[arg(short, long)]
+    yes: bool,
+    #[command(flatten)]
+    run: RunArgs,
+}
+
+/// Prints a code for the network of the running node.
+pub(super) async fn invite(
+    global: &Global,
+    args: &InviteArgs,
+    output: &mut Output,
+) -> Result<Exit, Failure> {
+    let mut proposals = args.propose.clone();
+    proposals.sort_by_key(Proposal::key);
+    if let Some(twice) = proposals.windows(2).find(|it| it[0].key() == it[1].key()) {
+        return Err(Failure::usage(format!(
+            "{} is proposed twice",
+            twice[0].key()
+        )));
+    }
+    if args.address.len() > ADDRESSES_MAX {
+        return Err(Failure::usage("a code holds at most three addresses"));
+    }
+    let client = connect(global).await?;
+    let config = client.call(&NodeConfig {}).await?;
+    let invite = Invite {
+        network: client.welcome().network,
+        addresses: choose_addresses(&client, &config, &args.address).await?,
+        authority: config.text("market.authority").and_then(public_key),
+        access: access(&config, args.with_key)?,
+        proposals,
+    };
+    let code = invite.to_code().map_err(Failure::usage)?;
+    // The code may hold fewer addresses.
+    let invite: Invite = code.parse()?;
+    explain(&invite);
+    let addresses: Vec<String> = invite.addresses.iter().map(ToString::to_string).collect();
+    let document = json!({
+        "code": code,
+        "network": invite.network,
+        "addresses": addresses,
+        "secret": matches!(invite.access, Access::Key(_)),
+    });
+    output.result(&document, |to| writeln!(to, "{code}"))?;
+    Ok(Exit::Done)
+}
+
+/// Stores the settings of a code next to the user's configuration, and runs the node.
+pub(super) fn join(global: &Global, args: &JoinArgs) -> Result<Exit, Failure> {
+    let sources = run::prepare(global, &args.run)?;
+    let mut invite = parse(&args.code.concat())?;
+    let dir = sources.places.config_dir().ok_or_else(|| {
+        Failure::usage("there is no home directory for joined.toml; set HOME or XDG_CONFIG_HOME")
+    })?;
+    // An error in the other settings must not leave a stored invitation behind.
+    let (_, own) = Config::load(&without_invitations(sources.clone()))?;
+    confirm(&mut invite, args.yes, sources);
+    let stored = invite.store(&dir)?;
+    let (network, file) = (&invite.network, stored.config.display());
+    note(&format!(
+        "joining {network}; `opus-node run` finds these settings in {file}"
+    ));
+    if invite.access == Access::Private && own.value("psk_file").is_none() {
+        warn(
+            "the network is private, and the code has no key, so the node cannot connect; \
+             set psk_file, or ask for a code from `opus-node invite --with-key`",
+        );
+    }
+    warn_of_overrides(&invite, &dir, run::prepare(global, &args.run)?);
+    run::run(global, &args.run)
+}
+
+/// Parses `code`, shows its proposals, and removes those that the user does not accept.
+///
+/// Errors: the code is invalid (exit 2).
+pub(super) fn accept(code: &str, yes: bool) -> Result<Invite, Failure> {
+    let mut invite = parse(code)?;
+    confirm(
+        &mut invite,
+        yes,
+        Sources::of_process(None, Values::new(), false),
+    );
+    Ok(invite)
+}
+
+async fn choose_addresses(
+    client: &Client,
+    config: &ConfigView,
+    given: &[Multiaddr],
+) -> Result<Vec<Multiaddr>, Failure> {
+    if !given.is_empty() {
+        let own = Protocol::P2p(opus_swarm::peer_id(&client.welcome().id));
+        let complete = |address: &Multiaddr| match peer_of(address) {
+            Some(_) => address.clone(),
+            None => address.clone().with(own.clone()),
+        };
+        return Ok(given.iter().map(complete).collect());
+    }
+    let bootstrap = config.get("bootstrap").and_then(|it| it.value.as_array());
+    let bootstrap = bootstrap.into_iter().flatten();
+    let bootstrap: Vec<Multiaddr> = bootstrap
+        .filter_map(|it| it.as_str()?.parse().ok())
+        .collect();
+    for _ in 0..LISTEN_ATTEMPTS {
+        let status = client.call(&NodeStatus {}).await?;
+        let own: Vec<Multiaddr> = status
+            .listen
+            .iter()
+            .filter_map(|it| it.parse().ok())
+            .collect();
+        let chosen = addresses::choose(&own, &bootstrap, &status.reach);
+        if !own.is_empty() && !chosen.is_empty() {
+            return Ok(chosen);
+        }
+        tokio::time::sleep(LISTEN_INTERVAL).await;
+    }
+    let failure = Failure::new(Exit::Failed, "the node has no address that others can dial");
+    Err(failure.help("opus-node invite --address /ip4/ADDRESS/tcp/4801"))
+}
+
+/// The command reads the key with the user's rights; the node never reveals it.
+fn access(config: &ConfigView, with_key: bool) -> Result<Access, Failure> {
+    match (config.path("psk_file"), with_key) {
+        (None, false) => Ok(Access::Open),
+        (Some(_), false) => Ok(Access::Private),
+        (None, true) => Err(Failure::usage(
+            "--with-key: the network is not private and has no key",
+        )),
+        (Some(path), true) => Access::from_key_file(&path).map_err(|error| {
+            let is_denied = error.kind() == io::ErrorKind::PermissionDenied;
+            let exit = if is_denied {
+                Exit::Denied
+            } else {
+                Exit::Failed
+            };
+            Failure::new(
+                exit,
+                format!("cannot read the key in {}: {error}", path.display()),
+            )
+        }),
+    }
+}
+
+/// Reports what the inviter must know before passing the code on.
+fn explain(invite: &Invite) {
+    match invite.access {
+        Access::Open => {}
+        Access::Private => note("the network is private: new nodes also need its key (--with-key)"),
+        Access::Key(_) => warn("this code is secret: it contains the key of the private network"),
+    }
+    let reaches = |reach| {
+        invite
+            .addresses
+            .iter()
+            .any(|it| reach_of(it) == Some(reach))
+    };
+    if !reaches(Reach::Global) {
+        let scope = if reaches(Reach::Private) {
+            "in this local network"
+        } else {
+            "on this machine"
+        };
+        note(&format!(
+            "the code works only {scope}; --address adds a public address"
+        ));
+    }
+}
+
+fn parse(code: &str) -> Result<Invite, Failure> {
+    if code != "-" {
+        return Ok(code.parse()?);
+    }
+    let mut text = String::new();
+    let mut parsed = Err(CodeError::Prefix);
+    for line in io::stdin()
+        .lock()
+        .take(INPUT_BYTES_MAX)
+        .lines()
+        .map_while(Result::ok)
+    {
+        text.push_str(&line);
+        parsed = text.parse();
+        // Only a code that is cut short can continue on the next line.
+        if parsed != Err(CodeError::Checksum) && !text.trim().is_empty() {
+            break;
+        }
+    }
+    Ok(parsed?)
+}
+
+fn without_invitations(mut sources: Sources) -> Sources {
+    sources.files.retain(|path| !path.ends_with(JOINED_FILE));
+    sources.without_pipe()
+}
+
+/// The settings that a proposal would replace. Flags and variables last for one run only.
+fn defaults(sources: Sources) -> Settled {
+    let mut sources = without_invitations(sources);
+    sources.flags.retain(|key, _| *key == "profile");
+    sources.variables.retain(|name, _| name == "OPUS_PROFILE");
+    let (lenient, _) = config::load_leniently(&sources);
+    sources.flags.insert("data_dir", "/dev/null".into());
+    sources.strict = false;
+    Config::load(&sources).map_or(lenient, |(_, settled)| settled)
+}
+
+fn confirm(invite: &mut Invite, yes: bool, sources: Sources) {
+    let defaults = defaults(sources);
+    let can_ask = io::stdin().is_terminal() && !yes;
+    invite.proposals.retain(|proposal| {
+        let lends_more = proposal.lends_more_than(&defaults);
+        let default = defaults.value(proposal.key()).filter(|_| lends_more);
+        let remark = default.map(|it| format!(", which lends more than your default of {it}"));
+        let remark = remark.unwrap_or_default();
+        let is_kept = yes || can_ask || !lends_more;
+        if is_kept {
+            note(&format!("the invitation proposes {proposal}{remark}"));
+        } else {
+            note(&format!(
+                "ignoring the proposal {proposal}{remark}; --yes accepts it"
+            ));
+        }
+        is_kept
+    });
+    if can_ask && !invite.proposals.is_empty() && !ask("Accept these proposals?") {
+        invite.proposals.clear();
+        note("joining without the proposals");
+    }
+}
+
+/// Anything but a yes is a no.
+fn ask(question: &str) -> bool {
+    let mut answer = String::new();
+    write!(io::stderr(), "{question} [y/N] ").is_ok()
+        && io::stdin().read_line(&mut answer).is_ok()
+        && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")
+}
+
+fn warn_of_overrides(invite: &Invite, dir: &Path, sources: Sources) {
+    let Ok((_, settled)) = Config::load(&sources.without_pipe()) else {
+        return;
+    };
+    for (key, invited) in invite.settings(dir) {
+        if let Some((value, origin)) = settled.values.get(key)
+            && *value != invited
+        {
+            warn(&format!(
+                "{key} = {value} ({origin}) overrides the invitation's {invited}"
+            ));
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! `limit` and `reload`: changing the settings of a running node.
+
+use std::io::{self, Write};
+
+use opus_ipc::message::{ConfigView, NodeConfig, NodeLimitSet, NodeReload, NodeStatus, Status};
+use serde::Serialize;
+use serde_json::{Map, Value, json};
+
+use super::{
+    args::Global,
+    connect::connect,
+    exit::{Exit, Failure},
+    output::{Output, table},
+    warn,
+};
+use crate::config::{keys::NONE, owner, units};
+
+/// Options of `limit`.
+#[derive(Clone, Debug, clap::Args)]
+#[command(
+    after_help = "Changes take effect at once and persist. The value none removes a limit; \
+                  default restores the value of the configuration."
+)]
+pub(super) struct LimitArgs {
+    /// Upload rate, such as 200Mbit/s
+    #[arg(long, value_name = "RATE", num_args = 1..=2)]
+    up: Vec<String>,
+    /// Download rate
+    #[arg(long, value_name = "RATE", num_args = 1..=2)]
+    down: Vec<String>,
+    /// Bytes sent and received in a calendar month, such as 20TB
+    #[arg(long, value_name = "SIZE", num_args = 1..=2)]
+    month: Vec<String>,
+    /// Resident memory of the node, such as 512MiB
+    #[arg(long, value_name = "SIZE", num_args = 1..=2)]
+    memory: Vec<String>,
+    /// All files below the data directory
+    #[arg(long, value_name = "SIZE", num_args = 1..=2)]
+    disk: Vec<String>,
+    /// Applications that the node works for: all, attached, own or nothing
+    #[arg(long, value_name = "WHAT")]
+    carry: Option<String>,
+}
+
+/// One limit in force. Rates are bit/s, the others bytes.
+#[derive(Debug, Serialize)]
+struct LimitRow<'a> {
+    #[serde(skip)]
+    name: &'static str,
+    limit: Option<u64>,
+    used: Option<u64>,
+    source: &'a str,
+    local_exempt: bool,
+}
+
+/// Applies the given limits, and shows the limits in force.
+pub(super) async fn limit(
+    global: &Global,
+    args: &LimitArgs,
+    output: &mut Output,
+) -> Result<Exit, Failure> {
+    let params = params(args)?;
+    let client = connect(global).await?;
+    let set = if params.values.is_empty() {
+        None
+    } else {
+        Some(client.call(&params).await?)
+    };
+    let config = client.call(&NodeConfig {}).await?;
+    let status = client.call(&NodeStatus {}).await?;
+    let overridden = set.iter().flat_map(|set| &set.overridden);
+    for setting in overridden.filter_map(|key| config.get(key)) {
+        let (key, origin) = (&setting.key, &setting.origin);
+        let value = setting.value.as_str().unwrap_or_default();
+        warn(&format!(
+            "{key} stays at {value}, because the node's {origin} overrides `limit`; \
+             the new value is stored, and applies once the node starts without that setting"
+        ));
+    }
+    let rows = rows(&config, &status);
+    let carry = config.text("carry").unwrap_or_default();
+    let carry_source = config.get("carry").map_or("", |it| &it.origin);
+    let mut document: Map<String, Value> = rows
+        .iter()
+        .map(|row| (row.name.to_owned(), json!(row)))
+        .collect();
+    document.insert(
+        "carry".to_owned(),
+        json!({"value": carry, "source": carry_source}),
+    );
+    if let Some(set) = set {
+        document.insert("changed".to_owned(), json!(set.changed));
+        document.insert("overridden".to_owned(), json!(set.overridden));
+    }
+    output.result(&document, |to| {
+        show(to, &rows, ["carry", carry, "", carry_source])
+    })?;
+    Ok(Exit::Done)
+}
+
+/// Makes the node read its configuration again.
+pub(super) async fn reload(global: &Global, output: &mut Output) -> Result<Exit, Failure> {
+    let reloaded = connect(global).await?.call(&NodeReload {}).await?;
+    for warning in &reloaded.warnings {
+        warn(warning);
+    }
+    output.result(&reloaded, |to| {
+        if reloaded.changed.is_empty() && reloaded.restart.is_empty() {
+            writeln!(to, "no setting has changed")?;
+        }
+        if !reloaded.changed.is_empty() {
+            writeln!(to, "changed: {}", reloaded.changed.join(", "))?;
+        }
+        if !reloaded.restart.is_empty() {
+            writeln!(to, "needs a restart: {}", reloaded.restart.join(", "))?;
+        }
+        Ok(())
+    })?;
+    Ok(Exit::Done)
+}
+
+/// Errors: a value is invalid.
+fn params(args: &LimitArgs) -> Result<NodeLimitSet, Failure> {
+    let options = [
+        ("limits.up", &args.up[..]),
+        ("limits.down", &args.down),
+        ("limits.month", &args.month),
+        ("limits.memory", &args.memory),
+        ("limits.disk", &args.disk),
+        ("carry", args.carry.as_slice()),
+    ];
+    let mut params = NodeLimitSet::default();
+    for (key, words) in options.into_iter().filter(|(_, words)| !words.is_empty()) {
+        // Without quotes, `--up 8 Mbit/s` arrives as two words.
+        let text = words.join(" ");
+        owner::change(key, &text).map_err(Failure::usage)?;
+        params.values.insert(key.to_owned(), text);
+    }
+    Ok(params)
+}
+
+fn rows<'a>(config: &'a ConfigView, status: &Status) -> [LimitRow<'a>; 5] {
+    let (traffic, resources) = (status.traffic, status.resources.as_ref());
+    let usage = [
+        ("up", traffic.map(|it| it.up)),
+        ("down", traffic.map(|it| it.down)),
+        ("month", traffic.map(|it| it.month)),
+        ("memory", resources.map(|it| it.memory)),
+        ("disk", resources.map(|it| it.disk)),
+    ];
+    usage.map(|(name, used)| {
+        let key = format!("limits.{name}");
+        let parse = if is_rate(name) {
+            units::rate
+        } else {
+            units::size
+        };
+        LimitRow {
+            name,
+            limit: config.text(&key).and_then(|text| parse(text).ok()),
+            used,
+            source: config.get(&key).map_or("default", |it| &it.origin),
+            local_exempt: resources.is_some_and(|of| of.local_exempt.iter().any(|it| it == name)),
+        }
+    })
+}
+
+fn is_rate(name: &str) -> bool {
+    matches!(name, "up" | "down")
+}
+
+fn show(to: &mut dyn Write, rows: &[LimitRow<'_>], carry: [&str; 4]) -> io::Result<()> {
+    let cells = |texts: [&str; 4]| texts.map(str::to_owned).to_vec();
+    let mut lines = vec![cells(["", "limit", "in use", "source"])];
+    for row in rows {
+        let (limit, used) = if is_rate(row.name) {
+            (
+                row.limit.map(units::show_rate),
+                row.used.map(units::about_rate),
+            )
+        } else {
+            (row.limit.map(units::show_size), row.used.map(units::about))
+        };
+        let exemption = if row.local_exempt {
+            "; exempts the local network"
+        } else {
+            ""
+        };
+        lines.push(cells([
+            row.name,
+            limit.as_deref().unwrap_or(NONE),
+            used.as_deref().unwrap_or_default(),
+            &format!("{}{exemption}", row.source),
+        ]));
+    }
+    lines.push(cells(carry));
+    table(to, &lines)
+}

@@ -1,0 +1,222 @@
+//! The text of an invitation: `opus1`, then base32 in lower case.
+//!
+//! | bytes | field |
+//! |---|---|
+//! | 1 | flags: 1 authority, 2 private, 4 key; the number of addresses in bits 4 and 5 |
+//! | 1 + n | network name; empty for `main` |
+//! | 32, 32 | authority and key, if flagged |
+//! | 1 + n (+ 32) | each address. Bit 7 of the length: a node id follows, else the last one holds |
+//! | 1 | number of proposals |
+//! | 2 + n | each proposal: key, length, value |
+//! | any | zeros, up to the shortest length |
+//! | 5 | checksum: BLAKE3 of the bytes before it |
+
+use std::str::FromStr;
+
+use data_encoding::BASE32_NOPAD;
+use libp2p::{Multiaddr, multiaddr::Protocol};
+use opus_core::NodeId;
+
+use super::{ADDRESSES_MAX, Access, Invite, Proposal};
+use crate::{
+    config::{
+        keys::Kind,
+        text::{is_invisible, is_quote},
+    },
+    net::addr::{peer_of, without_peer},
+};
+
+const PREFIX: &str = "opus1";
+const CHECKSUM_CONTEXT: &str = "opus invitation 1";
+const CHECKSUM_BYTES: usize = 5;
+/// Shortest content: 101 characters.
+const BYTES_MIN: usize = 60;
+/// Longest content with more than one address: 199 characters.
+const BYTES_MAX: usize = 121;
+const DEFAULT_NETWORK: &str = "main";
+
+const AUTHORITY: u8 = 1;
+const PRIVATE: u8 = 2;
+const KEY: u8 = 4;
+const NEW_NODE: u8 = 0x80;
+
+/// Why a text is not a code.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CodeError {
+    /// The prefix is missing.
+    #[error("an invitation code begins with opus1; copy the whole line of `opus-node invite`")]
+    Prefix,
+    /// A character outside the alphabet, and its position from 1.
+    #[error(
+        "the invitation code is mistyped: character {1} is {0:?}, but only a-z and 2-7 follow opus1"
+    )]
+    Character(char, usize),
+    /// The checksum does not match.
+    #[error("the invitation code is truncated or mistyped: its checksum fails; copy it again")]
+    Checksum,
+    /// The checksum matches, but this version does not accept the content.
+    #[error("the invitation code has content that this version does not accept; update opus-node")]
+    Content,
+}
+
+impl Invite {
+    /// The code. It drops the last addresses to stay within 200 characters, but keeps the first.
+    ///
+    /// Errors: a sentence about an address that a code cannot hold.
+    pub fn to_code(&self) -> Result<String, String> {
+        let mut count = self.addresses.len().min(ADDRESSES_MAX);
+        let mut bytes = self.encode(count)?;
+        while bytes.len() + CHECKSUM_BYTES > BYTES_MAX && count > 1 {
+            count -= 1;
+            bytes = self.encode(count)?;
+        }
+        Ok(seal(bytes))
+    }
+
+    /// The content with the first `count` addresses.
+    fn encode(&self, count: usize) -> Result<Vec<u8>, String> {
+        let length = |n: usize| u8::try_from(n).expect("checked: short");
+        let (access, key) = match &self.access {
+            Access::Open => (0, None),
+            Access::Private => (PRIVATE, None),
+            Access::Key(key) => (PRIVATE | KEY, Some(key)),
+        };
+        let network = if self.network == DEFAULT_NETWORK {
+            ""
+        } else {
+            &self.network
+        };
+        let flags = length(count) << 4 | access | self.authority.map_or(0, |_| AUTHORITY);
+        let mut bytes = vec![flags, length(network.len())];
+        bytes.extend(network.bytes());
+        bytes.extend(self.authority.iter().chain(key).flatten());
+        let mut last = None;
+        for address in &self.addresses[..count] {
+            let node = peer_of(address).as_ref().and_then(opus_swarm::node_id);
+            let node = node.ok_or_else(|| format!("{address} does not end in a node's peer id"))?;
+            let location = without_peer(address.clone()).to_vec();
+            if location.is_empty() || location.len() >= usize::from(NEW_NODE) {
+                return Err(format!(
+                    "{address} must have 1 to 127 bytes before its peer id"
+                ));
+            }
+            let is_new = last.replace(node) != Some(node);
+            bytes.push(length(location.len()) | if is_new { NEW_NODE } else { 0 });
+            bytes.extend(location);
+            bytes.extend(is_new.then_some(node.0).iter().flatten());
+        }
+        bytes.push(length(self.proposals.len()));
+        for (key, value) in self.proposals.iter().map(Proposal::encode) {
+            bytes.extend([key, length(value.len())]);
+            bytes.extend(value);
+        }
+        Ok(bytes)
+    }
+}
+
+impl FromStr for Invite {
+    type Err = CodeError;
+
+    /// Ignores letter case, spaces, line breaks, the `>` of quoted mail, and surrounding quotes.
+    fn from_str(text: &str) -> Result<Self, CodeError> {
+        let is_noise = |it: char| it.is_whitespace() || is_invisible(it) || it == '>';
+        let text = text.replace(is_noise, "").to_ascii_lowercase();
+        let text = text.trim_matches(|it| is_quote(it) || "`<().,".contains(it));
+        let data = text.strip_prefix(PREFIX).ok_or(CodeError::Prefix)?;
+        let mut letters = data.chars().zip(PREFIX.len() + 1..);
+        if let Some((letter, at)) = letters.find(|(it, _)| !matches!(it, 'a'..='z' | '2'..='7')) {
+            return Err(CodeError::Character(letter, at));
+        }
+        let bytes = BASE32_NOPAD.decode(data.to_ascii_uppercase().as_bytes());
+        let bytes = bytes.map_err(|_| CodeError::Checksum)?;
+        match bytes.split_last_chunk() {
+            Some((content, sum)) if *sum == checksum(content) => {
+                decode(Fields(content)).ok_or(CodeError::Content)
+            }
+            Some(_) | None => Err(CodeError::Checksum),
+        }
+    }
+}
+
+/// Pads `content`, and adds the checksum and the prefix.
+pub(super) fn seal(mut content: Vec<u8>) -> String {
+    content.resize(content.len().max(BYTES_MIN - CHECKSUM_BYTES), 0);
+    content.extend(checksum(&content));
+    format!("{PREFIX}{}", BASE32_NOPAD.encode(&content).to_lowercase())
+}
+
+fn checksum(content: &[u8]) -> [u8; CHECKSUM_BYTES] {
+    let hash = blake3::derive_key(CHECKSUM_CONTEXT, content);
+    *hash.first_chunk().expect("a hash has 32 bytes")
+}
+
+fn decode(mut fields: Fields<'_>) -> Option<Invite> {
+    let flags = fields.byte()?;
+    let network = match str::from_utf8(fields.counted()?).ok()? {
+        "" => DEFAULT_NETWORK.to_owned(),
+        name => Kind::Label.accept(&name.into()).ok()?.as_str()?.to_owned(),
+    };
+    let authority = if flags & AUTHORITY == 0 {
+        None
+    } else {
+        Some(fields.key()?)
+    };
+    let access = match flags & 0x0f & !AUTHORITY {
+        0 => Access::Open,
+        PRIVATE => Access::Private,
+        both if both == PRIVATE | KEY => Access::Key(fields.key()?),
+        _ => return None,
+    };
+    let (mut addresses, mut peer) = (Vec::new(), None);
+    for _ in 0..flags >> 4 {
+        let head = fields.byte()?;
+        let location = Multiaddr::try_from(fields.take(head & !NEW_NODE)?.to_vec()).ok()?;
+        if head & NEW_NODE != 0 {
+            peer = Some(opus_swarm::peer_id(&NodeId(fields.key()?)));
+        }
+        let address = location.with(Protocol::P2p(peer?));
+        // Names in an address are free text. They must survive the terminal and the file.
+        let text = address.to_string();
+        let is_plain = text.bytes().all(|byte| byte.is_ascii_graphic());
+        addresses.push(text.parse().ok().filter(|it| is_plain && *it == address)?);
+    }
+    let mut proposals: Vec<Proposal> = Vec::new();
+    for _ in 0..fields.byte()? {
+        let proposal = Proposal::decode(fields.byte()?, fields.counted()?)?;
+        if proposals.iter().any(|other| other.key() == proposal.key()) {
+            return None;
+        }
+        proposals.push(proposal);
+    }
+    let is_complete =
+        (1..=ADDRESSES_MAX).contains(&addresses.len()) && fields.0.iter().all(|&byte| byte == 0);
+    is_complete.then_some(Invite {
+        network,
+        addresses,
+        authority,
+        access,
+        proposals,
+    })
+}
+
+/// The unread bytes of a code. Each method returns `None` at their end.
+struct Fields<'a>(&'a [u8]);
+
+impl<'a> Fields<'a> {
+    fn take(&mut self, count: u8) -> Option<&'a [u8]> {
+        self.0.split_off(..usize::from(count))
+    }
+
+    fn byte(&mut self) -> Option<u8> {
+        self.0.split_off_first().copied()
+    }
+
+    fn counted(&mut self) -> Option<&'a [u8]> {
+        let count = self.byte()?;
+        self.take(count)
+    }
+
+    fn key(&mut self) -> Option<[u8; 32]> {
+        self.take(32)?.try_into().ok()
+    }
+}

@@ -1,0 +1,156 @@
+//! Settings that an invitation may propose.
+
+use std::{fmt, str::FromStr};
+
+use opus_site::Carry;
+
+use crate::config::{
+    Settled,
+    keys::{Key, Kind, NONE},
+    units,
+};
+
+/// The keys that may be proposed. Codes hold their indices, so new keys go at the end.
+const KEYS: [&str; 12] = [
+    "site",
+    "carry",
+    "apps.run",
+    "limits.up",
+    "limits.down",
+    "limits.month",
+    "limits.memory",
+    "limits.disk",
+    "limits.connections",
+    "limits.per_address",
+    "limits.per_block",
+    "limits.apps",
+];
+
+/// Longest proposed text, bytes.
+const TEXT_BYTES_MAX: usize = 48;
+
+/// One proposed setting with a valid value. Parse it from `KEY=VALUE`.
+#[derive(Clone, Debug)]
+pub struct Proposal {
+    key: &'static Key,
+    value: toml::Value,
+}
+
+impl Proposal {
+    /// Name of the key.
+    pub fn key(&self) -> &'static str {
+        self.key.name
+    }
+
+    /// The value, in normal form.
+    pub fn value(&self) -> &toml::Value {
+        &self.value
+    }
+
+    /// Whether a node would lend more with this setting than with `defaults`.
+    pub fn lends_more_than(&self, defaults: &Settled) -> bool {
+        // An unset limit is no limit.
+        let default = defaults.value(self.key.name);
+        default.is_some_and(|default| self.generosity(&self.value) > self.generosity(default))
+    }
+
+    /// The key's index and the value's bytes: a number in big-endian order, or else a text.
+    /// No bytes are no limit.
+    pub(super) fn encode(&self) -> (u8, Vec<u8>) {
+        let index = (0..).zip(KEYS).find(|(_, name)| *name == self.key.name);
+        let bytes = match (self.number(&self.value), self.value.as_str()) {
+            (Some(number), _) => number
+                .to_be_bytes()
+                .into_iter()
+                .skip_while(|&it| it == 0)
+                .collect(),
+            (None, Some(NONE)) if self.key.name != "site" => Vec::new(),
+            (None, text) => text.unwrap_or_default().into(),
+        };
+        (index.expect("checked: a key of the list").0, bytes)
+    }
+
+    /// Reverses [`Self::encode`]. `None`: the key is unknown, or the value invalid.
+    pub(super) fn decode(index: u8, bytes: &[u8]) -> Option<Self> {
+        let name = *KEYS.get(usize::from(index))?;
+        let text = match (name.starts_with("limits."), bytes.len()) {
+            (false, _) => String::from_utf8(bytes.to_vec()).ok()?,
+            (true, 0) => NONE.to_owned(),
+            (true, 1..=8) => {
+                let number = bytes
+                    .iter()
+                    .fold(0, |sum, &byte| sum << 8 | u64::from(byte));
+                number.to_string()
+            }
+            (true, _) => return None,
+        };
+        Self::new(Key::find(name)?, &text.into()).ok()
+    }
+
+    fn new(key: &'static Key, value: &toml::Value) -> Result<Self, String> {
+        let value = key.accept(value)?;
+        let text = value.as_str().unwrap_or_default();
+        if key.name == "apps.run" && text != "relay" {
+            return Err("only apps.run=relay may be proposed; owners approve programs".to_owned());
+        }
+        // The text appears on the terminal of the invited person.
+        if text.len() > TEXT_BYTES_MAX || text.contains(char::is_control) {
+            return Err(format!(
+                "must be at most {TEXT_BYTES_MAX} bytes of printable text"
+            ));
+        }
+        Ok(Self { key, value })
+    }
+
+    /// Orders the values of this key by how much they lend.
+    fn generosity(&self, value: &toml::Value) -> u64 {
+        let text = value.as_str().unwrap_or_default();
+        match self.key.name {
+            "site" => 0,
+            "apps.run" => u64::from(text != "off"),
+            "carry" => Carry::parse(text).map_or(0, |carry| carry as u64),
+            _ => self.number(value).unwrap_or(u64::MAX),
+        }
+    }
+
+    /// A limit as a number; `None` for `none` and for other keys.
+    fn number(&self, value: &toml::Value) -> Option<u64> {
+        if let Kind::Rate(_) = self.key.kind {
+            units::rate(value.as_str()?).ok()
+        } else if let Kind::Size(_) = self.key.kind {
+            units::size(value.as_str()?).ok()
+        } else {
+            u64::try_from(value.as_integer()?).ok()
+        }
+    }
+}
+
+impl FromStr for Proposal {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (name, value) = text.split_once('=').ok_or("must be KEY=VALUE")?;
+        let key = Key::find(name).filter(|key| KEYS.contains(&key.name));
+        let key = key.ok_or_else(|| {
+            format!(
+                "{name} cannot be proposed; the possible keys are {}",
+                KEYS.join(", ")
+            )
+        })?;
+        Self::new(key, &key.read(value))
+    }
+}
+
+impl fmt::Display for Proposal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} = {}", self.key.name, self.value)
+    }
+}
+
+impl PartialEq for Proposal {
+    fn eq(&self, other: &Self) -> bool {
+        self.encode() == other.encode()
+    }
+}
+
+impl Eq for Proposal {}

@@ -1,0 +1,211 @@
+//! Codes, proposals and the choice of addresses.
+
+use libp2p::PeerId;
+use proptest::prelude::*;
+
+use super::*;
+use crate::{
+    config::{Config, Sources},
+    identity::Identity,
+};
+
+fn peer(seed: u8) -> PeerId {
+    Identity::from_secret([seed; 32]).peer()
+}
+
+fn at(seed: u8, locations: &[&str]) -> Vec<Multiaddr> {
+    let full = |location| format!("{location}/p2p/{}", peer(seed)).parse().unwrap();
+    locations.iter().map(full).collect()
+}
+
+fn small() -> Invite {
+    Invite {
+        network: "main".to_owned(),
+        addresses: at(1, &["/ip4/11.0.0.1/tcp/4801"]),
+        authority: None,
+        access: Access::Open,
+        proposals: Vec::new(),
+    }
+}
+
+fn with_proposals(texts: &[&str]) -> Invite {
+    let proposals = texts.iter().map(|text| text.parse().unwrap()).collect();
+    Invite {
+        proposals,
+        ..small()
+    }
+}
+
+#[test]
+fn codes_round_trip_within_100_to_200_characters() {
+    let mut three = small();
+    three.network = "conference".to_owned();
+    three
+        .addresses
+        .extend(at(1, &["/ip4/11.0.0.1/udp/4801/quic-v1"]));
+    three
+        .addresses
+        .extend(at(2, &["/dns4/example.org/tcp/4801"]));
+    let secret = Invite {
+        authority: Some([3; 32]),
+        access: Access::Key([4; 32]),
+        ..small()
+    };
+    let proposals = with_proposals(&[
+        "site=Hörsaal 1",
+        "carry=all",
+        "apps.run=relay",
+        "limits.up=200Mbit/s",
+        "limits.down=none",
+        "limits.month=20TB",
+        "limits.connections=500",
+    ]);
+    for invite in [small(), three, secret, proposals] {
+        let code = invite.to_code().unwrap();
+        assert!((100..=200).contains(&code.len()), "{code}");
+        assert_eq!(code.parse(), Ok(invite));
+    }
+}
+
+#[test]
+fn long_code_keeps_its_best_address() {
+    let mut invite = Invite {
+        access: Access::Key([4; 32]),
+        ..small()
+    };
+    invite
+        .addresses
+        .extend(at(2, &["/ip6/2a00::1/tcp/1", "/ip6/2a00::2/tcp/1"]));
+    let read: Invite = invite.to_code().unwrap().parse().unwrap();
+    assert_eq!(read.addresses, small().addresses);
+}
+
+#[test]
+fn pasted_code_is_read() {
+    let code = small().to_code().unwrap();
+    let (head, tail) = code.split_at(70);
+    for pasted in [
+        format!(" {code}\r\n"),
+        format!("> {head}\n> {tail}"),
+        format!("“{head}\u{200b}{tail}”."),
+        code.to_uppercase(),
+    ] {
+        assert_eq!(pasted.parse(), Ok(small()), "{pasted}");
+    }
+}
+
+#[test]
+fn every_truncation_and_typo_is_rejected() {
+    let code = with_proposals(&["limits.up=200Mbit/s"]).to_code().unwrap();
+    for at in 0..code.len() {
+        assert!(code[..at].parse::<Invite>().is_err(), "{at}");
+        for letter in ["", "a", "7", "0", "é"] {
+            let typo = format!("{}{letter}{}", &code[..at], &code[at + 1..]);
+            assert!(typo == code || typo.parse::<Invite>().is_err(), "{typo}");
+        }
+    }
+}
+
+#[test]
+fn programs_owners_and_paths_cannot_be_proposed() {
+    for text in [
+        "apps.run=approved",
+        "apps.wasm=any",
+        "data_dir=/x",
+        "site=a\u{1b}[2J",
+        "carry",
+    ] {
+        assert!(text.parse::<Proposal>().is_err(), "{text}");
+    }
+    assert_eq!(Proposal::decode(2, b"approved"), None);
+    assert_eq!(Proposal::decode(200, b""), None);
+}
+
+#[test]
+fn proposals_are_compared_with_the_defaults() {
+    let flags = [("data_dir", "/nowhere".into())].into();
+    let (_, home) = Config::load(&Sources {
+        flags,
+        ..Sources::default()
+    })
+    .unwrap();
+    for (text, lends_more) in [
+        ("limits.up=11Mbit/s", true),
+        ("limits.up=10Mbit/s", false),
+        ("limits.month=none", true),
+        ("limits.connections=101", true),
+        ("limits.disk=1MB", false),
+        ("carry=all", false),
+        ("apps.run=relay", false),
+        ("site=lab", false),
+    ] {
+        let proposal: Proposal = text.parse().unwrap();
+        assert_eq!(proposal.lends_more_than(&home), lends_more, "{text}");
+    }
+}
+
+#[test]
+fn stored_invitation_is_a_valid_configuration() {
+    let dir = tempfile::tempdir().unwrap();
+    let invite = Invite {
+        authority: Some([3; 32]),
+        access: Access::Key([4; 32]),
+        ..with_proposals(&["site=a\" # \\", "limits.up=none"])
+    };
+    let stored = invite.store(dir.path()).unwrap();
+    let sources = Sources {
+        file: Some(stored.config),
+        flags: [("data_dir", "/nowhere".into())].into(),
+        strict: true,
+        ..Sources::default()
+    };
+    let (config, _) = Config::load(&sources).unwrap();
+    assert_eq!(config.site.as_deref(), Some("a\" # \\"));
+    assert_eq!(config.bootstrap, invite.addresses);
+    assert_eq!(config.market.authority, invite.authority);
+    assert_eq!(config.limits.up_bits_per_s, None);
+    assert_eq!(
+        Access::from_key_file(&config.psk_file.unwrap()).unwrap(),
+        invite.access
+    );
+}
+
+#[test]
+fn addresses_that_strangers_can_dial_come_first() {
+    let local = at(
+        1,
+        &[
+            "/ip4/127.0.0.1/tcp/1",
+            "/ip6/fe80::1/tcp/1",
+            "/ip4/172.17.0.1/tcp/1",
+        ],
+    );
+    let lan = at(1, &["/ip4/192.168.1.5/tcp/1"]);
+    let public = at(1, &["/ip4/11.0.0.1/udp/1/quic-v1", "/ip4/11.0.0.1/tcp/1"]);
+    let bootstrap = at(2, &["/ip4/12.0.0.1/tcp/1"]);
+    let at_home = [&local[..], &lan].concat();
+    let server = [&public[..], &at_home].concat();
+    assert_eq!(
+        addresses::choose(&server, &bootstrap, "yes"),
+        [&public[1..], &public[..1], &bootstrap].concat()
+    );
+    assert_eq!(
+        addresses::choose(&at_home, &bootstrap, "relayed"),
+        [&bootstrap[..], &lan, &local[2..]].concat()
+    );
+    assert_eq!(addresses::choose(&local[..1], &[], "unknown"), local[..1]);
+}
+
+proptest! {
+    /// The author of a code can compute its checksum.
+    #[test]
+    fn altered_content_is_rejected_or_reencodes(at in 0..55_usize, byte: u8) {
+        let code = with_proposals(&["limits.up=1Gbit/s"]).to_code().unwrap();
+        let mut content = BASE32_NOPAD.decode(code[5..].to_uppercase().as_bytes()).unwrap();
+        content.truncate(55);
+        content[at] = byte;
+        if let Ok(invite) = code::seal(content).parse::<Invite>() {
+            prop_assert_eq!(invite.to_code().unwrap().parse(), Ok(invite));
+        }
+    }
+}
