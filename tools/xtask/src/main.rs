@@ -1,8 +1,9 @@
-//! The project's own tasks: `cargo xtask tidy | fast | ci | vectors`.
+//! The project's own tasks: `cargo xtask tidy | fast | ci | vectors | deb`.
 //!
 //! `tidy` is the architecture as a test: which crate may know which, what a pure crate may not
 //! touch, how long a file may be, which words may not be committed. `fast` is the loop of one
-//! edit, `ci` all that `.ci/run` asks for, `vectors` the golden bytes of the IPC protocol.
+//! edit, `ci` all that `.ci/run` asks for, `vectors` the golden bytes of the IPC protocol, `deb`
+//! the Debian package.
 //!
 //! It deliberately knows no protocol and links no crate of ours, so that it builds in seconds and
 //! still runs when the rest does not compile.
@@ -10,6 +11,7 @@
 //! Weaknesses: the source rules read tokens, not types; a name that a macro assembles escapes them.
 
 mod changed;
+mod deb;
 mod steps;
 mod tidy;
 mod vectors;
@@ -17,6 +19,7 @@ mod workspace;
 
 use std::{
     io::{self, Write},
+    path::PathBuf,
     process::{Command, ExitCode},
 };
 
@@ -48,6 +51,12 @@ enum Task {
         #[arg(long)]
         check: bool,
     },
+    /// Builds target/deb/opus-node_VERSION_ARCH.deb from a release build
+    Deb {
+        /// Package this program instead of building one; it must run on this machine
+        #[arg(long, value_name = "FILE")]
+        binary: Option<PathBuf>,
+    },
 }
 
 fn main() -> Result<ExitCode> {
@@ -65,6 +74,7 @@ fn main() -> Result<ExitCode> {
                 .with_context(|| format!("cannot start {}", script.display()))?
                 .success()
         }
+        Task::Deb { binary } => deb::run(&root, binary, &mut out)?,
         Task::Vectors { check } => vectors::run(&root, check, &mut out)?,
     };
     Ok(if ok {
