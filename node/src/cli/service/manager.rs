@@ -1,0 +1,233 @@
+//! The files and commands of systemd that an installation uses.
+
+use std::{
+    fs::{self, DirBuilder, Permissions},
+    io::{self, Write},
+    os::unix::fs::{DirBuilderExt, PermissionsExt},
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+};
+
+use crate::{
+    cli::exit::{Exit, Failure},
+    config::Places,
+    systemd::{SYSUSERS, Scope, UNIT, Unit},
+};
+
+/// Directory of the administrator's units.
+const SYSTEM_UNITS: &str = "/etc/systemd/system";
+
+/// Directory of the package's unit.
+const PACKAGED_UNITS: &str = "/lib/systemd/system";
+
+/// The drop-in that adjusts the package's unit.
+const DROP_IN: &str = "opus-node.service.d/memory.conf";
+
+/// Part of the first line of every unit that this program writes.
+const MARK: &str = "`opus-node service install`";
+
+/// One instance of systemd.
+#[derive(Debug)]
+pub(super) struct Manager {
+    scope: Scope,
+    /// Where units are installed.
+    dir: PathBuf,
+}
+
+impl Manager {
+    /// Errors: a user's instance without a home directory.
+    pub(super) fn find(scope: Scope) -> Result<Self, Failure> {
+        let dir = match scope {
+            Scope::System => PathBuf::from(SYSTEM_UNITS),
+            Scope::User => {
+                let config_home = Places::of_process().config_home.ok_or_else(no_home)?;
+                config_home.join("systemd/user")
+            }
+        };
+        Ok(Self { scope, dir })
+    }
+
+    /// Errors: this instance does not run, as in most containers.
+    pub(super) fn require_running(&self, has_code: bool) -> Result<(), Failure> {
+        let foreground = if has_code { "join CODE" } else { "run" };
+        if !is_booted() {
+            let message = "systemd does not run on this system, so nothing was installed; run the \
+                           node in the foreground instead, as a container's command or under \
+                           another supervisor";
+            let failure = Failure::new(Exit::Failed, message);
+            return Err(failure.help(format!("opus-node {foreground}")));
+        }
+        if self.scope == Scope::User && self.systemctl(&["show-environment"]).is_err() {
+            let message = "your user's instance of systemd does not answer, so nothing was \
+                           installed; log in as this user directly, without su or sudo";
+            return Err(Failure::new(Exit::Failed, message).help("sudo opus-node service install"));
+        }
+        Ok(())
+    }
+
+    /// Errors: the system's instance, and this process is not root's.
+    pub(super) fn require_rights(&self) -> Result<(), Failure> {
+        if self.scope == Scope::User || rustix::process::geteuid().is_root() {
+            return Ok(());
+        }
+        let failure = Failure::new(Exit::Denied, "only root may change a system service");
+        Err(failure.help("the same command with sudo, or with --user"))
+    }
+
+    /// Errors: the administrator wrote or masked a unit of this name.
+    pub(super) fn require_own_unit(&self) -> Result<(), Failure> {
+        let path = self.dir.join(UNIT);
+        match fs::read_to_string(&path) {
+            Ok(text) if !text.contains(MARK) => {
+                let path = path.display();
+                let message = format!("{path} is masked or was not written by this command");
+                Err(Failure::new(Exit::Failed, message).help(format!("move {path} away")))
+            }
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Creates the user `opus` and both groups for a system service, unless they exist.
+    pub(super) fn create_accounts(&self) -> Result<(), Failure> {
+        if self.scope == Scope::System {
+            let lines = SYSUSERS.lines().filter(|line| !line.starts_with('#'));
+            run(Command::new("systemd-sysusers").arg("--inline").args(lines))?;
+        }
+        Ok(())
+    }
+
+    /// Makes the service's user the owner of a file.
+    pub(super) fn give_to_service(&self, path: &Path) -> Result<(), Failure> {
+        if self.scope == Scope::System {
+            run(Command::new("chown").arg("opus:").arg(path))?;
+        }
+        Ok(())
+    }
+
+    /// Writes the unit, and returns its path. If the package has the same unit, only a drop-in is
+    /// written, so that upgrades of the package still change the unit.
+    pub(super) fn write_unit(&self, unit: &Unit) -> Result<PathBuf, Failure> {
+        let (own, packaged) = (self.dir.join(UNIT), Path::new(PACKAGED_UNITS).join(UNIT));
+        if let Some(drop_in) = unit.drop_in().filter(|_| packaged.exists()) {
+            write(&self.dir.join(DROP_IN), &drop_in)?;
+            remove(&own)?;
+            return Ok(packaged);
+        }
+        write(&own, &unit.text())?;
+        remove(&self.dir.join(DROP_IN))?;
+        Ok(own)
+    }
+
+    /// Enables the service, and starts or restarts it. Returns when its socket answers.
+    pub(super) fn start(&self) -> Result<(), Failure> {
+        self.systemctl(&["daemon-reload"])?;
+        // The link may still lead to a unit in another directory.
+        self.systemctl(&["reenable", UNIT])?;
+        self.systemctl(&["restart", UNIT]).map(drop).map_err(|_| {
+            let unit = match self.scope {
+                Scope::System => "--unit",
+                Scope::User => "--user-unit",
+            };
+            let mut journal = Command::new("journalctl");
+            let log = run(journal.args([unit, UNIT, "--lines=8", "--output=cat", "--quiet"]));
+            let message = format!(
+                "the service is installed, but does not start; systemd keeps trying. Its log:\n{}",
+                log.unwrap_or_default()
+            );
+            Failure::new(Exit::Failed, message).help(format!("journalctl {unit} {UNIT}"))
+        })
+    }
+
+    /// Stops and disables the service, and removes its files. `false`: it was not installed.
+    pub(super) fn remove(&self) -> Result<bool, Failure> {
+        let is_known = self.systemctl(&["cat", UNIT]).is_ok();
+        let was_enabled = self.systemctl(&["is-enabled", UNIT]).is_ok();
+        let was_active = self.systemctl(&["is-active", UNIT]).is_ok();
+        if is_known && is_booted() {
+            self.systemctl(&["stop", UNIT])?;
+        }
+        if was_enabled {
+            self.systemctl(&["disable", UNIT])?;
+        }
+        let drop_in = self.dir.join(DROP_IN);
+        let had_files = remove(&self.dir.join(UNIT))? | remove(&drop_in)?;
+        // The directory stays if it has the administrator's own drop-ins.
+        drop(drop_in.parent().map(fs::remove_dir));
+        if is_known && is_booted() {
+            self.systemctl(&["daemon-reload"])?;
+        }
+        Ok(had_files || was_enabled || was_active)
+    }
+
+    /// The owner's next steps after an installation.
+    pub(super) fn advice(&self) -> &'static [&'static str] {
+        match self.scope {
+            Scope::System => &[
+                "to see what it does: sudo opus-node status; to lend less: sudo opus-node limit",
+                "to use it without sudo: sudo usermod -aG opus-admin $USER, and log in again",
+            ],
+            Scope::User => &[
+                "to see what it does: opus-node status; to lend less: opus-node limit",
+                "to keep it running while you are logged out: loginctl enable-linger",
+            ],
+        }
+    }
+
+    fn systemctl(&self, args: &[&str]) -> Result<String, Failure> {
+        let user = (self.scope == Scope::User).then_some("--user");
+        run(Command::new("systemctl").args(user).args(args))
+    }
+}
+
+pub(super) fn no_home() -> Failure {
+    Failure::new(Exit::Failed, "--user needs a home directory; set HOME")
+}
+
+pub(super) fn failed(
+    action: &'static str,
+    path: &Path,
+) -> impl FnOnce(io::Error) -> Failure + use<> {
+    let path = path.display().to_string();
+    move |error| Failure::new(Exit::Failed, format!("cannot {action} {path}: {error}"))
+}
+
+fn is_booted() -> bool {
+    sd_notify::booted().unwrap_or(false)
+}
+
+/// The standard output of a command that must succeed.
+fn run(command: &mut Command) -> Result<String, Failure> {
+    let program = PathBuf::from(command.get_program());
+    let output = command.stdin(Stdio::null()).output();
+    let output = output.map_err(failed("start", &program))?;
+    let text = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
+    if output.status.success() {
+        return Ok(text(&output.stdout));
+    }
+    let message = format!("{} failed: {}", program.display(), text(&output.stderr));
+    Err(Failure::new(Exit::Failed, message))
+}
+
+/// Replaces a file atomically. It is readable for all, whatever the umask.
+fn write(path: &Path, text: &str) -> Result<(), Failure> {
+    let dir = path.parent().expect("units are in a directory");
+    let write = || {
+        DirBuilder::new().recursive(true).mode(0o755).create(dir)?;
+        let mut file = tempfile::NamedTempFile::new_in(dir)?;
+        file.write_all(text.as_bytes())?;
+        file.as_file()
+            .set_permissions(Permissions::from_mode(0o644))?;
+        file.as_file().sync_all()?;
+        file.persist(path).map(drop).map_err(|failed| failed.error)
+    };
+    write().map_err(failed("write", path))
+}
+
+/// Returns whether the file existed.
+fn remove(path: &Path) -> Result<bool, Failure> {
+    match fs::remove_file(path) {
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(failed("remove", path)(error)),
+    }
+}
