@@ -19,6 +19,8 @@ use super::{
     market::users,
 };
 
+mod owner;
+
 /// Programs and the configuration that approves them.
 struct Approved<'a> {
     bench: &'a Bench,
@@ -64,9 +66,22 @@ impl<'a> Approved<'a> {
         self.program(name, key, &[]).await
     }
 
+    /// Writes the configuration, with these lines before it.
+    fn configure(&self, lines: &str) {
+        fs::write(
+            self.bench.path("apps.toml"),
+            format!("{lines}\n{}", self.config),
+        )
+        .unwrap();
+    }
+
     async fn node(&self) -> Node {
-        fs::write(self.bench.path("apps.toml"), &self.config).unwrap();
-        let flags = "--no-mdns --set market.slots=8 --config apps.toml";
+        self.node_with("market.slots = 8").await
+    }
+
+    async fn node_with(&self, lines: &str) -> Node {
+        self.configure(lines);
+        let flags = "--no-mdns --config apps.toml";
         self.bench
             .node("a", &format!("--listen {TCP} {flags}"))
             .await

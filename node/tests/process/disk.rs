@@ -1,1 +1,156 @@
-//! The disk limit, a full disk, and specs that survive a restart.
+//! `limits.disk`, a full disk, and what `doctor` finds in the data directory.
+
+use std::{
+    fs,
+    os::unix::fs::{MetadataExt, PermissionsExt},
+    path::Path,
+};
+
+use opus_ipc::message::{AppProgram, Verdict};
+use rustix::process::Signal;
+
+use super::{
+    bench::{Bench, Node, TCP, ask, code, eventually, noise},
+    restart::{apps, deploy},
+    system::{mount, runs_with_own_mounts},
+};
+
+/// Bytes below a directory, as `du` counts them.
+pub(crate) fn bytes_below(dir: &Path) -> u64 {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    let size = |entry: fs::DirEntry| {
+        let found = entry.metadata().ok()?;
+        let below = found.is_dir().then(|| bytes_below(&entry.path()));
+        Some(found.len().max(found.blocks() * 512) + below.unwrap_or(0))
+    };
+    entries.filter_map(size).sum()
+}
+
+/// Waits until the check `name` fails with these words in its cause.
+async fn fails(node: &Node, name: &str, words: &str) {
+    eventually(&format!("{name} reports: {words}"), async || {
+        let mut checks = node.doctor().await.into_iter();
+        checks.find(|it| it.name == name && it.cause.as_ref().is_some_and(|it| it.contains(words)))
+    })
+    .await;
+}
+
+async fn recovers(node: &Node) {
+    eventually("the node is healthy", async || {
+        (node.status().await.verdict == Verdict::Ok).then_some(())
+    })
+    .await;
+}
+
+fn program(number: u8, bytes: usize) -> AppProgram {
+    let program = [b"\0asm\x01\0\0\0", &[number][..], &noise(bytes)].concat();
+    AppProgram { program }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn data_directory_stays_within_a_limit_that_changes() {
+    let bench = Bench::new();
+    let limit = |size| fs::write(bench.path("n.toml"), format!("limits.disk = \"{size}\"\n"));
+    limit("1 MiB").unwrap();
+    let flags = format!("--listen {TCP} --no-mdns --config n.toml");
+    let node = bench.node("n", &flags).await;
+    let dir = node.dir.join("d");
+    for number in 0..8 {
+        ask(&node.socket, &program(number, 200_000)).await.unwrap();
+        assert!(bytes_below(&dir) <= 1 << 20);
+    }
+    let programs = || fs::read_dir(dir.join("programs")).unwrap().count();
+    assert_eq!(programs(), 4);
+    let refused = ask(&node.socket, &program(9, 990_000)).await.unwrap_err();
+    assert!(refused.to_string().contains("limits.disk"), "{refused}");
+    assert_eq!(programs(), 4);
+
+    limit("300 KiB").unwrap();
+    node.signal(Signal::HUP);
+    eventually("the directory shrinks", async || {
+        (bytes_below(&dir) <= 300 << 10).then_some(())
+    })
+    .await;
+    assert_eq!(programs(), 1);
+    fs::write(dir.join("notes"), noise(400_000)).unwrap();
+    fails(&node, "disk", "more than limits.disk").await;
+    fs::remove_file(dir.join("notes")).unwrap();
+    recovers(&node).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn full_disk_is_reported_and_loses_no_spec() {
+    if !runs_with_own_mounts("disk::full_disk_is_reported_and_loses_no_spec", false).await {
+        return;
+    }
+    let bench = Bench::new();
+    let mut node = bench.unstarted("n", &format!("--listen {TCP} --no-mdns"));
+    let disk = node.dir.join("d");
+    fs::create_dir(&disk).unwrap();
+    mount(&["-t", "tmpfs", "-o", "size=400k", "none"], &disk);
+    let first = node.start().await;
+    assert_eq!(first.verdict, Verdict::Ok);
+    let fill = |name: &str| fs::write(disk.join(name), noise(1 << 20)).unwrap_err();
+    fill("filler");
+    fails(&node, "disk", "is full").await;
+    assert_eq!(code(&bench.run("--socket n/s status --check").await), 5);
+    deploy(&node, "news", 1, false).await;
+    // More starts than the reserve has blocks, while another program takes every free block.
+    for start in 0..30 {
+        node.kill().await;
+        fill(&format!("filler{start}"));
+        assert_eq!(node.start().await.peer_id, first.peer_id);
+    }
+    assert_eq!(apps(&node).await, [("news".to_owned(), 1, false)]);
+    assert!(!node.said().contains("boot count"));
+    fs::remove_file(disk.join("filler")).unwrap();
+    recovers(&node).await;
+    node.kill().await;
+    assert!(
+        std::process::Command::new("umount")
+            .arg(&disk)
+            .status()
+            .unwrap()
+            .success()
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn doctor_notices_a_data_directory_that_became_read_only() {
+    let name = "disk::doctor_notices_a_data_directory_that_became_read_only";
+    if !runs_with_own_mounts(name, false).await {
+        return;
+    }
+    let bench = Bench::new();
+    let mut node = bench.node("n", &format!("--listen {TCP} --no-mdns")).await;
+    let dir = node.dir.join("d");
+    mount(&["--bind", "-o", "ro", dir.to_str().unwrap()], &dir);
+    fails(&node, "disk", "read-only").await;
+    node.kill().await;
+    assert!(
+        std::process::Command::new("umount")
+            .arg(&dir)
+            .status()
+            .unwrap()
+            .success()
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn doctor_checks_the_files_of_the_node_that_answers() {
+    let bench = Bench::new();
+    let node = bench.node("n", &format!("--listen {TCP} --no-mdns")).await;
+    let key = node.dir.join("d/identity.key");
+    let chmod = |mode| fs::set_permissions(&key, fs::Permissions::from_mode(mode)).unwrap();
+    chmod(0o644);
+    fails(&node, "identity", "mode 644").await;
+    assert_eq!(code(&bench.run("--socket n/s doctor").await), 5);
+    chmod(0o600);
+    recovers(&node).await;
+    fs::remove_file(&key).unwrap();
+    fails(&node, "identity", "is gone").await;
+    bench.json("id new --out n/d/identity.key").await;
+    fails(&node, "identity", "was replaced").await;
+    fs::rename(node.dir.join("d"), node.dir.join("moved")).unwrap();
+    fails(&node, "disk", "was deleted").await;
+}

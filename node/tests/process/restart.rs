@@ -1,9 +1,95 @@
-//! What survives `kill -9`: the identity, and a socket that the next start takes without a hand.
+//! What survives `kill -9`: the identity, the socket's place, and the applications.
 
-use super::bench::{Bench, TCP};
+use std::fs;
+
+use opus_ipc::message::{AppDeploy, AppList};
+use opus_site::{
+    Spec,
+    spec::{Kind, SignedApp},
+};
+
+use super::bench::{Bench, Node, TCP, ask, ends, eventually, noise};
 
 /// So many sudden ends in a row.
 const KILLS: usize = 20;
+
+fn signed(name: &str, version: u64, retired: bool) -> AppDeploy {
+    let mut spec = Spec::new(name, Kind::Multicast, version).unwrap();
+    spec.retired = retired;
+    AppDeploy {
+        signed: SignedApp::sign(&spec, "main", &[1; 32]).unwrap().encode(),
+        dry_run: None,
+    }
+}
+
+pub(crate) async fn deploy(node: &Node, name: &str, version: u64, retired: bool) {
+    ask(&node.socket, &signed(name, version, retired))
+        .await
+        .unwrap();
+}
+
+/// Name and version of each known application, and whether it is retired.
+pub(crate) async fn apps(node: &Node) -> Vec<(String, u64, bool)> {
+    let list = AppList {
+        after: None,
+        max: None,
+    };
+    let lines = ask(&node.socket, &list).await.unwrap().into_iter();
+    let name = |app: &str| app.split('.').next().unwrap().to_owned();
+    lines
+        .map(|line| (name(&line.app), line.version, line.state == "retired"))
+        .collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn applications_work_again_after_all_nodes_were_killed() {
+    let bench = Bench::new();
+    let flags = format!("--listen {TCP} --no-mdns");
+    let mut a = bench.node("a", &flags).await;
+    let joining = async |a: &Node| format!("{flags} --bootstrap {}", a.address("/tcp/").await);
+    let mut b = bench.node("b", &joining(&a).await).await;
+    fs::write(bench.path("file"), noise(100_000)).unwrap();
+    let transfer = async |from: &str, to: &str| {
+        let sink = bench.start(&format!("--socket {to}/s subscribe film --out copy"));
+        bench
+            .json(&format!(
+                "--socket {from}/s publish film --file file --sinks 1"
+            ))
+            .await;
+        ends("the sink", sink).await.unwrap();
+        assert!(fs::read(bench.path("copy")).unwrap() == noise(100_000));
+        fs::remove_file(bench.path("copy")).unwrap();
+    };
+    bench.deploy_film("a").await;
+    transfer("a", "b").await;
+    deploy(&a, "old", 1, false).await;
+    deploy(&a, "old", 2, true).await;
+    deploy(&a, "last", 1, false).await;
+    eventually("the second node has stored the specs", async || {
+        let journal = fs::read(b.dir.join("d/specs")).ok()?;
+        journal.windows(4).any(|name| name == b"last").then_some(())
+    })
+    .await;
+    // A confirmed deployment is on disk.
+    deploy(&a, "last", 2, false).await;
+    a.kill().await;
+    b.kill().await;
+
+    let mut b = bench.node("b", &flags).await;
+    let mut expected = [("film", 1, false), ("last", 1, false), ("old", 2, true)]
+        .map(|(name, version, retired)| (name.to_owned(), version, retired));
+    let mut known = apps(&b).await;
+    // It may or may not have stored the last update.
+    known[1].1 = 1;
+    assert_eq!(known, expected, "without any peer");
+    assert!(ask(&b.socket, &signed("old", 1, false)).await.is_err());
+    b.kill().await;
+    a.start().await;
+    expected[1].1 = 2;
+    assert_eq!(apps(&a).await, expected);
+    let _b = bench.node("b", &joining(&a).await).await;
+    transfer("b", "a").await;
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_killed_twenty_times_is_the_same_node_each_time() {

@@ -1,4 +1,4 @@
-//! Damaged state files: the node starts, says so, and puts the file aside. Each offset and length
+//! Damaged state files: the node starts healthy, reports an event, and puts the file aside. Each offset and length
 //! is tried beside the code; here are samples with a real start.
 
 use std::{fs, path::PathBuf};
@@ -47,11 +47,15 @@ async fn a_node_with_damaged_state_starts_and_tells() {
         let whole = fs::read(&path).unwrap();
         for damaged in damages(&whole) {
             fs::write(&path, &damaged).unwrap();
+            let logged = node.said().len();
             node.start().await;
-            let told = node.doctor().await.into_iter().any(|check| {
-                !check.ok && check.name == "state" && check.cause.unwrap().contains(name_of(name))
-            });
-            assert!(told, "{name}, {damaged:x?}: {:?}", node.doctor().await);
+            let log = node.said().split_off(logged);
+            assert!(log.contains(name_of(name)), "{name}, {damaged:x?}: {log}");
+            let checks = node.doctor().await;
+            assert!(
+                checks.iter().all(|check| check.ok || check.name == "peers"),
+                "{checks:?}"
+            );
             node.kill().await;
             fs::write(&path, &whole).unwrap();
         }

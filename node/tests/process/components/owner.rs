@@ -1,0 +1,125 @@
+//! Components under the owner's settings, and what the owner learns about them.
+
+use std::{fs, net::Ipv4Addr, path::Path};
+
+use rustix::process::Signal;
+
+use super::{Approved, deploy, deploy_as, log, process, says};
+use crate::{
+    bench::{Bench, eventually},
+    disk::bytes_below,
+    system::runs_with_own_network,
+};
+
+const PYTHON: &str = "/usr/bin/python3";
+
+fn has_python() -> bool {
+    let found = Path::new(PYTHON).exists();
+    if !found {
+        println!("SKIP: {PYTHON} is not installed");
+    }
+    found
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn documented_threads_start_and_files_can_be_renamed() {
+    if !has_python() {
+        return;
+    }
+    let program = "import os, threading\n\
+                   done = threading.Event()\n\
+                   for _ in range(64): threading.Thread(target=done.wait).start()\n\
+                   heap = bytearray(32 << 20)\n\
+                   open('a', 'w').close(); os.rename('a', 'b')\n\
+                   here = os.open('.', 0); os.rename('b', 'c', src_dir_fd=here, dst_dir_fd=here)\n\
+                   print('threads', threading.active_count(), os.listdir())\n";
+    let bench = Bench::new();
+    let mut approved = Approved::new(&bench);
+    let script = format!("exec {PYTHON} -u -c \"{program}\"");
+    let digest = approved.script("many", 1, &script).await;
+    let node = approved.node_with("market.slots = 1").await;
+    let app = deploy(&node, "many", 1, &digest).await;
+    says(&node, &app.name, "threads 65 ['c']").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn why_shows_the_last_line_of_a_failing_program() {
+    let bench = Bench::new();
+    let mut approved = Approved::new(&bench);
+    let script = r"echo first; printf 'no \033[2Jtable\n\n'; exit 3";
+    let digest = approved.script("crash", 1, script).await;
+    let node = approved.node().await;
+    let _app = deploy(&node, "crash", 1, &digest).await;
+    let said = eventually("app why reports the failures", async || {
+        let output = bench.run("--socket a/s app why crash").await;
+        Some(String::from_utf8(output.stdout).unwrap()).filter(|it| it.contains("keeps failing"))
+    })
+    .await;
+    assert!(said.contains("exit code 3"), "{said}");
+    assert!(said.contains("no \u{fffd}[2Jtable"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn approval_and_slots_change_while_the_node_runs() {
+    let bench = Bench::new();
+    let nothing = Approved::new(&bench);
+    let mut approved = Approved::new(&bench);
+    let digest = approved.script("tool", 1, "exec sleep 99").await;
+    let node = nothing.node_with("market.slots = 0").await;
+    let app = deploy(&node, "tool", 1, &digest).await;
+    assert_eq!(log(&node, &app.name).await, None);
+    approved.configure("market.slots = 2");
+    node.signal(Signal::HUP);
+    let process = process(&node, &app.name).await;
+    nothing.configure("market.slots = 2");
+    node.signal(Signal::HUP);
+    eventually("the component ends", async || {
+        (!process.exists()).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn component_gets_at_most_half_of_the_disk_limit() {
+    let bench = Bench::new();
+    let mut approved = Approved::new(&bench);
+    let script = "exec dd if=/dev/zero of=data bs=64k count=100";
+    let digest = approved.script("hog", 1, script).await;
+    let node = approved.node_with("limits.disk = \"2 MiB\"").await;
+    let app = deploy(&node, "hog", 1, &digest).await;
+    eventually("the component is stopped", async || {
+        assert!(bytes_below(&node.dir.join("d")) <= 2 << 20);
+        let lines = log(&node, &app.name).await?;
+        lines.into_iter().find(|line| line.contains("starts again"))
+    })
+    .await;
+    assert!(bytes_below(&node.dir.join("d/apps")) >= 1 << 20);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn traffic_limit_moves_a_services_port_to_loopback() {
+    let name = "components::owner::traffic_limit_moves_a_services_port_to_loopback";
+    if !runs_with_own_network(name).await {
+        return;
+    }
+    let bench = Bench::new();
+    let mut approved = Approved::new(&bench);
+    let digest = approved.script("door", 1, "exec sleep 99").await;
+    approved.configure("");
+    let flags = "--listen /ip4/0.0.0.0/tcp/0 --no-mdns --no-upnp --config apps.toml";
+    let node = bench.node("a", flags).await;
+    let app = deploy_as(&node, ("service", 1.0), "door", 1, &digest).await;
+    let line = says(&node, &app.name, "it is asked at port ").await;
+    let port: u16 = line.rsplit(' ').next().unwrap().parse().unwrap();
+    let accepts = |last: u8| std::net::TcpStream::connect((Ipv4Addr::new(127, 0, 0, last), port));
+    // A listener on 127.0.0.1 does not serve 127.0.0.2, which stands for all other addresses.
+    for (settings, is_open) in [("", true), ("limits.up = \"1 Mbit/s\"", false), ("", true)] {
+        approved.configure(settings);
+        node.signal(Signal::HUP);
+        eventually(&format!("the port follows {settings:?}"), async || {
+            (accepts(1).is_ok() && accepts(2).is_ok() == is_open).then_some(())
+        })
+        .await;
+    }
+    assert_eq!(fs::read_dir(node.dir.join("d/apps")).unwrap().count(), 1);
+}
