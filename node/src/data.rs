@@ -111,6 +111,7 @@ impl Inner {
             | Command::Senders { .. }
             | Command::Install { .. }
             | Command::Follow { .. }
+            | Command::StopRelaying { .. }
             | Command::Taken { .. } => {}
         }
     }

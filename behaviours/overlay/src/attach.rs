@@ -12,6 +12,7 @@ use rand::RngExt;
 
 use crate::{
     Event,
+    drift::FRESH_TICKS,
     local::{Local, Timer},
     member::Member,
     wire::{OfferKind, Reason},
@@ -31,6 +32,10 @@ const ROUNDS_HOPEFUL: u32 = 90;
 /// After so many rounds in vain the node hears that the root is lost.
 const ROUNDS_LOST: u32 = 3;
 
+/// An evicted member waits this fraction of an orphan's time between two rounds: its parent is
+/// overloaded, and the slots that it needs often open within a few round trips.
+const EVICTED_HASTE: u32 = 8;
+
 /// A search for a parent.
 #[derive(Debug, Default)]
 pub(crate) struct Search {
@@ -43,6 +48,8 @@ pub(crate) struct Search {
     round: u32,
     followed: usize,
     busy: u8,
+    /// Whether a member with a reduced capacity refused in this round.
+    pub(crate) limited: bool,
 }
 
 impl Search {
@@ -108,6 +115,33 @@ impl Member {
         }
     }
 
+    /// Starts or stops a search, as the parent evicts this member or keeps it. The member stays
+    /// with its parent until another one has accepted it.
+    pub(crate) fn on_eviction(&mut self, local: &mut Local, evicts: bool) {
+        let Some(parent) = &self.parent else {
+            return;
+        };
+        if !evicts {
+            if self.search.take().is_some() {
+                local.timers.clear(Timer::Search(self.overlay));
+            }
+            return;
+        }
+        if self.search.is_some() {
+            return;
+        }
+        // The parent refuses, and names its children with room.
+        let lineage = vec![parent.contact.clone(), self.root.clone()];
+        self.search = Some(Search {
+            queue: lineage.iter().cloned().collect(),
+            lineage,
+            ..Search::default()
+        });
+        if self.pending.is_none() {
+            self.search_next(local);
+        }
+    }
+
     /// The search goes on after a refusal, if that was the last step.
     pub(crate) fn search_on(&mut self, local: &mut Local, refused: Option<(NodeId, Reason)>) {
         let Some(search) = &mut self.search else {
@@ -129,7 +163,7 @@ impl Member {
 
     /// Time to go on: without the measurement, or with the next round.
     pub(crate) fn on_search_timer(&mut self, local: &mut Local) {
-        if self.parent.is_some() || self.pending.is_some() {
+        if self.pending.is_some() {
             return;
         }
         let Some(search) = &mut self.search else {
@@ -219,7 +253,10 @@ impl Member {
             };
             let mine = contact.id == local.id || self.children.contains_key(&contact.id);
             let vain = search.round == 0 && local.rtts.unreachable(local.now, contact.id);
-            if mine || vain {
+            let seen = self.view.get(contact.id).and_then(|peer| peer.standing);
+            let fresh = local.config.tick * FRESH_TICKS;
+            let leaf = seen.is_some_and(|seen| seen.leaf && seen.at + fresh > local.now);
+            if mine || vain || (leaf && contact.id != self.root.id && self.parent.is_none()) {
                 continue;
             }
             self.view.heard(local.now, &contact);
@@ -253,10 +290,19 @@ impl Member {
         } else {
             config.search_wait_lost
         };
+        let limited = std::mem::take(&mut search.limited);
+        if self.parent.is_some() {
+            let wait = local.jittered((doubled / EVICTED_HASTE).min(longest));
+            self.set_timer(local, Timer::Search, local.now + wait);
+            return;
+        }
         let wait = local.jittered(doubled.min(longest));
         self.set_timer(local, Timer::Search, local.now + wait);
         let overlay = self.overlay;
-        if round == ROUNDS_LOST {
+        if limited {
+            // A member that hangs on the root has answered, so the root is not lost.
+            local.event(Event::NoRoom { overlay });
+        } else if round == ROUNDS_LOST {
             local.event(Event::RootLost { overlay });
         }
     }

@@ -36,6 +36,7 @@ impl Member {
             .map_or(at, |it| it.min(at));
         self.set_timer(local, Timer::Beat, at);
         self.expire_claims(local.now);
+        self.drop_surplus(local);
         let silence = silent + local.config.beat;
         self.drop_silent_children(local, silence);
         let now = local.now;
@@ -107,10 +108,12 @@ impl Member {
         }
         let turned = self.adopt_knob(local, epoch, &down);
         let later = self.settle_delay(local);
-        if news || moved || turned || later {
+        let faster = self.adopt_rate(local, down.rate);
+        if news || moved || turned || later || faster {
             self.beat_children(local);
         }
         self.members = down.members;
+        self.on_eviction(local, down.evicts);
         if down.pressure > Pressure::None {
             self.drift(local);
         }
@@ -131,6 +134,8 @@ impl Member {
         child.sums = up.sums;
         child.next_best_us = up.next_best_us;
         child.slots = up.slots;
+        child.cap = up.cap;
+        child.room = up.slots > 0 || up.room;
         child.path_serial = Some(up.path_serial);
         child.landmarks_serial = Some(up.landmarks_serial);
         self.send_up_if_tighter(local);
@@ -223,6 +228,9 @@ impl Member {
 
     /// What children are told; without the path.
     pub(crate) fn down(&self, local: &Local, child: NodeId, pressure: Pressure) -> Down {
+        let evicts = self.children.get(&child).is_some_and(|it| it.evicted);
+        // Released nodes ignore `evicts`, but understand this.
+        let pressure = if evicts { Pressure::Leave } else { pressure };
         Down {
             alpha_milli: self.knob_milli(),
             delay_us: self.delay_us,
@@ -236,6 +244,8 @@ impl Member {
             landmarks: None,
             price: local.prices.told(child),
             edge_us: self.edge_told_us(local),
+            rate: self.limits.rate,
+            evicts,
         }
     }
 
@@ -261,6 +271,8 @@ impl Member {
     pub(crate) fn send_up(&mut self, local: &mut Local) {
         let slack_us = self.slack_us(local).clamp(-SLACK_US_MAX, SLACK_US_MAX);
         self.told_slack_us = slack_us;
+        let (cap, room) = self.room_report(local);
+        self.limits.reported = (cap, room);
         let Some(parent) = &self.parent else {
             return;
         };
@@ -275,6 +287,8 @@ impl Member {
             direct_us: self.direct_us,
             position: local.position,
             version: self.version,
+            cap,
+            room: room && self.open_slots(local) == 0,
         };
         self.send(local, parent.contact.id, Body::Beat(Box::new(Beat::Up(up))));
     }

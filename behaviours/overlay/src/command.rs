@@ -5,7 +5,7 @@ use std::time::Duration;
 use opus_core::{Contact, Hint, NodeId, OverlayId};
 use opus_model::coordinate::Coordinate;
 
-use crate::spanner::MeshSums;
+use crate::{spanner::MeshSums, wire::Rate};
 
 /// A wish of our own node. A refusal is [`Event::Refused`] with the same `id`.
 #[derive(Clone, Debug, PartialEq)]
@@ -64,6 +64,26 @@ pub enum Command {
         /// At first `false`.
         lends: bool,
     },
+    /// Changes how many children this member feeds. Surplus children move to other parents.
+    /// Directly before [`Command::Join`], it applies from the first offer on.
+    Cap {
+        /// The overlay.
+        overlay: OverlayId,
+        /// The new capacity.
+        capacity: Capacity,
+    },
+    /// At the root: sets the rate that heartbeats carry to all members.
+    Rate {
+        /// The overlay.
+        overlay: OverlayId,
+        /// `None`: no member has an upload limit.
+        rate: Option<Rate>,
+    },
+    /// Adds to the price of this node's links while its uplink is busy, in all overlays.
+    Surcharge {
+        /// Microseconds; 0 at first.
+        half_us: u32,
+    },
     /// Answer to [`Event::Measure`], or news of a watched edge.
     Measured {
         /// The far end.
@@ -106,6 +126,30 @@ pub enum Command {
         /// The new root.
         root: Contact,
     },
+}
+
+/// The number of children that a member can feed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Capacity {
+    /// Most children that it accepts, from 0 to the `cap` of [`Command::Join`]. Further children
+    /// are asked to move, and leave once another parent has accepted them.
+    pub cap: u8,
+    /// Most children that may stay when they find no other parent; counts as at least `cap`.
+    /// Further children are dropped after [`crate::Config::evict`].
+    pub keep: u8,
+    /// Whether the owner's policy forbids forwarding. Other members then send no offers.
+    pub leaf: bool,
+}
+
+impl Capacity {
+    /// The capacity of a member without limits that joined with `cap`.
+    pub const fn unlimited(cap: u8) -> Self {
+        Self {
+            cap,
+            keep: u8::MAX,
+            leaf: false,
+        }
+    }
 }
 
 /// A provider, inside of which ways are cheap.
@@ -171,6 +215,18 @@ pub enum Event {
         overlay: OverlayId,
         /// Who.
         child: NodeId,
+    },
+    /// A search for a parent failed, and members refused because of their limits.
+    NoRoom {
+        /// The overlay.
+        overlay: OverlayId,
+    },
+    /// The root announces another rate.
+    Rate {
+        /// The overlay.
+        overlay: OverlayId,
+        /// `None`: no member has an upload limit, or an ancestor does not pass the rate on.
+        rate: Option<Rate>,
     },
     /// The root says goodbye, or nobody knows it any more.
     RootLost {

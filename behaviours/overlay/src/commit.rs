@@ -125,6 +125,9 @@ impl Member {
             hint: local.hint.clone(),
             position: local.position,
             lends: local.lent.contains(&self.overlay),
+            cap: self.limited_cap(),
+            full: !self.branch_has_room(),
+            moving: self.parent.is_some() && self.search.is_some(),
         };
         self.send(local, target, Body::Offer(Box::new(offer)));
     }
@@ -235,7 +238,7 @@ impl Member {
             return;
         };
         self.part(local, pending.target, Parting::Moved, None);
-        if self.parent.is_some() {
+        if self.parent.is_some() && self.search.is_none() {
             self.after_refusal(local, &pending, Reason::Busy);
         } else {
             // It may be as dead as the parent was: others first.
@@ -273,7 +276,7 @@ impl Member {
             Err(Reason::NoRoot)
         } else if self.pending.is_some() {
             Err(Reason::Busy)
-        } else if !self.children.contains_key(&from) && !self.has_room(local.now, from, offer) {
+        } else if !self.admits(local.now, from, offer) {
             Err(Reason::Full)
         } else if self.path().count() + 1 >= HOPS_MAX {
             Err(Reason::Depth)
@@ -352,13 +355,18 @@ impl Member {
 
     /// Children that a refused newcomer may try: with room first, then the nearest.
     fn hints(&self, of: NodeId, position: Option<Position>) -> Vec<Contact> {
-        let mut children: Vec<(bool, u32, &Contact)> = self
+        let tight = self.is_tight();
+        let mut children: Vec<((bool, bool), u32, &Contact)> = self
             .live_children()
-            .filter(|&(id, _)| id != of)
+            .filter(|&(id, child)| id != of && !child.is_dead_end())
             .map(|(_, child)| {
                 let both = position.zip(child.position);
                 let estimate_us = both.map_or(child.rtt_us, |(a, b)| a.estimate_us(b));
-                (child.slots == 0, estimate_us, &child.contact)
+                (
+                    (child.slots == 0, tight && !child.room),
+                    estimate_us,
+                    &child.contact,
+                )
             })
             .collect();
         children.sort_unstable();
@@ -440,6 +448,7 @@ impl Member {
         });
         self.on_path_changed(local);
         self.adopt_knob(local, epoch, down);
+        self.adopt_rate(local, down.rate);
         self.settle_delay(local);
         self.send_up(local);
         self.beat_children(local);
@@ -464,6 +473,8 @@ impl Member {
         }
         if let Some(search) = &mut self.search {
             search.follow(hints);
+            let limited = standing.is_some_and(|standing| standing.cap.is_some());
+            search.limited |= limited && reason == Reason::Full;
         }
         self.after_refusal(local, pending, reason);
     }
@@ -482,7 +493,7 @@ impl Member {
         if let Some(peer) = self.view.get_mut(pending.target) {
             peer.not_before = local.now + tick * ticks / 1_000;
         }
-        if self.parent.is_none() {
+        if self.search.is_some() {
             self.search_on(local, Some((pending.target, reason)));
         }
     }
@@ -516,6 +527,10 @@ impl Child {
             sums: crate::Sums::default(),
             next_best_us: None,
             slots: 0,
+            cap: offer.cap,
+            room: !offer.full,
+            lends: offer.lends,
+            evicted: false,
             asked: 0,
             path_serial: None,
             landmarks_serial: None,

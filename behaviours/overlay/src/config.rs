@@ -17,6 +17,8 @@ pub struct Config {
     pub beat_early: Duration,
     /// Silent for this many beats: the other end of the edge is gone.
     pub beats_missed_max: u32,
+    /// Time for surplus children to find another parent before they are dropped.
+    pub evict: Duration,
     /// Smallest and largest capacity of a view; in between it is `3 ceil(log2 members)`.
     pub view_min: usize,
     /// See `view_min`.
@@ -69,6 +71,7 @@ impl Default for Config {
             beat: Duration::from_secs(2),
             beat_early: Duration::from_millis(500),
             beats_missed_max: 3,
+            evict: Duration::from_secs(3),
             view_min: 8,
             view_max: 48,
             view_age_ticks: 12,

@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// A standing older than this many ticks is asked for before an offer.
-const FRESH_TICKS: u32 = 2;
+pub(crate) const FRESH_TICKS: u32 = 2;
 /// Who measured the way to the root at a bad moment takes a bound that is too wide: at first it is
 /// measured so many times, so that the smallest of all counts.
 pub(crate) const DIRECT_CHECKS: u8 = 3;
@@ -71,7 +71,7 @@ impl Member {
 
     /// Rule 4: moves to a better parent, or asks how one stands.
     pub(crate) fn drift(&mut self, local: &mut Local) {
-        if self.pending.is_some() || !self.rooted(local) {
+        if self.pending.is_some() || self.search.is_some() || !self.rooted(local) {
             return;
         }
         let (Some(parent), Some(direct_us)) = (&self.parent, self.direct_us) else {
@@ -176,7 +176,7 @@ fn candidate(local: &Local, id: NodeId, peer: &Peer) -> Option<Candidate> {
             roomy: true,
         });
     };
-    (seen.rooted && !seen.below).then_some(Candidate {
+    (seen.rooted && !seen.below && seen.cap != Some(0)).then_some(Candidate {
         id,
         rtt_us,
         cost_us,

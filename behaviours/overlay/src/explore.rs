@@ -186,6 +186,9 @@ impl Member {
             local.rtts.on_told(local.now, from, rtt_us);
             self.mesh_rtt(local, from, rtt_us);
         }
+        if gossip.me.cap.is_some() {
+            self.mesh_spare(local, from);
+        }
         let near_us = local.rtts.get(from).or(gossip.rtt_us);
         for entry in &gossip.entries {
             if entry.contact.id != local.id {

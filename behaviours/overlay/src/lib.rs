@@ -35,6 +35,9 @@
 //!   a child is asked to move; and where no slot is left, the nearest violators come first
 //!   (`room.rs`). Members near the root need its slots, far ones do not. A member that only
 //!   forwards for others gets an extra slot: it brings more than it takes.
+//! - *Capacity.* The node may lower a member's number of children at any time, down to 0. Surplus
+//!   children move first and leave afterwards, and members with capacity displace those without
+//!   (`capacity.rs`).
 //! - *Knob.* The root sets alpha; beats carry it down. A slack reckoned under another epoch counts
 //!   0.
 //! - *Deaths that others notice.* `Command::Suspect` takes a node out of the views unless the tree
@@ -73,6 +76,7 @@
 mod attach;
 mod beat;
 mod broken;
+mod capacity;
 mod census;
 mod clip;
 mod command;
@@ -99,9 +103,9 @@ mod view;
 pub mod wire;
 
 pub use crate::{
-    command::{Command, Event, Inside, Kind, Mesh, Refusal, Status, Sums},
+    command::{Capacity, Command, Event, Inside, Kind, Mesh, Refusal, Status, Sums},
     config::Config,
     machine::Overlay,
     spanner::MeshSums,
-    wire::Message,
+    wire::{Message, Rate},
 };

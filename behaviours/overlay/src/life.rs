@@ -79,7 +79,7 @@ impl Member {
         if self.root.id == root.id {
             self.root = root;
             // It came back after a restart: who lost it asks it at once, not at the end of a wait.
-            if self.search.is_some() {
+            if self.search.is_some() && self.parent.is_none() {
                 self.orphan(local, None);
             }
             return;

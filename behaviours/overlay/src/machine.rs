@@ -6,9 +6,10 @@ use opus_core::{Contact, Deadline, Input, Machine, NodeId, Output, OverlayId, Rn
 use opus_model::Position;
 
 use crate::{
-    Command, Config, Event, Kind, Message, Refusal, Status,
+    Capacity, Command, Config, Event, Kind, Message, Refusal, Status,
     local::{Local, Timer},
     member::Member,
+    price::Prices,
     spanner,
     wire::{ALPHA_MILLI, Answer, Beat, Body, Parting, Purpose, Reason, UNBOUNDED, Verdict},
 };
@@ -19,6 +20,8 @@ pub struct Overlay {
     local: Local,
     /// At most `Config::overlays_max`. Overflow: `Join` is refused.
     members: BTreeMap<OverlayId, Member>,
+    /// The capacity for the next `Join`.
+    joining: Option<(OverlayId, Capacity)>,
 }
 
 impl Overlay {
@@ -27,6 +30,7 @@ impl Overlay {
         Self {
             local: Local::new(id, config, rng),
             members: BTreeMap::new(),
+            joining: None,
         }
     }
 
@@ -82,26 +86,37 @@ impl Overlay {
                 self.on_member(overlay, |member, local| member.on_promised(local, parent));
             }
             Command::Lend { overlay, lends } => self.lend(overlay, lends),
+            Command::Cap { overlay, capacity } => self.set_capacity(overlay, capacity),
+            Command::Rate { overlay, rate } => {
+                self.on_member(overlay, |member, local| member.announce_rate(local, rate));
+            }
             Command::Suspect(peer) => self.suspect(peer),
             Command::Retire(peer) => self.retire(peer),
             Command::Coordinate(coordinate) => self.local.position = Some(coordinate.into()),
             Command::Hint(hint) => self.local.hint = hint,
-            Command::Price { half_us } => {
-                self.local.prices.set_half(half_us);
-                self.on_members(Member::on_prices);
-            }
-            Command::Provider(inside) => {
-                self.local.prices.set_inside(inside);
-                self.on_members(Member::on_prices);
-            }
-            Command::LinkCost { peer, cost_us } => {
-                self.local.prices.set_link(peer, cost_us);
-                self.on_members(Member::on_prices);
-            }
+            Command::Price { half_us } => self.reprice(|it| it.set_half(half_us)),
+            Command::Surcharge { half_us } => self.reprice(|it| it.set_surcharge(half_us)),
+            Command::Provider(inside) => self.reprice(|it| it.set_inside(inside)),
+            Command::LinkCost { peer, cost_us } => self.reprice(|it| it.set_link(peer, cost_us)),
             Command::Reroot { overlay, root } => {
                 self.on_member(overlay, |member, local| member.reroot(local, root));
             }
         }
+    }
+
+    fn set_capacity(&mut self, overlay: OverlayId, capacity: Capacity) {
+        if self.members.contains_key(&overlay) {
+            self.on_member(overlay, |member, local| {
+                member.set_capacity(local, capacity);
+            });
+        } else {
+            self.joining = Some((overlay, capacity));
+        }
+    }
+
+    fn reprice(&mut self, change: impl FnOnce(&mut Prices)) {
+        change(&mut self.local.prices);
+        self.on_members(Member::on_prices);
     }
 
     fn join(
@@ -126,7 +141,10 @@ impl Overlay {
         if self.members.len() >= self.local.config.overlays_max {
             return Err(Refusal::TooMany);
         }
-        let member = Member::new(&self.local, overlay, root, kind, cap);
+        let mut member = Member::new(&self.local, overlay, root, kind, cap);
+        if let Some((_, capacity)) = self.joining.take_if(|(joining, _)| *joining == overlay) {
+            member.set_capacity(&mut self.local, capacity);
+        }
         self.members.insert(overlay, member);
         self.local.overlays = self.members.len();
         self.on_member(overlay, Member::begin);
@@ -367,6 +385,7 @@ impl Machine for Overlay {
 fn mutate(member: &mut Member, local: &mut Local, act: impl FnOnce(&mut Member, &mut Local)) {
     let (version, asked) = (member.version, local.asked);
     act(member, local);
+    member.enforce_capacity(local);
     let moves = member.version.wrapping_sub(version);
     let probes = local.asked.wrapping_sub(asked);
     member.census.on_mutation(local.now, moves, probes);

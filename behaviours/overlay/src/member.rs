@@ -8,6 +8,7 @@ use opus_model::{Bearings, Position};
 use crate::{
     Event, Kind,
     attach::Search,
+    capacity::Limits,
     census::Census,
     command::Sums,
     commit::{Pending, Transit},
@@ -45,6 +46,8 @@ pub(crate) struct Member {
     pub(crate) root: Contact,
     /// Most children.
     pub(crate) cap: u8,
+    /// Restrictions by the owner's limits and policy.
+    pub(crate) limits: Limits,
     pub(crate) alpha_milli: u32,
     pub(crate) epoch: u32,
     /// Direct round trip to the root.
@@ -66,7 +69,7 @@ pub(crate) struct Member {
     pub(crate) token: Option<Token>,
     /// Children that moved away lately, oldest first.
     pub(crate) moved: Vec<Moved>,
-    /// Runs while there is no parent.
+    /// Runs while there is no parent, or while the parent evicts this member.
     pub(crate) search: Option<Search>,
     /// Claims and offers whose verdict must find its way down.
     pub(crate) transits: BoundedMap<(NodeId, u32), Transit>,
@@ -151,6 +154,14 @@ pub(crate) struct Child {
     /// This member is its cheapest possible parent; what the next best would cost.
     pub(crate) next_best_us: Option<u32>,
     pub(crate) slots: u8,
+    /// Most children of its own, if its owner's limits reduce that number.
+    pub(crate) cap: Option<u8>,
+    /// Whether its branch has a free child slot.
+    pub(crate) room: bool,
+    /// Whether it only forwards for others.
+    pub(crate) lends: bool,
+    /// Whether it must move to another parent.
+    pub(crate) evicted: bool,
     /// How often it was asked to move.
     pub(crate) asked: u16,
     /// The last path it confirmed.
@@ -206,6 +217,7 @@ impl Member {
             overlay,
             root,
             cap: cap.clamp(1, 64),
+            limits: Limits::new(cap.clamp(1, 64)),
             alpha_milli,
             epoch: u32::from(is_root),
             direct_us,
@@ -442,6 +454,8 @@ impl Member {
             version: self.version,
             path: self.path().take(HOPS_MAX).map(|id| id.folded()).collect(),
             price: local.prices.told(to),
+            cap: self.limited_cap(),
+            leaf: self.limits.leaf,
         }
     }
 

@@ -50,6 +50,8 @@ pub struct Price {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Prices {
     half_us: u32,
+    /// Added to `half_us` while the uplink is busy.
+    surcharge_us: u32,
     inside: Option<Inside>,
     /// At most [`LINKS_MAX`].
     links: BTreeMap<NodeId, u32>,
@@ -116,6 +118,16 @@ impl Prices {
         self.half_us = half_us.min(HALF_US_MAX);
     }
 
+    /// Sets the surcharge for a busy uplink.
+    pub(crate) fn set_surcharge(&mut self, half_us: u32) {
+        self.surcharge_us = half_us.min(HALF_US_MAX);
+    }
+
+    /// Price of one more link at this end, surcharge included.
+    fn half_us(&self) -> u32 {
+        (self.half_us + self.surcharge_us).min(HALF_US_MAX)
+    }
+
     /// Sets the provider of this node.
     pub(crate) fn set_inside(&mut self, inside: Option<Inside>) {
         self.inside = inside.map(|inside| Inside {
@@ -142,7 +154,7 @@ impl Prices {
     /// What `peer` is told.
     pub(crate) fn told(&self, peer: NodeId) -> Option<Price> {
         let price = Price {
-            half_us: self.half_us,
+            half_us: self.half_us(),
             provider: self.inside.map_or(0, |inside| inside.label),
             link_us: self.links.get(&peer).copied(),
         };
@@ -155,7 +167,7 @@ impl Prices {
         let link = Link {
             rtt_us,
             weight_permille: inside.map_or(1_000, |inside| inside.permille),
-            halves_us: self.half_us + theirs.half_us,
+            halves_us: self.half_us() + theirs.half_us,
             set_us: self.links.get(&peer).copied().max(theirs.link_us),
         };
         cost_us(link)

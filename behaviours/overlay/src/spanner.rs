@@ -35,6 +35,7 @@ use rand::RngExt;
 use crate::{
     local::{Local, Timer},
     member::Member,
+    view::KNOWN_TICKS,
     wire::{Body, Message},
 };
 
@@ -90,6 +91,8 @@ pub(crate) struct Mesh {
     known: BTreeMap<NodeId, Known>,
     /// The parent in the tree: until there is a way to it, its edge needs no bar.
     anchor: Option<NodeId>,
+    /// The only members that may be neighbours, while the owner's limits restrict this one.
+    only: Option<Vec<NodeId>>,
     offers: u8,
     drops: u8,
     /// Wishes of others to be measured that this tick still grants.
@@ -192,6 +195,7 @@ impl Mesh {
             serial: 0,
             known: BTreeMap::new(),
             anchor: None,
+            only: None,
             offers: 0,
             drops: 0,
             meets: 0,
@@ -217,6 +221,11 @@ impl Mesh {
     /// Whether there is an edge to `peer`, or one under way.
     pub(crate) fn has(&self, peer: NodeId) -> bool {
         self.links.contains_key(&peer) || self.pending.is_some_and(|p| p.target == peer)
+    }
+
+    /// Whether the owner's limits allow an edge to `peer`.
+    fn allows(&self, peer: NodeId) -> bool {
+        self.only.as_ref().is_none_or(|only| only.contains(&peer))
     }
 
     /// The knob has another value. A lowered one needs edges, short ones first.
@@ -365,6 +374,39 @@ impl Member {
         Voice {
             overlay: self.overlay,
             epoch: self.epoch,
+        }
+    }
+
+    /// Restricts the mesh to the edges of the tree while the capacity is reduced. The number of
+    /// children then bounds the copies that this member sends of each frame.
+    pub(crate) fn mesh_restrict(&mut self, local: &mut Local) {
+        if self.mesh.is_none() {
+            return;
+        }
+        let voice = self.voice();
+        let only = self.limited_cap().map(|_| {
+            let children = self.live_children().map(|(id, _)| id);
+            self.path().take(1).chain(children).collect()
+        });
+        let Some(mesh) = self.mesh.as_mut().filter(|mesh| mesh.only != only) else {
+            return;
+        };
+        mesh.only = only;
+        let barred = mesh.links.keys().filter(|&&peer| !mesh.allows(peer));
+        for peer in barred.copied().collect::<Vec<_>>() {
+            voice.say(local, peer, Words::Gone);
+            mesh.unlink(local, voice, peer);
+        }
+    }
+
+    /// Sends no offers to `peer` for a while: it announced that it would refuse them.
+    pub(crate) fn mesh_spare(&mut self, local: &Local, peer: NodeId) {
+        let known = self
+            .mesh
+            .as_mut()
+            .and_then(|mesh| mesh.known.get_mut(&peer));
+        if let Some(known) = known {
+            known.not_before = local.now + local.config.tick * KNOWN_TICKS;
         }
     }
 

@@ -64,6 +64,10 @@ pub(crate) struct Seen {
     pub(crate) delay_us: u32,
     pub(crate) rooted: bool,
     pub(crate) slots: u8,
+    /// Most children, if its owner's limits or policy reduce that number.
+    pub(crate) cap: Option<u8>,
+    /// Its owner's policy forbids forwarding.
+    pub(crate) leaf: bool,
     /// This node is among its ancestors.
     pub(crate) below: bool,
 }
@@ -133,6 +137,8 @@ impl View {
             delay_us: standing.delay_us,
             rooted: standing.rooted,
             slots: standing.slots,
+            cap: standing.cap,
+            leaf: standing.leaf,
             below: standing.path.contains(&local.id.folded()),
         });
     }

@@ -4,15 +4,13 @@
 //! over their limit are refused. A message fits into 8 KiB with every list full and every hint at
 //! its longest but one kind: senders therefore drop the hints of all but the nearest ancestors.
 
-use opus_core::{Contact, Hint, Malformed, NodeId, OverlayId, Wire};
-use opus_model::{Bearings, Position, bearings::LANDMARKS_MAX};
+use opus_core::{Contact, Hint, NodeId, OverlayId};
+use opus_model::{Bearings, Position};
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    command::Sums,
-    price::{COST_US_MAX, Price},
-    spanner::words::Mesh,
-};
+use crate::{command::Sums, price::Price, spanner::words::Mesh};
+
+mod check;
 
 /// Most nodes on a path to the root.
 pub const HOPS_MAX: usize = 64;
@@ -117,6 +115,12 @@ pub struct Standing {
     /// What it asks for a link, if anything.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub price: Option<Price>,
+    /// Most children of the sender, if its owner's limits reduce that number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cap: Option<u8>,
+    /// The sender's owner lets it forward for no other member of this overlay.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub leaf: bool,
 }
 
 /// A member as another one knows it.
@@ -153,6 +157,7 @@ pub enum OfferKind {
 
 /// Please become my parent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "independent wire fields")]
 pub struct Offer {
     /// Of this change; the verdict names it.
     pub serial: u32,
@@ -173,6 +178,15 @@ pub struct Offer {
     /// The sender only forwards for others, and brings more slots than it takes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lends: bool,
+    /// Most children of the sender, if its owner's limits reduce that number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cap: Option<u8>,
+    /// The sender's branch has no free child slot.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub full: bool,
+    /// The sender has a parent, which asked it to leave.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub moving: bool,
 }
 
 /// A change below asks for its passage; from child to parent.
@@ -316,7 +330,7 @@ pub struct Down {
     pub path: Option<Vec<Hop>>,
     /// Names the landmarks; 0: there are none.
     pub landmarks_serial: u32,
-    /// At most [`LANDMARKS_MAX`], until the child has confirmed their serial.
+    /// At most [`opus_model::bearings::LANDMARKS_MAX`], until the child has confirmed their serial.
     pub landmarks: Option<Vec<Contact>>,
     /// What the parent asks for a link, if anything.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -324,6 +338,23 @@ pub struct Down {
     /// What the edge above the parent costs, if not what its round trip says.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub edge_us: Option<u32>,
+    /// The rate that the root announces, if a member has an upload limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rate: Option<Rate>,
+    /// The parent cannot keep the receiver, which must search for another parent.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub evicts: bool,
+}
+
+/// The rate of an overlay's frames, from which members compute how many children they can feed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rate {
+    /// Bytes per second to one child, headers included.
+    #[serde(rename = "b")]
+    pub bytes_per_s: u32,
+    /// Whether it is based on frames that flow. Otherwise the root presumes it.
+    #[serde(rename = "m")]
+    pub measured: bool,
 }
 
 /// What a parent with too many children asks of one of them.
@@ -362,7 +393,7 @@ pub struct Up {
     #[serde(with = "opus_core::pack")]
     pub sums: Sums,
     /// What its next best edge costs, if the one to the parent is the cheapest that it could
-    /// have; [`COST_US_MAX`] if it knows no other.
+    /// have; [`crate::price::COST_US_MAX`] if it knows no other.
     pub next_best_us: Option<u32>,
     /// The last path it has.
     pub path_serial: u32,
@@ -378,6 +409,12 @@ pub struct Up {
     pub position: Option<Position>,
     /// Its version.
     pub version: u32,
+    /// Most children of the sender, if its owner's limits reduce that number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cap: Option<u8>,
+    /// Its branch has a free child slot, although `slots` is 0.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub room: bool,
 }
 
 /// This edge ends.
@@ -398,202 +435,4 @@ pub enum Parting {
     Goodbye,
     /// The sender does not know the edge.
     NoEdge,
-}
-
-impl Wire for Message {
-    fn check(&mut self) -> Result<(), Malformed> {
-        match &mut self.body {
-            Body::Gossip(gossip) => gossip.check(),
-            Body::Offer(offer) => {
-                clamp_rtt(&mut offer.rtt_us);
-                clamp_slack(&mut offer.slack_us);
-                clamp_delay(&mut offer.seen_us);
-                clamp_position(&mut offer.position);
-                check_hint(&offer.hint)
-            }
-            Body::Claim(claim) => {
-                clamp_slack(&mut claim.slack_us);
-                clamp_delay(&mut claim.seen_us);
-                Ok(())
-            }
-            Body::Verdict(verdict) => verdict.check(),
-            Body::Flip(flip) => flip.check(),
-            Body::Beat(beat) => match &mut **beat {
-                Beat::Down(down) => down.check(),
-                Beat::Up(up) => {
-                    up.check();
-                    Ok(())
-                }
-            },
-            Body::Leave(leave) => leave.to.as_ref().map_or(Ok(()), Contact::check),
-            Body::Mesh(mesh) => mesh.check(),
-        }
-    }
-}
-
-impl Flip {
-    fn check(&mut self) -> Result<(), Malformed> {
-        match self {
-            Self::Climb(climb) => {
-                clamp_delay(&mut climb.delay_us);
-                clamp_delay(&mut climb.best_us);
-                Ok(())
-            }
-            Self::Fall(_) => Ok(()),
-            Self::Turn(turn) => {
-                clamp_delay(&mut turn.delay_us);
-                at_most(turn.chain.len(), HOPS_FLIPPED_MAX, "chain too long")
-            }
-        }
-    }
-}
-
-impl Gossip {
-    fn check(&mut self) -> Result<(), Malformed> {
-        at_most(self.entries.len(), ENTRIES_MAX, "too many view entries")?;
-        for entry in &mut self.entries {
-            clamp_rtt(&mut entry.rtt_us);
-            clamp_direct(&mut entry.direct_us);
-            clamp_position(&mut entry.position);
-            entry.price = entry.price.map(|price| price.clamped().hearsay());
-            entry.contact.check()?;
-        }
-        clamp_rtt(&mut self.rtt_us);
-        self.me.check()
-    }
-}
-
-impl Standing {
-    fn check(&mut self) -> Result<(), Malformed> {
-        clamp_position(&mut self.position);
-        clamp_direct(&mut self.direct_us);
-        clamp_delay(&mut self.delay_us);
-        self.price = self.price.map(Price::clamped);
-        at_most(self.path.len(), HOPS_MAX, "path too long")?;
-        check_hint(&self.hint)
-    }
-}
-
-impl Verdict {
-    fn check(&mut self) -> Result<(), Malformed> {
-        match &mut self.answer {
-            Answer::Accept(down) => down.check(),
-            Answer::Clear => Ok(()),
-            Answer::Refuse {
-                hints, standing, ..
-            } => {
-                at_most(hints.len(), HINTS_MAX, "too many hints")?;
-                for hint in hints {
-                    hint.check()?;
-                }
-                standing
-                    .as_mut()
-                    .map_or(Ok(()), |standing| standing.check())
-            }
-        }
-    }
-}
-
-impl Down {
-    fn check(&mut self) -> Result<(), Malformed> {
-        if self.alpha_milli != UNBOUNDED {
-            self.alpha_milli = self
-                .alpha_milli
-                .clamp(*ALPHA_MILLI.start(), *ALPHA_MILLI.end());
-        }
-        self.members = self.members.min(COVERED_MAX);
-        clamp_delay(&mut self.delay_us);
-        self.price = self.price.map(Price::clamped);
-        clamp_cost(&mut self.edge_us);
-        let landmarks = self.landmarks.as_deref_mut().unwrap_or_default();
-        at_most(landmarks.len(), LANDMARKS_MAX, "too many landmarks")?;
-        for landmark in landmarks {
-            landmark.check()?;
-        }
-        let Some(path) = &mut self.path else {
-            return Ok(());
-        };
-        at_most(path.len(), HOPS_MAX, "path too long")?;
-        for hop in path {
-            clamp_delay(&mut hop.delay_us);
-            clamp_cost(&mut hop.cost_us);
-            hop.contact.check()?;
-        }
-        Ok(())
-    }
-}
-
-impl Up {
-    fn check(&mut self) {
-        clamp_slack(&mut self.slack_us);
-        clamp_direct(&mut self.direct_us);
-        self.rtt_us = self.rtt_us.min(RTT_US_MAX);
-        clamp_cost(&mut self.next_best_us);
-        clamp_position(&mut self.position);
-        self.sums.clamp();
-    }
-}
-
-impl Sums {
-    /// Within what a message may say.
-    pub(crate) fn clamp(&mut self) {
-        const RDP_MILLI_MAX: u32 = 1_000_000;
-        /// A hundred a second and member.
-        const MINUTE_MAX: u32 = 6_000;
-        self.covered = self.covered.min(COVERED_MAX);
-        self.attached = self.attached.min(self.covered);
-        self.violators = self.violators.min(self.covered);
-        let covered = u64::from(self.covered);
-        self.cost_us = self.cost_us.min(covered * u64::from(COST_US_MAX));
-        self.excess_us = self.excess_us.min(self.cost_us);
-        let often = self.covered.saturating_mul(MINUTE_MAX);
-        self.moves = self.moves.min(often);
-        self.probes = self.probes.min(often);
-        self.rdp_max_milli = self.rdp_max_milli.min(RDP_MILLI_MAX);
-        self.rdp_sum_milli = self.rdp_sum_milli.min(covered * u64::from(RDP_MILLI_MAX));
-        self.age_ms = self.age_ms.min(86_400_000);
-        if let Some(mesh) = &mut self.mesh {
-            mesh.clamp(self.covered);
-        }
-    }
-}
-
-fn at_most(len: usize, max: usize, what: &'static str) -> Result<(), Malformed> {
-    if len > max {
-        return Err(Malformed::Invalid(what));
-    }
-    Ok(())
-}
-
-fn check_hint(hint: &Hint) -> Result<(), Malformed> {
-    at_most(
-        hint.0.len(),
-        Hint::BYTES_MAX,
-        "address hint longer than 128 bytes",
-    )
-}
-
-fn clamp_rtt(rtt_us: &mut Option<u32>) {
-    *rtt_us = rtt_us.map(|rtt| rtt.clamp(1, RTT_US_MAX));
-}
-
-/// Of the root itself it is zero.
-fn clamp_direct(direct_us: &mut Option<u32>) {
-    *direct_us = direct_us.map(|direct| direct.min(RTT_US_MAX));
-}
-
-fn clamp_cost(cost_us: &mut Option<u32>) {
-    *cost_us = cost_us.map(|us| us.clamp(1, COST_US_MAX));
-}
-
-fn clamp_delay(delay_us: &mut u32) {
-    *delay_us = (*delay_us).min(DELAY_US_MAX);
-}
-
-fn clamp_slack(slack_us: &mut i64) {
-    *slack_us = (*slack_us).clamp(-SLACK_US_MAX, SLACK_US_MAX);
-}
-
-fn clamp_position(position: &mut Option<Position>) {
-    *position = position.map(Position::clamped);
 }

@@ -152,6 +152,12 @@ pub enum Command {
         /// Which plan; 0: none.
         epoch: u64,
     },
+    /// This node forwards no more frames by the plans that are installed for the overlay. It still
+    /// receives by them, and follows later plans as usual.
+    StopRelaying {
+        /// Which overlay.
+        overlay: OverlayId,
+    },
     /// The local sink `att` has taken `frames` deliveries of `bytes` payload: room for more.
     Taken {
         /// Which sink.

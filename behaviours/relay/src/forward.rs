@@ -162,6 +162,7 @@ impl Forward {
             Command::Follow { flow, epoch } => {
                 self.follow(now, flow, epoch);
             }
+            Command::StopRelaying { overlay } => self.stop_relaying(now, overlay),
             Command::Taken { att, frames, .. } => {
                 if let Some(&slot) = self.sinks.get(&att) {
                     self.with_slot(now, slot, |overlay, ctx| overlay.taken(ctx, att, frames));

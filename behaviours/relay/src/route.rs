@@ -155,6 +155,12 @@ impl Route {
         is_known
     }
 
+    /// No frame goes on by the known plans, neither as a first copy nor as a retransmission.
+    pub(crate) fn stop_relaying(&mut self, ctx: &mut Ctx<'_>) {
+        self.parts.iter_mut().for_each(Part::stop_relaying);
+        self.kept.clear(ctx);
+    }
+
     /// What the source's frames name; 0 if they follow no plan.
     pub(crate) fn epoch(&self, now: Time) -> u16 {
         let followed = |part: &&Part| Some(part.epoch) == self.followed && part.until > now;
@@ -194,7 +200,7 @@ impl Route {
 
     /// The neighbours to which frames of the newest plan go.
     pub(crate) fn heads(&self) -> Vec<PeerIndex> {
-        let newest = self.parts.last().into_iter();
+        let newest = self.parts.last().filter(|part| part.relays()).into_iter();
         newest
             .flat_map(|part| &part.after)
             .map(|link| link.peer)

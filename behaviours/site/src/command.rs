@@ -8,9 +8,11 @@ use opus_model::utility::Curve;
 
 use crate::{
     help,
+    lending::Lending,
     plans::{Job, Planned},
     routes::{Replica, Serving},
     spec::{AppRef, Spec},
+    uplink::Traffic,
 };
 
 /// A wish of the node, or news of another machine.
@@ -78,6 +80,14 @@ pub enum Command {
         overlay: OverlayId,
         /// Where the replica is.
         replica: NodeId,
+    },
+    /// The owner's policy and limits. To be sent at the start, about once a second, and at each
+    /// change.
+    Lend {
+        /// The policy, the limits and their use.
+        lending: Box<Lending>,
+        /// The counters of the forwarding core, from which the rates of streams follow.
+        traffic: Traffic,
     },
     /// From dicast: news of our cell.
     Cell(CellNews),

@@ -20,12 +20,10 @@ use std::{
 };
 
 use opus_core::{
-    BoundedMap, Contact, Deadline, Input, Lane, Machine, NodeId, Offence, Output, OverlayId, Rng,
-    Time, Timers,
+    BoundedMap, Bucket, Contact, Deadline, Input, Lane, Machine, NodeId, Offence, Output,
+    OverlayId, Rng, Time, Timers,
 };
 use rand::seq::IteratorRandom;
-
-use crate::allowance::Allowance;
 
 mod lend;
 mod seek;
@@ -139,7 +137,7 @@ pub struct Help {
     me: NodeId,
     reach: Reach,
     helpers: Vec<Contact>,
-    links: BoundedMap<NodeId, Allowance>,
+    links: BoundedMap<NodeId, Bucket>,
     /// At most [`SEEKS_MAX`].
     seeks: BTreeMap<OverlayId, Seek>,
 }
@@ -290,11 +288,11 @@ impl Help {
         waiting.map(|(&overlay, _)| overlay).collect()
     }
 
-    fn on_connected(&mut self, now: Time, peer: NodeId) {
+    fn on_connected(&mut self, peer: NodeId) {
         if self.links.contains_key(&peer) {
             return;
         }
-        let allowance = Allowance::full(MESSAGES_BURST, now);
+        let allowance = Bucket::new(MESSAGES_PER_S, MESSAGES_BURST);
         if self.links.insert(peer, allowance).is_ok() {
             for overlay in self.asked_of(peer) {
                 self.ask(peer, overlay);
@@ -403,12 +401,11 @@ impl Machine for Help {
     fn handle(&mut self, now: Time, input: Input<Command, Message>) {
         match input {
             Input::Command(command) => self.on_command(now, command),
-            Input::Connected(peer) => self.on_connected(now, peer),
+            Input::Connected(peer) => self.on_connected(peer),
             Input::Disconnected(peer) | Input::DialFailed(peer) => self.on_gone(now, peer),
             Input::Received { from, message } => {
                 let allowance = self.links.get_mut(&from);
-                let is_admitted =
-                    allowance.is_some_and(|it| it.take(1, MESSAGES_PER_S, MESSAGES_BURST, now));
+                let is_admitted = allowance.is_some_and(|it| it.take(now));
                 if is_admitted {
                     self.on_message(now, from, message);
                 } else {

@@ -12,6 +12,7 @@ use crate::{
     plans::Service,
     spec::{KNOB_MILLI_DEFAULT, Kind},
     sync::jitter,
+    uplink::{Share, Uplink},
     wire::{Message, ROWS_MAX, RootNote, SAMPLE_MAX, Why},
 };
 
@@ -23,6 +24,17 @@ pub(crate) struct Welcome {
     pub(crate) epoch: u64,
     pub(crate) key: [u8; 32],
     pub(crate) members: Vec<Contact>,
+    pub(crate) rate: Option<opus_overlay::Rate>,
+}
+
+/// A node that asks to be taken in; see [`Message::Join`].
+#[derive(Debug)]
+pub(crate) struct Joiner {
+    pub(crate) role: Role,
+    pub(crate) contact: Contact,
+    pub(crate) generation: u64,
+    pub(crate) uplink: Option<Uplink>,
+    pub(crate) stranded: bool,
 }
 
 /// A root that leaves more joins unanswered may be dead: a sender asks whether it is, and takes its
@@ -98,8 +110,13 @@ impl Site {
         }
     }
 
-    fn send_join(&mut self, root: NodeId, overlay: OverlayId) {
+    pub(crate) fn send_join(&mut self, root: NodeId, overlay: OverlayId) {
         let generation = self.fresh_generation();
+        self.send_join_as(root, overlay, generation);
+    }
+
+    pub(crate) fn send_join_as(&mut self, root: NodeId, overlay: OverlayId, generation: u64) {
+        let (uplink, stranded) = self.uplink_for_join(overlay);
         let membership = self.membership(overlay);
         membership.generation = generation;
         let role = membership.role();
@@ -108,6 +125,8 @@ impl Site {
             role,
             contact: self.me.clone(),
             generation,
+            uplink,
+            stranded,
         };
         self.send(root, Lane::Control, join);
     }
@@ -151,20 +170,12 @@ impl Site {
     }
 
     /// A node wants to be a member of an overlay that we root, or that it thinks we root.
-    pub(crate) fn on_join(
-        &mut self,
-        now: Time,
-        from: NodeId,
-        overlay: OverlayId,
-        role: Role,
-        contact: Contact,
-        generation: u64,
-    ) {
-        if contact.id != from {
+    pub(crate) fn on_join(&mut self, now: Time, from: NodeId, overlay: OverlayId, joiner: Joiner) {
+        if joiner.contact.id != from {
             self.penalise(from, Offence::Forged);
             return;
         }
-        match self.take_in(now, overlay, role, contact, generation) {
+        match self.take_in(now, overlay, joiner) {
             Ok(welcome) => {
                 self.send(from, Lane::Control, welcome);
                 self.on_carrier_back(now, from);
@@ -176,14 +187,8 @@ impl Site {
         }
     }
 
-    fn take_in(
-        &mut self,
-        now: Time,
-        overlay: OverlayId,
-        role: Role,
-        contact: Contact,
-        generation: u64,
-    ) -> Result<Message, Why> {
+    fn take_in(&mut self, now: Time, overlay: OverlayId, joiner: Joiner) -> Result<Message, Why> {
+        let (role, generation) = (joiner.role, joiner.generation);
         let single = self
             .spec(overlay)
             .is_some_and(|spec| spec.kind == Kind::Unicast);
@@ -192,12 +197,15 @@ impl Site {
         else {
             return Err(Why::NotRoot);
         };
-        let (id, epoch) = (contact.id, *epoch);
+        let (id, epoch) = (joiner.contact.id, *epoch);
         if single && membership.roster.iter().any(|(other, _)| other != id) {
             return Err(Why::Taken);
         }
-        let entered = membership.roster.enter(contact, role, generation, now);
+        let entered = membership
+            .roster
+            .enter(joiner.contact, role, generation, now);
         let changed = entered.ok_or(Why::Full)?;
+        (membership.roster).note_uplink(now, id, joiner.uplink, joiner.stranded);
         if single {
             // The one place is taken: who had it before comes back by joining only.
             membership.roster.forget_missing();
@@ -213,12 +221,14 @@ impl Site {
         }
         // Also one who was joining already may have begun or ceased to send.
         self.list_senders(overlay);
+        self.on_member_uplink(now, overlay);
         Ok(Message::Welcome {
             overlay,
             generation,
             epoch,
             key: key.into(),
             members,
+            rate: self.membership(overlay).share.rate,
         })
     }
 
@@ -233,6 +243,7 @@ impl Site {
             return;
         };
         let Phase::Joining { root, .. } = &membership.phase else {
+            self.on_welcome_again(from, overlay, welcome.rate);
             return;
         };
         // One that answers a join in another role leaves the newer join unanswered.
@@ -243,6 +254,7 @@ impl Site {
             epoch,
             key,
             members,
+            rate,
             ..
         } = welcome;
         let root = root.clone();
@@ -255,6 +267,7 @@ impl Site {
             root: root.clone(),
             epoch,
         };
+        self.membership(overlay).share.rate = rate;
         self.carry(overlay, key, from);
         self.enter_tree(now, overlay, &root);
         self.remember_members(overlay, &members);
@@ -403,7 +416,10 @@ impl Site {
             }
         };
         self.emit(Event::Contact(root.clone()));
+        // Before `Join`, whose first offer already carries the capacity.
+        self.divide_uplink();
         self.emit(Event::Overlay(command));
+        self.review_rate(now, overlay);
         if succeeds {
             // Where the network turns it, the knob stays until this root has looked itself.
             if let Some(knob_milli) = self.owned_knob(overlay) {
@@ -418,7 +434,9 @@ impl Site {
         self.say_goodbye(overlay);
         self.disband(overlay);
         self.end_need(overlay);
+        self.end_uplink_report(overlay);
         let membership = self.membership(overlay);
+        membership.share = Share::default();
         membership.service = Service::default();
         if let Some(root) = membership.complains.take() {
             self.unwant(root, overlay, Interest::Complaint);

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use opus_core::{NodeId, OverlayId};
+use opus_core::{NodeId, OverlayId, Time};
 
-use crate::machine::Site;
+use crate::{machine::Site, membership::Membership};
 
 /// The applications that a node works for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -113,6 +113,66 @@ impl Site {
             let drains = membership.is_rooted() && !self.has_many(overlay);
             drains || membership.source.or(membership.sender).is_some()
         })
+    }
+
+    /// Whether the owner's policy lets this node work for other nodes in `overlay`: in plans, as a
+    /// helper, and with slots of the market.
+    pub fn carries(&self, overlay: OverlayId) -> bool {
+        let is_attached = || {
+            let mut programs = self.attachments.values();
+            programs.any(|it| it.overlay == overlay && !it.in_slot)
+        };
+        self.covers(overlay) && (self.lending.carry == Carry::All || is_attached())
+    }
+
+    /// Whether applications that this node does not know yet may have its slots.
+    pub fn carries_any(&self) -> bool {
+        self.lending.carry == Carry::All && self.lending.restraint == Restraint::None
+    }
+
+    /// The restriction by the month and memory limits, as last reported.
+    pub const fn restraint(&self) -> Restraint {
+        self.lending.restraint
+    }
+
+    /// Whether this node may have children in an overlay that it is a member of.
+    pub(crate) fn forwards(&self, overlay: OverlayId) -> bool {
+        let membership = self.memberships.get(&overlay);
+        if membership.is_some_and(|membership| membership.lending.is_on()) {
+            self.carries(overlay)
+        } else {
+            self.covers(overlay)
+        }
+    }
+
+    /// Whether all frames of the tree are this node's own. Sending them is not carrying.
+    pub(crate) fn feeds_own_tree(&self, overlay: OverlayId) -> bool {
+        let membership = self.memberships.get(&overlay);
+        membership.is_some_and(Membership::is_rooted) && !self.has_many(overlay)
+    }
+
+    /// Leaves an overlay that this node may no longer help, once its children have moved.
+    pub(crate) fn review_unwanted(&mut self, now: Time, overlay: OverlayId) {
+        let membership = self.memberships.get(&overlay);
+        let is_idle =
+            membership.is_some_and(|it| it.lending.is_on() && it.edges.children.is_empty());
+        if is_idle && !self.carries(overlay) {
+            self.end_lending(now, overlay);
+        }
+    }
+
+    /// Whether the policy allows any work for the application of `overlay`.
+    fn covers(&self, overlay: OverlayId) -> bool {
+        let is_own = || {
+            let known = self.directory.get(overlay);
+            known.is_some_and(|known| self.lending.owners.contains(known.app.signed.owner()))
+        };
+        self.lending.restraint != Restraint::Shed
+            && match self.lending.carry {
+                Carry::Nothing => false,
+                Carry::Own => is_own(),
+                Carry::Attached | Carry::All => true,
+            }
     }
 
     pub(crate) fn on_in_slot(&mut self, att: u32) {

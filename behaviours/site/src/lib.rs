@@ -24,6 +24,9 @@
 //! **Helpers.** Where members cannot reach each other, a public node joins their overlay and
 //! forwards the frames (`help.rs`).
 //!
+//! **Lending.** The owner's policy decides for which applications the node works (`lending.rs`),
+//! and its upload limit how many children it feeds (`uplink.rs`).
+//!
 //! **Cell.** Nodes that dicast seats together tell their agent what they carry, and are introduced
 //! to each other (`cell.rs`). Who goes from the cell is suspected, and retired from every overlay
 //! once the probe misses it too (`suspicion.rs`).
@@ -53,7 +56,6 @@
 
 #![forbid(unsafe_code)]
 
-mod allowance;
 mod attach;
 pub mod cell;
 mod command;
@@ -85,6 +87,7 @@ mod suspicion;
 mod sync;
 pub mod trader;
 mod trading;
+mod uplink;
 mod view;
 mod wire;
 
@@ -104,6 +107,7 @@ pub use crate::{
     spec::{App, AppRef, SignedApp, Spec},
     status::{Status, StatusMessage},
     trading::{Trading, TradingCommand, TradingEvent, TradingMessage},
+    uplink::{Shortage, Traffic, Uplink},
     view::{AppRow, AppState, AttachmentRow, MemberView},
     wire::{Entry, Message, Rank, RootNote, Row, Why},
 };

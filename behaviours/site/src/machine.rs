@@ -3,24 +3,25 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use opus_core::{
-    BoundedMap, Contact, Deadline, Input, Lane, Machine, NodeId, Offence, Output, OverlayId, Rng,
-    Seed, Time, Timers,
+    BoundedMap, Bucket, Contact, Deadline, Input, Lane, Machine, NodeId, Offence, Output,
+    OverlayId, Rng, Seed, Time, Timers,
 };
 use opus_model::Position;
 use rand::RngExt;
 
 use crate::{
-    allowance::Allowance,
     attach::Attachment,
     cell::Cell,
     command::{Command, Event},
     config::Config,
     directory::Directory,
-    join::Welcome,
+    join::{Joiner, Welcome},
+    lending::Lending,
     membership::Membership,
     plans::Duties,
     routes::{MEETINGS_MAX, Route, Serving},
     senders::Senders,
+    uplink::Upload,
     wire::Message,
 };
 
@@ -37,7 +38,7 @@ pub struct Site {
     pub(crate) memberships: BoundedMap<OverlayId, Membership>,
     pub(crate) attachments: BoundedMap<u32, Attachment>,
     /// Connected peers. Overflow: a further one is taken as not connected.
-    links: BoundedMap<NodeId, Allowance>,
+    links: BoundedMap<NodeId, Bucket>,
     /// For what each dialled peer is kept; bounded by the memberships.
     pub(crate) interests: BTreeMap<NodeId, BTreeSet<(OverlayId, Interest)>>,
     /// How many overlays have an edge to each watched peer; bounded by the edges.
@@ -54,6 +55,9 @@ pub struct Site {
     pub(crate) unmeasured: BTreeSet<NodeId>,
     pub(crate) cell: Cell,
     pub(crate) duties: Duties,
+    /// The owner's policy and limits, as the driver last reported them.
+    pub(crate) lending: Lending,
+    pub(crate) upload: Upload,
     /// Where this node stands, as its probe reckons.
     pub(crate) place: Option<Position>,
     /// Who has gone from the cell, and the measurement that will say whether it lives. Overflow: as
@@ -120,6 +124,8 @@ pub(crate) enum Interest {
     Route,
     /// It has clients for a replica of ours, and cannot dial us.
     Meet,
+    /// It roots an overlay, and must learn that our limits changed.
+    Uplink,
 }
 
 /// Time between two looks for lost children and silent members.
@@ -153,6 +159,8 @@ impl Site {
             unmeasured: BTreeSet::new(),
             cell: Cell::new(config.mates_max),
             duties: Duties::default(),
+            lending: Lending::default(),
+            upload: Upload::default(),
             place: None,
             suspects: BoundedMap::new(config.suspects_max),
             next_id: 0,
@@ -182,6 +190,7 @@ impl Site {
             Command::Follow { overlay, asks } => self.on_follow(now, overlay, asks),
             Command::Serving { overlay, serving } => self.on_serving(now, overlay, serving),
             Command::Meet { overlay, replica } => self.on_meet(now, overlay, replica),
+            Command::Lend { lending, traffic } => self.on_lend(now, *lending, &traffic),
             Command::Cell(news) => self.on_cell(now, news),
             Command::Drain => self.on_drain(now),
             Command::Probe(event) => self.on_probe(now, &event),
@@ -192,6 +201,7 @@ impl Site {
         }
     }
 
+    #[expect(clippy::too_many_lines, reason = "one arm for each message")]
     fn on_message(&mut self, now: Time, from: NodeId, message: Message) {
         match message {
             Message::Digest { entries, more } => self.on_digest(from, &entries, more),
@@ -204,19 +214,32 @@ impl Site {
                 role,
                 contact,
                 generation,
-            } => self.on_join(now, from, overlay, role, contact, generation),
+                uplink,
+                stranded,
+            } => {
+                let joiner = Joiner {
+                    role,
+                    contact,
+                    generation,
+                    uplink,
+                    stranded,
+                };
+                self.on_join(now, from, overlay, joiner);
+            }
             Message::Welcome {
                 overlay,
                 generation,
                 epoch,
                 key,
                 members,
+                rate,
             } => {
                 let welcome = Welcome {
                     generation,
                     epoch,
                     key: key.into_array(),
                     members,
+                    rate,
                 };
                 self.on_welcome(now, from, overlay, welcome);
             }
@@ -236,8 +259,14 @@ impl Site {
             } => self.on_enlist(now, from, overlay, &enlistment),
             Message::Enlisted {
                 overlay,
+                refused: true,
+                ..
+            } => self.on_plan_refused(now, from, overlay),
+            Message::Enlisted {
+                overlay,
                 place,
                 mates,
+                refused: false,
             } => self.on_enlisted(from, overlay, place, mates),
             Message::Senders {
                 overlay,
@@ -250,7 +279,7 @@ impl Site {
             }
             Message::Lost { overlay } => self.on_lost(now, from, overlay),
             Message::Links { states } => self.on_links(now, from, &states),
-            Message::Install { part } => self.on_install(from, part),
+            Message::Install { part } => self.on_install(now, from, part),
             Message::Installed { flow, epoch } => self.on_installed(from, flow, epoch),
             Message::Served {
                 overlay,
@@ -262,10 +291,13 @@ impl Site {
     }
 
     /// Our part of a flow's plan, from its source.
-    fn on_install(&mut self, from: NodeId, part: Box<opus_relay::Install>) {
+    fn on_install(&mut self, now: Time, from: NodeId, part: Box<opus_relay::Install>) {
         if part.flow.source != from {
             // The relay would only refuse it, and say so in the log.
             self.penalise(from, Offence::Forged);
+            return;
+        }
+        if !self.accepts_part(now, &part) {
             return;
         }
         let signer = from;
@@ -277,7 +309,7 @@ impl Site {
         if self.is_connected(peer) {
             return;
         }
-        let allowance = Allowance::full(self.config.messages_burst, now);
+        let allowance = Bucket::new(self.config.messages_per_s, self.config.messages_burst);
         if self.links.insert(peer, allowance).is_err() {
             return;
         }
@@ -293,12 +325,11 @@ impl Site {
 
     /// Whether the peer may say this much more; penalises it if not.
     fn admit(&mut self, now: Time, from: NodeId, message: &Message) -> bool {
-        let (per_s, burst) = (self.config.messages_per_s, self.config.messages_burst);
         // A peer beyond `peers_max` is not listened to.
         let Some(allowance) = self.links.get_mut(&from) else {
             return false;
         };
-        let admitted = allowance.take(message.cost(), per_s, burst, now);
+        let admitted = allowance.take_many(now, message.cost());
         if !admitted {
             self.penalise(from, Offence::Flood);
         }

@@ -205,6 +205,6 @@ impl Site {
         let me = self.me.id;
         let membership = self.memberships.get(&overlay);
         let others = membership.is_some_and(|m| m.roster.iter().any(|(id, _)| id != me));
-        others && self.has_many(overlay) && !self.draining
+        others && self.has_many(overlay) && !self.draining && self.carries(overlay)
     }
 }

@@ -14,6 +14,7 @@ use crate::{
     roster::Roster,
     senders::{LISTS_MAX, Senders},
     spec::AppRef,
+    uplink::Share,
     wire::Row,
 };
 
@@ -82,6 +83,8 @@ pub(crate) struct Membership {
     pub(crate) seeking: Seeking,
     /// State as a helper.
     pub(crate) lending: Lending,
+    /// Its part of the uplink.
+    pub(crate) share: Share,
 }
 
 /// A child as its parent knows it.
@@ -165,6 +168,7 @@ impl Membership {
             complains: None,
             seeking: Seeking::default(),
             lending: Lending::default(),
+            share: Share::default(),
         }
     }
 

@@ -43,6 +43,7 @@ mod job;
 mod mesh;
 mod need;
 mod planner;
+mod refusal;
 mod view;
 
 pub use self::{
@@ -87,7 +88,9 @@ impl Site {
         let Class::Timed { deadline } = spec.class() else {
             return None;
         };
-        (spec.sla.reliability > 0.0).then_some((spec.sla.reliability, deadline))
+        // A source whose tree takes its whole uplink has none left for a plan.
+        let is_spent = self.feeds_own_tree(overlay) && self.plan_links(overlay, self.me.id, 0) == 0;
+        (spec.sla.reliability > 0.0 && !is_spent).then_some((spec.sla.reliability, deadline))
     }
 
     /// What became of frames here: of our own source's, or at our sinks.
@@ -177,7 +180,7 @@ impl Site {
     /// Chooses who takes part.
     fn gather(&mut self, now: Time, overlay: OverlayId, target: f64) {
         let me = self.me.clone();
-        let own_mates = self.cell.contacts();
+        let (own_mates, rate) = (self.cell.contacts(), self.upload.rate(overlay));
         let membership = self.memberships.get_mut(&overlay);
         let Some((planner, roster)) =
             membership.and_then(|m| Some((m.planner.as_mut()?, &m.roster)))
@@ -209,10 +212,11 @@ impl Site {
         let helping: Vec<Contact> = helps.map(|at| at.contact.clone()).collect();
         helpers.splice(0..0, helping);
         helpers.extend(named.chain(own_mates));
-        let wanted = Wanted {
-            sinks: contacts(sinks),
-            helpers,
-        };
+        let mut sinks = contacts(sinks);
+        // These would refuse; the tree serves them.
+        sinks.retain(|sink| !roster.is_leaf(sink.id, rate));
+        helpers.retain(|helper| !roster.is_leaf(helper.id, rate));
+        let wanted = Wanted { sinks, helpers };
         let (come, gone) = planner.gather(now, &me, wanted);
         for contact in come.iter().filter(|contact| contact.id != me.id) {
             self.want(contact, overlay, Interest::Carrier);
@@ -225,6 +229,7 @@ impl Site {
     /// Asks carriers to take part, and tells them to whom they look.
     fn enlist(&mut self, now: Time, overlay: OverlayId) {
         let me = self.me.id;
+        let rate = u32::try_from(self.upload.rate(overlay)).unwrap_or(u32::MAX);
         let Some(membership) = self.memberships.get_mut(&overlay) else {
             return;
         };
@@ -260,6 +265,7 @@ impl Site {
                 key: key.into(),
                 prior,
                 peers,
+                rate: (rate > 0).then_some(rate),
             };
             if id == me {
                 self.on_enlist(now, me, overlay, &enlistment);

@@ -16,6 +16,7 @@ use rand::seq::IteratorRandom;
 
 use crate::{
     command::{MemberState, Role},
+    uplink::Uplink,
     wire::{Row, SAMPLE_MAX},
 };
 
@@ -30,6 +31,9 @@ pub(crate) struct Roster {
 
 /// How long a missing member is remembered: dicast's tree misses an expelled node for as long.
 const MISSING: Duration = Duration::from_secs(600);
+
+/// Time that a member has to find a parent. Released nodes do not report a failed search.
+const SEARCH: Duration = Duration::from_secs(5);
 
 /// One member.
 #[derive(Clone, Debug)]
@@ -47,6 +51,17 @@ pub(crate) struct Member {
     pub(crate) place: Option<Position>,
     /// Of ten thousand frames that were due to it lately, those that did not come in time.
     pub(crate) missed: u16,
+    /// Its restrictions, if it reported any.
+    pub(crate) uplink: Option<Uplink>,
+    /// From when it counts as lacking a parent, unless it has joined.
+    overdue: Time,
+}
+
+impl Member {
+    /// Whether it has searched for a parent in vain.
+    pub(crate) fn lacks_parent(&self, now: Time) -> bool {
+        self.state == MemberState::Joining && self.overdue <= now
+    }
 }
 
 impl Roster {
@@ -79,6 +94,8 @@ impl Roster {
                 heard: now,
                 place: None,
                 missed: 0,
+                uplink: None,
+                overdue: now,
             }
         })?;
         member.heard = now;
@@ -92,7 +109,32 @@ impl Roster {
             changed |= member.state != MemberState::Joining;
             member.state = MemberState::Joining;
         }
+        if changed {
+            member.overdue = now + SEARCH;
+        }
         Some(changed)
+    }
+
+    /// Notes a member's restrictions, and whether it reports that it finds no parent.
+    pub(crate) fn note_uplink(
+        &mut self,
+        now: Time,
+        id: NodeId,
+        uplink: Option<Uplink>,
+        stranded: bool,
+    ) {
+        if let Some(member) = self.members.get_mut(&id) {
+            member.uplink = uplink;
+            if stranded {
+                member.overdue = now;
+            }
+        }
+    }
+
+    /// Whether a member reported a limit that feeds no child at `rate` bytes per second.
+    pub(crate) fn is_leaf(&self, id: NodeId, rate: u64) -> bool {
+        let uplink = self.members.get(&id).and_then(|member| member.uplink);
+        uplink.is_some_and(|uplink| uplink.bytes_per_s <= rate)
     }
 
     /// Members that are attached and say where they stand.

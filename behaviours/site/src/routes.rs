@@ -298,7 +298,8 @@ impl Site {
                 | Interest::Carrier
                 | Interest::Link
                 | Interest::Complaint
-                | Interest::Meet => {}
+                | Interest::Meet
+                | Interest::Uplink => {}
             }
         }
     }

@@ -142,6 +142,8 @@ impl Site {
                     child,
                 }));
             }
+            opus_overlay::Event::NoRoom { overlay } => self.on_no_room(overlay),
+            opus_overlay::Event::Rate { overlay, rate } => self.on_rate(overlay, rate),
             opus_overlay::Event::RootLost { overlay } => {
                 self.tell_of(overlay, "warn", "has lost its root");
                 self.lose_root(now, overlay);
@@ -197,6 +199,7 @@ impl Site {
         if parent.is_some() && parent != before.parent {
             self.report_self_soon(now, overlay);
         }
+        self.on_share_changed(overlay);
         self.review_need(now, overlay);
         self.answer_waiting(now, overlay);
     }

@@ -27,8 +27,8 @@ use std::{
 };
 
 use opus_core::{
-    BoundedMap, Deadline, Input, Lane, Machine, NodeId, Offence, Output, OverlayId, Rng, Time,
-    Timers,
+    BoundedMap, Bucket, Deadline, Input, Lane, Machine, NodeId, Offence, Output, OverlayId, Rng,
+    Time, Timers,
 };
 use opus_market::{
     Cell, Limit, Market, Money, Pair,
@@ -36,8 +36,6 @@ use opus_market::{
     ledger::{Head, Seal, Used},
     wire::{Price, Slots},
 };
-
-use crate::allowance::Allowance;
 
 mod agent;
 mod ask;
@@ -194,7 +192,7 @@ pub struct Trader {
     timers: Timers<Name>,
     /// Drained after each mutation; holds what one mutation makes.
     outputs: VecDeque<Output<Message, Event>>,
-    links: BoundedMap<NodeId, Allowance>,
+    links: BoundedMap<NodeId, Bucket>,
     standing: Standing,
     host: Host,
     /// Who may have slots of it.
@@ -373,7 +371,9 @@ impl Trader {
                 self.offer_soon();
             }
             Command::Serve(choice) => {
+                self.host.dismiss(|app| !choice.lets(app));
                 self.choice = choice;
+                self.settle_leases();
                 self.offer_soon();
             }
             Command::App { app, terms } => self.on_app(app, terms),
@@ -428,7 +428,7 @@ impl Trader {
 
     fn on_connected(&mut self, peer: NodeId) {
         if !self.links.contains_key(&peer) {
-            let allowance = Allowance::full(self.config.messages_burst, self.now);
+            let allowance = Bucket::new(self.config.messages_per_s, self.config.messages_burst);
             if self.links.insert(peer, allowance).is_err() {
                 return;
             }
@@ -450,11 +450,10 @@ impl Trader {
     }
 
     fn admit(&mut self, from: NodeId, message: &Message) -> bool {
-        let (per_s, burst) = (self.config.messages_per_s, self.config.messages_burst);
         let Some(allowance) = self.links.get_mut(&from) else {
             return false;
         };
-        let admitted = allowance.take(message.cost(), per_s, burst, self.now);
+        let admitted = allowance.take_many(self.now, message.cost());
         if !admitted {
             self.outputs
                 .push_back(Output::Penalise(from, Offence::Flood));

@@ -2,6 +2,7 @@
 
 use opus_core::{Contact, Limits, Malformed, NodeId, OverlayId, Wire};
 use opus_model::Position;
+use opus_overlay::Rate;
 use opus_probe::state::LinkStates;
 use opus_relay::FlowId;
 use serde::{Deserialize, Serialize};
@@ -13,6 +14,7 @@ use crate::{
     routes::RouteWord,
     senders::Edition,
     spec::SignedApp,
+    uplink::Uplink,
 };
 
 /// Entries of one digest page, and applications of one pull: each is answered by one message of
@@ -83,6 +85,12 @@ pub enum Message {
         contact: Contact,
         /// Rises with each attachment to the tree.
         generation: u64,
+        /// The sender's restrictions, if it has any.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        uplink: Option<Uplink>,
+        /// The sender is a member already, but finds no free child slot.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        stranded: bool,
     },
     /// From the root: come in.
     Welcome {
@@ -96,6 +104,9 @@ pub enum Message {
         key: ByteArray<32>,
         /// A random sample of members, at most `SAMPLE_MAX`.
         members: Vec<Contact>,
+        /// The rate that the root announces, if a member has restrictions.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        rate: Option<Rate>,
     },
     /// From the root, or who was taken for it: stay out.
     Refuse {
@@ -161,6 +172,9 @@ pub enum Message {
         place: Option<Position>,
         /// Near nodes that could help too, at most `NAMED_MAX`.
         mates: Vec<Contact>,
+        /// The sender's policy or limits do not let it take part, or no longer do.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        refused: bool,
     },
     /// To the roots that enlisted the sender: what it knows of its links.
     Links {
@@ -206,6 +220,9 @@ pub struct Enlistment {
     pub prior: Option<[u32; 2]>,
     /// Where links are to be looked at, at most `PEERS_MAX`.
     pub peers: Vec<Contact>,
+    /// Bytes per second of one copy of the frames, if the root has measured them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rate: Option<u32>,
 }
 
 /// One application in a digest.

@@ -73,6 +73,7 @@ impl Mesh {
                     && known.fine != Some(shape)
                     && known.not_before <= local.now
                     && !self.links.contains_key(id)
+                    && self.only.as_ref().is_none_or(|only| only.contains(id))
             })
             .map(|(&id, known)| (known.rtt_us, id))
             .collect();
@@ -134,6 +135,7 @@ impl Mesh {
             .chain(far_us.filter(|_| self.table.is_partial()));
         let answer = match way_us.min() {
             _ if self.links.contains_key(&from) => Answer::Accept,
+            _ if !self.allows(from) => Answer::Full,
             Some(us) if us <= allowed_us => Answer::Detour(us),
             Some(_) | None if self.links.len() >= LINKS_MAX => Answer::Full,
             Some(_) | None => Answer::Accept,
@@ -159,7 +161,7 @@ impl Mesh {
     ) {
         let awaited =
             |p: &mut Pending| p.aim == Aim::Add && p.target == from && p.serial == verdict.serial;
-        if self.pending.take_if(awaited).is_none() {
+        if self.pending.take_if(awaited).is_none() || !self.allows(from) {
             // Given up: the other end hears that there is no edge.
             if verdict.answer == Answer::Accept && !self.links.contains_key(&from) {
                 voice.say(local, from, Words::Gone);

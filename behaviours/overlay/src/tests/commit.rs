@@ -127,6 +127,8 @@ pub(super) fn down(delay_us: u32, path: &[usize]) -> Down {
         landmarks: None,
         price: None,
         edge_us: None,
+        rate: None,
+        evicts: false,
     }
 }
 
@@ -141,6 +143,9 @@ fn offer(kind: OfferKind, leaf: bool) -> Body {
         hint: contact(2).hint,
         position: None,
         lends: false,
+        cap: None,
+        full: false,
+        moving: false,
     }))
 }
 
@@ -176,6 +181,8 @@ pub(super) fn gossip(delay_us: u32, path: &[usize]) -> Body {
             version: 1,
             path: path.iter().map(|&index| id(index).folded()).collect(),
             price: None,
+            cap: None,
+            leaf: false,
         },
         entries: Vec::new(),
     }))

@@ -48,6 +48,9 @@ fn message(rng: &mut Rng, longest: bool) -> Message {
             hint: contact(rng, longest).hint,
             position: Some(position(rng)),
             lends: rng.random(),
+            cap: rng.random_bool(0.5).then(|| rng.random()),
+            full: rng.random(),
+            moving: rng.random(),
         })),
         2 => Body::Claim(Claim {
             of: node(rng),
@@ -226,6 +229,8 @@ fn standing(rng: &mut Rng, longest: bool) -> Standing {
             .map(|_| node(rng).folded())
             .collect(),
         price: Some(Price::any(rng)),
+        cap: Some(rng.random()),
+        leaf: rng.random(),
     }
 }
 
@@ -287,6 +292,11 @@ fn down(rng: &mut Rng, longest: bool) -> Down {
         landmarks,
         price: Some(Price::any(rng)),
         edge_us: Some(rng.random()),
+        rate: Some(crate::Rate {
+            bytes_per_s: rng.random(),
+            measured: rng.random(),
+        }),
+        evicts: rng.random(),
     }
 }
 
@@ -317,6 +327,8 @@ fn flip(rng: &mut Rng, longest: bool) -> Flip {
 
 fn up(rng: &mut Rng) -> Up {
     Up {
+        cap: rng.random_bool(0.5).then(|| rng.random()),
+        room: rng.random(),
         slack_us: rng.random(),
         sums: Sums {
             covered: rng.random(),
@@ -556,6 +568,9 @@ fn a_child_that_counts_a_million_members_lifts_no_sum_over_its_limit() {
         root.status(OVERLAY).unwrap()
     };
     let offer = Offer {
+        cap: None,
+        full: false,
+        moving: false,
         serial: 1,
         kind: OfferKind::Orphan,
         leaf: true,

@@ -1,7 +1,7 @@
 //! Flows that follow a plan: its installation, and the answers of neighbours.
 
 use bytes::{Bytes, BytesMut};
-use opus_core::{NodeId, Offence, Time};
+use opus_core::{NodeId, Offence, OverlayId, Time};
 
 use super::{Forward, Verdict};
 use crate::{
@@ -52,6 +52,12 @@ impl Forward {
     pub fn follow(&mut self, now: Time, flow: FlowId, epoch: u64) -> bool {
         let followed = self.with(now, flow.overlay, |overlay, _| overlay.follow(flow, epoch));
         followed == Some(true)
+    }
+
+    pub(super) fn stop_relaying(&mut self, now: Time, overlay: OverlayId) {
+        self.with(now, overlay, |overlay, ctx| {
+            overlay.each_route(|route, _| route.stop_relaying(ctx));
+        });
     }
 
     /// Takes an acknowledgement, a *cannot*, or the news of lost frames.

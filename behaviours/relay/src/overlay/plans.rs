@@ -131,7 +131,7 @@ impl Overlay {
     }
 
     /// Does something with the plans of all flows.
-    pub(super) fn each_route(&mut self, mut act: impl FnMut(&mut Route, &mut FlowStats)) {
+    pub(crate) fn each_route(&mut self, mut act: impl FnMut(&mut Route, &mut FlowStats)) {
         let streams = self.streams.iter_mut().flatten();
         for flow in streams.flat_map(|stream| stream.flows.iter_mut().flatten()) {
             if let Flow::Timed(flow) = flow

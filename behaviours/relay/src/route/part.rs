@@ -198,6 +198,18 @@ impl Part {
         }
     }
 
+    /// Whether frames go on from this node.
+    pub(super) fn relays(&self) -> bool {
+        !(self.hot.is_empty() && self.standby.is_empty())
+    }
+
+    /// No frame goes on from this node. Answers to earlier frames are still accepted.
+    pub(super) fn stop_relaying(&mut self) {
+        self.hot.clear();
+        self.standby.clear();
+        self.mends = false;
+    }
+
     /// The link to `peer`.
     pub(super) fn link_to(&self, peer: PeerIndex) -> Option<usize> {
         self.after.iter().position(|link| link.peer == peer)

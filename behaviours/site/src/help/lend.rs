@@ -11,6 +11,7 @@ use opus_core::{NodeId, OverlayId, Time};
 use super::{Call, Command, Why};
 use crate::{
     command,
+    lending::Restraint,
     machine::Site,
     membership::{Membership, Phase},
     wire::RootNote,
@@ -85,6 +86,14 @@ impl Site {
         if self.spec(overlay).is_none_or(|spec| spec.retired) {
             return Err(Why::Unknown);
         }
+        if !self.feeds_own_tree(overlay) {
+            if self.lending.restraint != Restraint::None {
+                return Err(Why::Busy);
+            }
+            if !self.carries(overlay) {
+                return Err(Why::Private);
+            }
+        }
         let known = self.directory.root(overlay).map_or(0, |note| note.epoch);
         if call.epoch > known {
             let note = RootNote {
@@ -100,8 +109,8 @@ impl Site {
         let root = note.map(|note| note.root.clone());
         let root = root.filter(|root| root.id == call.root.id);
         let root = root.ok_or(Why::OtherRoot)?;
-        let slots = usize::from(self.config.cap);
         if let Some(membership) = self.memberships.get(&overlay) {
+            let slots = usize::from(membership.share.cap(self.config.cap));
             // The root itself needs no slot.
             let has_room = from == root.id || membership.slots_taken() < slots;
             return has_room.then_some(()).ok_or(Why::Full);

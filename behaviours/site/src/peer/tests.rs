@@ -5,6 +5,7 @@
 )]
 
 mod help;
+mod lending;
 mod many;
 mod plans;
 mod scenarios;

@@ -21,7 +21,7 @@ use crate::{
     wire::{Enlistment, Message, NAMED_MAX},
 };
 
-/// Overlays whose plans a node takes part in. Overflow: the root is not answered.
+/// Overlays whose plans a node takes part in. Overflow: refused.
 const DUTIES_MAX: usize = 64;
 /// Of these, such as it is no member of.
 const HELPED_MAX: usize = 16;
@@ -41,7 +41,7 @@ const SLOT: Duration = Duration::from_millis(100);
 /// The duties of one node.
 #[derive(Debug)]
 pub(crate) struct Duties {
-    of: BTreeMap<OverlayId, Assignment>,
+    pub(super) of: BTreeMap<OverlayId, Assignment>,
     /// How many overlays look at the link to each peer.
     followed: BTreeMap<NodeId, u32>,
     /// How many more it may come to look at.
@@ -51,9 +51,15 @@ pub(crate) struct Duties {
 }
 
 #[derive(Debug)]
-struct Assignment {
-    root: NodeId,
-    until: Time,
+pub(super) struct Assignment {
+    pub(super) root: NodeId,
+    pub(super) until: Time,
+    /// Bytes per second of one copy of the frames, as the root reports them; 0: unknown.
+    pub(super) rate: u64,
+    /// Links on which this node sends first copies by its latest part.
+    pub(super) hot_links: usize,
+    /// Whether this node has sent a refusal, and only waits for `until`.
+    pub(super) resigned: bool,
     peers: BTreeSet<NodeId>,
     /// The relay carries the overlay for this only.
     helps: bool,
@@ -109,7 +115,10 @@ impl Site {
         let helped = self.duties.helped();
         let is_new = !self.duties.of.contains_key(&overlay);
         let is_full = self.duties.of.len() >= DUTIES_MAX || (helps && helped >= HELPED_MAX);
-        if is_new && is_full {
+        let rate = enlistment.rate.map_or(0, u64::from);
+        let links = self.plan_links(overlay, from, rate);
+        if (is_new && is_full) || links == 0 {
+            self.refuse_plan(now, overlay, from);
             return;
         }
         if helps {
@@ -124,11 +133,18 @@ impl Site {
             self.emit(Event::Probe(opus_probe::Command::Prior(prior)));
         }
         let most = if helps { HELP_LINKS_MAX } else { PEERS_MAX };
-        let peers = &enlistment.peers[..most.min(enlistment.peers.len())];
+        let peers = &enlistment.peers[..most.min(links).min(enlistment.peers.len())];
         let peers = self.look_at(now, overlay, peers);
         let duty = Assignment {
             root: from,
             until: now + LEASE,
+            rate,
+            hot_links: self
+                .duties
+                .of
+                .get(&overlay)
+                .map_or(0, |duty| duty.hot_links),
+            resigned: false,
             peers,
             helps,
         };
@@ -142,6 +158,7 @@ impl Site {
                 overlay,
                 place,
                 mates,
+                refused: false,
             };
             self.send(from, Lane::Control, message);
         }
@@ -237,6 +254,8 @@ impl Site {
         let is_member = self.memberships.get(&overlay);
         if duty.helps && is_member.is_none_or(|membership| membership.carried.is_none()) {
             self.emit(Event::Relay(opus_relay::Command::Close { overlay }));
+        } else if duty.resigned {
+            self.emit(Event::Relay(opus_relay::Command::StopRelaying { overlay }));
         }
     }
 

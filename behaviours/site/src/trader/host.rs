@@ -177,6 +177,15 @@ impl Host {
         }
     }
 
+    /// The tenants of these applications leave, whatever the agent wants.
+    pub(super) fn dismiss(&mut self, is_barred: impl Fn(OverlayId) -> bool) {
+        for (pair, tenant) in &mut self.tenants {
+            if is_barred(pair.app) {
+                tenant.wanted = 0;
+            }
+        }
+    }
+
     /// Carries out what is due: notices, ends, and new tenants where there is room.
     pub(super) fn settle(
         &mut self,

@@ -74,7 +74,8 @@ impl Trader {
             slots: narrow(slots),
         });
         let tenants = self.host.tenants().take(TENANTS_MAX);
-        let slots = if self.draining { 0 } else { self.host.slots() };
+        let is_closed = self.draining || self.choice.is_none();
+        let slots = if is_closed { 0 } else { self.host.slots() };
         let offer = Offer {
             cell: self.cell,
             slots: Slots(slots),
@@ -103,6 +104,8 @@ impl Trader {
         self.verdict = tenants.verdict.or(self.verdict);
         self.host
             .on_tenants(self.now, tenants.price, &tenants.seats.0);
+        // The agent may not have received our latest choice yet.
+        self.host.dismiss(|app| !self.choice.lets(app));
         self.settle_leases();
         if !tenants.seats.0.is_empty() && self.timers.get(Name::Bill).is_none() {
             self.bill_next();

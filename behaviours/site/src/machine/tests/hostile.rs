@@ -134,6 +134,36 @@ fn wild_edition(rng: &mut Rng) -> Edition {
     }
 }
 
+fn wild_join(rng: &mut Rng, overlay: OverlayId) -> Message {
+    Message::Join {
+        overlay,
+        role: Role::Source,
+        contact: wild_contact(rng),
+        generation: wild_number(rng),
+        uplink: rng.random::<bool>().then(|| crate::Uplink {
+            bytes_per_s: wild_number(rng),
+            is_default: rng.random(),
+        }),
+        stranded: rng.random(),
+    }
+}
+
+fn wild_welcome(rng: &mut Rng, overlay: OverlayId) -> Message {
+    Message::Welcome {
+        overlay,
+        generation: wild_number(rng),
+        epoch: wild_number(rng),
+        key: [rng.random(); 32].into(),
+        members: (0..rng.random_range(0..40))
+            .map(|_| wild_contact(rng))
+            .collect(),
+        rate: rng.random::<bool>().then(|| opus_overlay::Rate {
+            bytes_per_s: pick(rng, &[0, 1, u32::MAX]),
+            measured: rng.random(),
+        }),
+    }
+}
+
 fn wild_message(rng: &mut Rng, overlay: OverlayId, spec: &[u8]) -> Message {
     match rng.random_range(0..14) {
         0 => wild_digest(rng, overlay),
@@ -155,21 +185,8 @@ fn wild_message(rng: &mut Rng, overlay: OverlayId, spec: &[u8]) -> Message {
             overlay,
             held: rng.random(),
         },
-        5 => Message::Join {
-            overlay,
-            role: Role::Source,
-            contact: wild_contact(rng),
-            generation: wild_number(rng),
-        },
-        6 => Message::Welcome {
-            overlay,
-            generation: wild_number(rng),
-            epoch: wild_number(rng),
-            key: [rng.random(); 32].into(),
-            members: (0..rng.random_range(0..40))
-                .map(|_| wild_contact(rng))
-                .collect(),
-        },
+        5 => wild_join(rng, overlay),
+        6 => wild_welcome(rng, overlay),
         7 => Message::Refuse {
             overlay,
             why: pick(rng, &[Why::NotRoot, Why::Full, Why::Taken]),
@@ -381,6 +398,7 @@ fn the_largest_lawful_messages_fit_their_limits() {
             root: Some(note),
         },
         Message::Welcome {
+            rate: None,
             overlay,
             generation: u64::MAX,
             epoch: EPOCH_MAX,

@@ -261,6 +261,8 @@ fn who_joins_again_and_again_keeps_no_tree_busy() {
         let role = [Role::Sink, Role::Source][usize::from(generation % 2 == 0)];
         let contact = Contact::bare(node(7));
         let join = Message::Join {
+            uplink: None,
+            stranded: false,
             overlay,
             role,
             contact,
@@ -353,6 +355,8 @@ fn of_too_many_senders_those_who_came_first_are_heard() {
         let contact = Contact::bare(node(from));
         let (role, generation) = (Role::Source, 1);
         let message = Message::Join {
+            uplink: None,
+            stranded: false,
             overlay,
             role,
             contact,
@@ -379,6 +383,8 @@ fn a_sender_is_heard_though_its_earlier_join_as_a_sink_comes_later() {
     for (role, generation) in [(Role::Source, 2), (Role::Sink, 1)] {
         let contact = Contact::bare(node(7));
         let message = Message::Join {
+            uplink: None,
+            stranded: false,
             overlay,
             role,
             contact,

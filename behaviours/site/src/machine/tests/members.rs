@@ -189,6 +189,8 @@ fn a_sink_beside_the_source_is_a_member_too() {
 fn nobody_joins_in_the_name_of_another_and_strangers_reports_count_nothing() {
     let (mut net, overlay) = tree();
     let join = Message::Join {
+        uplink: None,
+        stranded: false,
         overlay,
         role: Role::Sink,
         contact: Contact::bare(node(77)),

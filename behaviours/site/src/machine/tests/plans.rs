@@ -43,6 +43,7 @@ pub(super) fn hear(net: &mut Net<Site>, at: u32, from: u32, message: Message) {
 /// Node 0 asks node 1 to look at `peers`.
 fn enlist(net: &mut Net<Site>, overlay: OverlayId, peers: Vec<Contact>) {
     let enlistment = Enlistment {
+        rate: None,
         key: [1; 32].into(),
         prior: None,
         peers,
@@ -342,6 +343,8 @@ fn a_carrier_that_joins_again_and_again_is_asked_once_a_second() {
     });
     for generation in 100..400 {
         let join = Message::Join {
+            uplink: None,
+            stranded: false,
             overlay,
             role: Role::Sink,
             contact: Contact::bare(node(1)),

@@ -39,6 +39,11 @@ impl Choice {
         self.apps.0.contains(&app.0) == self.only
     }
 
+    /// Whether no application may.
+    pub(in crate::trader) const fn is_none(&self) -> bool {
+        self.only && self.apps.0.is_empty()
+    }
+
     /// Whether all may.
     pub(in crate::trader) const fn is_any(&self) -> bool {
         !self.only && self.apps.0.is_empty()

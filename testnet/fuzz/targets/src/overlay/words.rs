@@ -226,6 +226,9 @@ fn offer(draw: &mut Draw<'_>) -> Offer {
         hint: draw.contact().hint,
         position: draw.maybe(position),
         lends: draw.flag(),
+        cap: draw.maybe(Draw::any),
+        full: draw.flag(),
+        moving: draw.flag(),
     }
 }
 
@@ -243,6 +246,8 @@ fn standing(draw: &mut Draw<'_>) -> Standing {
             .map(|_| draw.node().folded())
             .collect(),
         price: draw.maybe(price),
+        cap: draw.maybe(Draw::any),
+        leaf: draw.flag(),
     }
 }
 
@@ -303,11 +308,18 @@ fn down(draw: &mut Draw<'_>) -> Down {
         }),
         price: draw.maybe(price),
         edge_us: draw.maybe(delay),
+        rate: draw.maybe(|draw| opus_overlay::Rate {
+            bytes_per_s: draw.small(),
+            measured: draw.flag(),
+        }),
+        evicts: draw.flag(),
     }
 }
 
 fn up(draw: &mut Draw<'_>) -> Up {
     Up {
+        cap: draw.maybe(Draw::any),
+        room: draw.flag(),
         slack_us: slack(draw),
         sums: Sums {
             covered: draw.any(),
