@@ -72,6 +72,16 @@ fn released_and_new_nodes_form_one_network() {
     passes("released");
 }
 
+#[test]
+fn sinks_receive_the_stream_although_most_relays_are_weak() {
+    passes("weak-relays");
+}
+
+#[test]
+fn children_miss_no_frame_when_their_parent_stops_carrying() {
+    passes("carry-changed");
+}
+
 /// Processes that have `text` in their command line.
 fn processes(text: &str) -> usize {
     let processes = fs::read_dir("/proc").unwrap();

@@ -6,6 +6,7 @@ use crate::Bed;
 
 mod cost;
 mod frames;
+mod lending;
 mod network;
 mod reach;
 mod recovery;
@@ -110,6 +111,15 @@ cases! {
 
     "idle", 1, cost::idle,
         "in 100 s, an idle node at home uses 1 s of a core, and sends and receives 100 kB";
+
+    "weak-relays", 30, lending::weak_relays,
+        "16 of 20 sinks may send a tenth of the stream; each receives 99 % of its frames";
+    "carry-nothing", 30, lending::carry_nothing,
+        "a sink with `carry = nothing` sends under 20 kB/s, although released nodes ask for more";
+    "carry-changed", 10, lending::carry_changed,
+        "a relay switches to `carry = nothing`, and its children miss no frame";
+    "no-capacity", 30, lending::no_capacity,
+        "`doctor` at the source names the limits that leave sinks without a parent";
 
     "released", 60, released::released,
         "released and new nodes form one network and carry each other's frames";

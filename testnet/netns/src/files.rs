@@ -17,8 +17,19 @@ pub(crate) const FILES: &str = "files";
 /// Application whose replicas answer clients.
 pub(crate) const SERVICE: &str = "greeting";
 
-/// Specs of [`FILES`] and [`SERVICE`].
-const SPECS: [(&str, &str); 2] = [
+/// Application whose frames are due within a second.
+pub(crate) const LIVE: &str = "live";
+
+/// The same with a target so high that its source plans paths.
+pub(crate) const PLANNED: &str = "planned";
+
+/// Specs of the applications.
+const SPECS: [(&str, &str); 4] = [
+    (LIVE, "kind = \"multicast\"\nversion = 1\n"),
+    (
+        PLANNED,
+        "kind = \"multicast\"\nversion = 1\n[sla]\nreliability = 0.999\n",
+    ),
     (
         FILES,
         "kind = \"multicast\"\nversion = 1\n[sla]\nreliability = 1.0\n",
@@ -33,7 +44,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const SPREAD: Duration = Duration::from_secs(60);
 
 impl Bed {
-    /// Deploys both applications from a host, and waits until all nodes know them.
+    /// Deploys all applications from a host, and waits until all nodes know them.
     pub async fn deploy(&self, host: &str) -> anyhow::Result<()> {
         let dir = directory(host);
         self.opus(host, "id new --out owner.key").await?;

@@ -22,6 +22,7 @@ mod nat;
 mod run;
 mod sandbox;
 mod space;
+mod stream;
 mod usage;
 mod watch;
 mod web;

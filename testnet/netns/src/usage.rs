@@ -16,6 +16,8 @@ pub(crate) struct Usage {
     pub(crate) processor: Duration,
     /// Sent and received by the host, with all headers.
     pub(crate) bytes: u64,
+    /// The part of `bytes` that the host sent.
+    pub(crate) sent: u64,
 }
 
 impl Bed {
@@ -27,9 +29,12 @@ impl Bed {
             fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))
         };
         let ticks = ticks_of(&read("stat")?).context("unknown format of /proc/ID/stat")?;
+        let interfaces = read("net/dev")?;
+        let [received, sent] = [0, 8].map(|column| bytes_of(&interfaces, column));
         Ok(Usage {
             processor: Duration::from_millis(ticks * 1_000 / TICKS_PER_S),
-            bytes: bytes_of(&read("net/dev")?),
+            bytes: received + sent,
+            sent,
         })
     }
 }
@@ -43,11 +48,11 @@ fn ticks_of(stat: &str) -> Option<u64> {
     Some(user + system)
 }
 
-/// Bytes of all interfaces but loopback: of each, the first and the ninth number.
-fn bytes_of(interfaces: &str) -> u64 {
+/// Bytes of all interfaces but loopback: received ones in column 0, sent ones in column 8.
+fn bytes_of(interfaces: &str, column: usize) -> u64 {
     let interfaces = interfaces.lines().filter_map(|line| line.split_once(':'));
     let others = interfaces.filter(|(name, _)| name.trim() != "lo");
-    let numbers = others.flat_map(|(_, counts)| counts.split_whitespace().step_by(8).take(2));
+    let numbers = others.filter_map(|(_, counts)| counts.split_whitespace().nth(column));
     numbers
         .filter_map(|number| number.parse::<u64>().ok())
         .sum()
@@ -63,6 +68,6 @@ mod tests {
         assert_eq!(ticks_of(stat), Some(300));
         let table = "Inter-|   Receive  |  Transmit\n face |bytes packets\n\
             lo: 5 1 0 0 0 0 0 0 5 1 0 0 0 0 0 0\n  eth0: 700 9 0 0 0 0 0 0 30 2 0 0 0 0 0 0\n";
-        assert_eq!(bytes_of(table), 730);
+        assert_eq!([0, 8].map(|column| bytes_of(table, column)), [700, 30]);
     }
 }

@@ -40,7 +40,8 @@ pub(super) async fn released(bed: &mut Bed, limit: Duration) -> anyhow::Result<D
     Ok(took)
 }
 
-fn unpack() -> anyhow::Result<PathBuf> {
+/// Unpacks the released program, and returns its path.
+pub(super) fn unpack() -> anyhow::Result<PathBuf> {
     let releases = env::var_os("OPUS_RELEASES").map_or_else(
         || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/releases"),
         PathBuf::from,

@@ -1,0 +1,162 @@
+//! Nodes forward only what their owners allow, and sinks still receive their streams.
+
+use std::{ops::RangeInclusive, time::Duration};
+
+use anyhow::{Context, ensure};
+use opus_ipc::message::NodeDoctor;
+use tokio::time::Instant;
+
+use super::released;
+use crate::{
+    Bed, Line, Start,
+    bed::ask,
+    files::{LIVE, PLANNED},
+    sandbox,
+    stream::Stream,
+};
+
+/// A tenth of the stream's rate.
+const WEAK: &str = "limits.up=160 kbit/s";
+
+/// Bytes per second that a node may send while it carries nothing, acknowledgements included.
+const IDLE_BYTES_PER_S: u64 = 20_000;
+
+/// The source has a limit too, so that sinks with capacity must displace weak ones below it.
+/// Returns the time until all have joined.
+pub(super) async fn weak_relays(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
+    let settings = |number| match number {
+        1 => setting("limits.up=12 Mbit/s"),
+        2..=17 => setting(WEAK),
+        _ => Start::default(),
+    };
+    start(bed, 21, settings).await?;
+    let begun = Instant::now();
+    let mut stream = bed.open_stream(LIVE, "p1", &hosts(2..=21), limit).await?;
+    let took = begun.elapsed();
+    stream.send(12).await?;
+    ensure_received(bed, &stream, 0.99).await?;
+    Ok(took)
+}
+
+/// A released source plans paths, and released sinks look for parents. Returns the time until all
+/// have joined.
+pub(super) async fn carry_nothing(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
+    let program = released::unpack()?;
+    let settings = |number| match number {
+        2 => setting("carry=nothing"),
+        _ => Start {
+            program: Some(program.clone()),
+            ..Start::default()
+        },
+    };
+    // More sinks than the source has slots.
+    start(bed, 15, settings).await?;
+    let begun = Instant::now();
+    let mut stream = bed
+        .open_stream(PLANNED, "p1", &hosts(2..=15), limit)
+        .await?;
+    let took = begun.elapsed();
+    stream.send(6).await?;
+    ensure_idle(bed, &mut stream, "p2", 8).await?;
+    ensure_received(bed, &stream, 0.99).await?;
+    let banned = bed.logged("PEER_ABUSE");
+    ensure!(banned.is_empty(), "{banned:?} banned a peer");
+    Ok(took)
+}
+
+/// The source feeds one child, and only two sinks forward. Returns the time that `limit` takes.
+pub(super) async fn carry_changed(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
+    let settings = |number| match number {
+        1 => setting("limits.up=5 Mbit/s"),
+        2 => Start::default(),
+        _ => setting("carry=nothing"),
+    };
+    start(bed, 5, settings).await?;
+    let mut stream = bed.open_stream(LIVE, "p1", &hosts(2..=5), limit).await?;
+    stream.send(2).await?;
+    let begun = Instant::now();
+    bed.opus("p3", "limit --carry all --socket socket").await?;
+    bed.opus("p2", "limit --carry nothing --socket socket")
+        .await?;
+    let took = begun.elapsed();
+    stream.send(3).await?;
+    ensure_idle(bed, &mut stream, "p2", 3).await?;
+    ensure_received(bed, &stream, 0.99).await?;
+    Ok(took)
+}
+
+/// The source feeds one child, and no sink feeds any. Returns the time until `doctor` reports it.
+pub(super) async fn no_capacity(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
+    let settings = |number| {
+        setting(if number == 1 {
+            "limits.up=3 Mbit/s"
+        } else {
+            WEAK
+        })
+    };
+    start(bed, 4, settings).await?;
+    let mut stream = bed.open_stream(LIVE, "p1", &hosts(2..=4), limit).await?;
+    let source = bed.status("p1").await.context("the source has ended")?;
+    let begun = Instant::now();
+    loop {
+        stream.send(1).await?;
+        let checks = ask("p1", &NodeDoctor {}).await?;
+        let check = checks.into_iter().find(|check| check.name == "capacity");
+        let cause = check.and_then(|check| check.cause).unwrap_or_default();
+        if cause.contains("2 of 3 members lack a parent") && cause.contains(&source.peer_id) {
+            return Ok(begun.elapsed());
+        }
+        ensure!(
+            begun.elapsed() < bed.scaled(limit),
+            "doctor reports {cause:?}"
+        );
+    }
+}
+
+/// Starts public nodes `p1` to `pN` with the settings for their numbers.
+async fn start(bed: &mut Bed, count: u8, settings: impl Fn(u8) -> Start) -> anyhow::Result<()> {
+    sandbox::mount_proc()?;
+    bed.build(count, Line::V4, &[])?;
+    for number in 1..=count {
+        bed.start(&format!("p{number}"), settings(number)).await?;
+    }
+    bed.ready().await?;
+    bed.deploy("p1").await
+}
+
+fn setting(key_and_value: &str) -> Start {
+    Start {
+        flags: vec!["--set".to_owned(), key_and_value.to_owned()],
+        ..Start::default()
+    }
+}
+
+fn hosts(numbers: RangeInclusive<u8>) -> Vec<String> {
+    numbers.map(|number| format!("p{number}")).collect()
+}
+
+async fn ensure_received(bed: &mut Bed, stream: &Stream, fraction: f64) -> anyhow::Result<()> {
+    let (host, received) = stream.worst_sink().await?;
+    let percent = 100.0 * received;
+    bed.note(format!("worst sink {percent:.1} %"));
+    ensure!(received >= fraction, "{host} received {percent:.1} %");
+    Ok(())
+}
+
+/// Continues the stream for so many seconds, in which `host` must not forward it.
+async fn ensure_idle(
+    bed: &mut Bed,
+    stream: &mut Stream,
+    host: &str,
+    seconds: u32,
+) -> anyhow::Result<()> {
+    let (before, begun) = (bed.usage(host)?.sent, Instant::now());
+    stream.send(seconds).await?;
+    let rate = (bed.usage(host)?.sent - before) / begun.elapsed().as_secs().max(1);
+    bed.note(format!("{host} sends {:.1} kB/s", rate as f64 / 1e3));
+    ensure!(
+        rate < IDLE_BYTES_PER_S,
+        "{host} sends {rate} bytes a second"
+    );
+    Ok(())
+}
