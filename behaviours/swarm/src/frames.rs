@@ -20,6 +20,9 @@
 //! same read; when a read fills less than a quarter of the chunk, frames are copied out instead, so
 //! that a kept frame never pins more than four times what came with it.
 //!
+//! Under an upload limit, `fill` is called only when the [`meter`](crate::meter) has budget. Frames
+//! therefore wait in the plane, which knows which of them may be dropped.
+//!
 //! Connections through a circuit relay carry no frames: a relay ends them after some MiB, in the
 //! middle of a file.
 //!
@@ -29,6 +32,7 @@
 
 mod counters;
 mod handler;
+mod pacer;
 mod reader;
 mod stripes;
 mod wake;
@@ -55,7 +59,7 @@ use libp2p::{
 };
 use opus_core::NodeId;
 
-use self::{counters::Counters, handler::Port};
+use self::{counters::Counters, handler::Port, pacer::Pacer};
 pub use self::{
     counters::Stats,
     handler::{FromHandler, Handler},
@@ -64,6 +68,7 @@ pub use self::{
 use crate::{
     connections::{Connections, Rank, is_circuit, is_dial_back},
     identity::node_id,
+    meter::{Direction, Gate, Priority},
 };
 
 /// The libp2p protocol name.
@@ -103,6 +108,20 @@ pub trait Plane: Send + Sync + 'static {
     fn fill_stripes(&self, peer: NodeId, outs: &mut [BytesMut], budget: usize) -> bool {
         let _ = (peer, outs, budget);
         false
+    }
+
+    /// A gate for the frames that leave for `remote`, or arrive from it. `None`: no limits apply.
+    /// The channel only asks the gate before a fill; the transport counts the bytes.
+    fn gate(&self, remote: &Multiaddr, direction: Direction) -> Option<Gate> {
+        let _ = (remote, direction);
+        None
+    }
+
+    /// The highest priority of the frames that wait for `peer`. [`Priority::Committed`] means that
+    /// a control frame is next. Asked only when the upload limit is nearly reached.
+    fn priority(&self, peer: NodeId) -> Priority {
+        let _ = peer;
+        Priority::Local
     }
 }
 
@@ -168,7 +187,13 @@ impl<P: Plane> Behaviour<P> {
         self.counters.stats()
     }
 
-    fn handler(&mut self, id: ConnectionId, peer: PeerId, over: &Multiaddr) -> THandler<Self> {
+    fn handler(
+        &mut self,
+        id: ConnectionId,
+        peer: PeerId,
+        over: &Multiaddr,
+        remote: &Multiaddr,
+    ) -> THandler<Self> {
         let Some(node) = node_id(&peer) else {
             return Either::Right(dummy::ConnectionHandler);
         };
@@ -183,6 +208,7 @@ impl<P: Plane> Behaviour<P> {
             Arc::clone(&self.plane),
             Arc::clone(&self.counters),
             has_own_order(over),
+            Pacer::new(&*self.plane, remote),
         ))
     }
 
@@ -275,9 +301,9 @@ impl<P: Plane> NetworkBehaviour for Behaviour<P> {
         id: ConnectionId,
         peer: PeerId,
         local: &Multiaddr,
-        _remote: &Multiaddr,
+        remote: &Multiaddr,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        Ok(self.handler(id, peer, local))
+        Ok(self.handler(id, peer, local, remote))
     }
 
     fn handle_established_outbound_connection(
@@ -291,7 +317,7 @@ impl<P: Plane> NetworkBehaviour for Behaviour<P> {
         if port == PortUse::New {
             return Ok(Either::Right(dummy::ConnectionHandler));
         }
-        Ok(self.handler(id, peer, address))
+        Ok(self.handler(id, peer, address, address))
     }
 
     #[expect(

@@ -10,6 +10,7 @@
 //! [`frames`] is the data plane: length-prefixed frames between substreams and a
 //! [`Plane`](frames::Plane), in the connection's own task; the swarm task only learns of peers that
 //! come and go. [`streams`] are plain bytes, for whoever passes on what is not ours.
+//! The [`meter`] counts the traffic of all connections, and keeps it within the owner's limits.
 //!
 //! Which connection? Two nodes that dial each other at once have two. Both ends prefer a direct
 //! one to a relayed one, then the one dialled by the smaller identity, then the older; both accept
@@ -35,6 +36,7 @@ pub mod frames;
 mod handler;
 mod identity;
 mod mailbox;
+pub mod meter;
 mod opens;
 mod quiet;
 mod retry;

@@ -31,14 +31,12 @@ use opus_core::NodeId;
 use super::{
     Plane, Wake,
     counters::Counters,
+    pacer::Pacer,
     reader::{self, Reader},
     stripes::{Accept, Lane, Stripes},
 };
 use crate::{counters::add, opens::Opens, retry::Retry};
 
-/// Bytes asked of the plane at once: with a frame of some KiB beyond them they fit one message of
-/// Noise, which is below 64 KiB.
-const BATCH_BYTES: usize = 60 << 10;
 /// Writes before other work of the connection gets its turn. The muxer takes 16 KiB each.
 const WRITES_MAX: usize = 32;
 /// Reads before other work of the connection gets its turn.
@@ -117,6 +115,7 @@ pub struct Handler<P> {
     /// Frames of one read; empty between polls.
     frames: Vec<Bytes>,
     opens: Opens,
+    pacer: Pacer,
     breaks: u32,
     /// A break and a violation at most, before the handler rests.
     events: VecDeque<FromHandler>,
@@ -153,6 +152,7 @@ impl<P: Plane> Handler<P> {
         plane: Arc<P>,
         counters: Arc<Counters>,
         striped: bool,
+        pacer: Pacer,
     ) -> Self {
         Self {
             peer,
@@ -168,6 +168,7 @@ impl<P: Plane> Handler<P> {
             stripes: striped.then(|| Box::new(Stripes::new())),
             frames: Vec::new(),
             opens: Opens::new(1),
+            pacer,
             breaks: 0,
             events: VecDeque::new(),
         }
@@ -278,19 +279,27 @@ impl<P: Plane> Handler<P> {
             return Poll::Pending;
         };
         let fills = matches!(self.outbound, Outbound::Open(_)) && self.port.active.load(Acquire);
-        if fills {
-            if self.port.wake.take() {
-                stripes.wake();
-                self.more = true;
+        if fills && self.port.wake.take() {
+            stripes.wake();
+            self.more = true;
+        }
+        let mut is_paced = false;
+        if fills && stripes.wants_fill() {
+            match self.pacer.poll_batch(cx, &*self.plane, self.peer) {
+                // A single control frame goes over the first substream.
+                Poll::Pending | Poll::Ready(1) => is_paced = true,
+                Poll::Ready(budget) => stripes.fill(cx, &self.counters, |outs| {
+                    self.plane.fill_stripes(self.peer, outs, budget)
+                }),
             }
-            stripes.fill(cx, &self.counters, |outs| {
-                self.plane.fill_stripes(self.peer, outs, BATCH_BYTES)
-            });
         }
         stripes.poll_write(cx);
-        if fills && stripes.has_room() {
+        if fills && !is_paced && stripes.has_room() {
             // The transport calls for none that it has emptied, and the first one may be stuck.
             cx.waker().wake_by_ref();
+        }
+        if !stripes.inbound.is_empty() && !self.pacer.accepts_stripes() {
+            stripes.inbound.clear();
         }
         let mut at = 0;
         while let Some((stream, reader)) = stripes.inbound.get_mut(at) {
@@ -309,18 +318,24 @@ impl<P: Plane> Handler<P> {
             return Poll::Pending;
         };
         for _ in 0..WRITES_MAX {
+            let mut is_paced = false;
             if self.out.is_empty() {
                 let active = self.port.active.load(Acquire);
                 if active && (self.port.wake.take() || self.more) {
-                    self.more = self.plane.fill(self.peer, &mut self.out, BATCH_BYTES);
-                    add(&self.counters.frames_out, reader::count(&self.out));
-                    add(&self.counters.bytes_out, self.out.len() as u64);
+                    match self.pacer.poll_batch(cx, &*self.plane, self.peer) {
+                        Poll::Ready(budget) => {
+                            self.more = self.plane.fill(self.peer, &mut self.out, budget);
+                            add(&self.counters.frames_out, reader::count(&self.out));
+                            add(&self.counters.bytes_out, self.out.len() as u64);
+                        }
+                        Poll::Pending => is_paced = true,
+                    }
                 }
             }
             if self.out.is_empty() {
                 // An idle channel holds no buffer.
                 self.out = BytesMut::new();
-                self.more = false;
+                self.more = is_paced;
                 return match ready!(Pin::new(stream).poll_flush(cx)) {
                     Ok(()) => Poll::Pending,
                     Err(error) => Poll::Ready(error.into()),
@@ -391,7 +406,7 @@ impl<P: Plane> ConnectionHandler for Handler<P> {
     type OutboundOpenInfo = Lane;
 
     fn listen_protocol(&self) -> SubstreamProtocol<Self::InboundProtocol> {
-        let striped = self.stripes.is_some();
+        let striped = self.stripes.is_some() && self.pacer.accepts_stripes();
         SubstreamProtocol::new(Accept { striped }, ())
     }
 

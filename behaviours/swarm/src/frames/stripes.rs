@@ -191,7 +191,12 @@ impl Stripes {
         self.more = true;
     }
 
-    /// Lets the plane add frames to those that take more, if it may have some.
+    /// Whether the plane may have frames, and a stripe takes them or none is open yet.
+    pub(super) fn wants_fill(&self) -> bool {
+        self.has_room() || (self.more && self.outs.is_empty())
+    }
+
+    /// Lets the plane add frames to those that take more. Call it if [`Stripes::wants_fill`].
     pub(super) fn fill(
         &mut self,
         cx: &mut Context<'_>,
@@ -199,9 +204,6 @@ impl Stripes {
         fill: impl FnOnce(&mut [BytesMut]) -> bool,
     ) {
         let free = self.sort();
-        if !self.more || (free == 0 && !self.outs.is_empty()) {
-            return;
-        }
         let outs = &mut self.outs[..free];
         let more = fill(outs);
         for out in outs {

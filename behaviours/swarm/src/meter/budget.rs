@@ -1,0 +1,237 @@
+//! The decisions of the meter, without clock or lock: who may transfer how much, and when.
+
+use std::time::Duration;
+
+use opus_core::{Bucket, Time};
+
+use super::cost::{Cost, Direction, Zone};
+
+/// Rate of the buckets, percent of the limit. The rest covers a burst, and retransmissions beyond
+/// their allowance.
+const PACE_PERCENT: u64 = 92;
+/// A bucket holds the budget of this fraction of a second.
+const BURSTS_PER_S: u32 = 4;
+/// Bounds of a grant that is worth waiting for, bytes.
+const QUANTUM_BYTES: (u32, u32) = (1 << 10, 16 << 10);
+/// Longest wait before a sender asks again: its priority or the limit may have changed.
+const WAIT_MAX: Duration = Duration::from_millis(20);
+/// Wait while the next part of the month's budget is being recorded on disk.
+const WAIT_RECORDING: Duration = Duration::from_millis(2);
+/// Wait while the month's budget is used up.
+const WAIT_MONTH: Duration = Duration::from_millis(500);
+
+/// The order in which traffic waits: the first variant waits first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Priority {
+    /// Plans, circuits and program transfers for other nodes.
+    Others,
+    /// Frames for children in the tree of an application that has a local program.
+    Children,
+    /// Traffic of local programs and clients.
+    Local,
+    /// The rest of frames that have begun to leave, and acknowledgements of frames.
+    Committed,
+    /// Membership and other control messages. They wait only if they alone exceed a limit.
+    Control,
+}
+
+/// A limit on the rate of one direction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RateLimit {
+    /// Bytes per second, including headers.
+    pub bytes_per_s: u64,
+    /// Whether [`Zone::Local`] is exempt.
+    pub exempts_local: bool,
+}
+
+impl RateLimit {
+    /// Whether traffic with `zone` counts against this limit.
+    pub fn applies(&self, zone: Zone) -> bool {
+        zone == Zone::Remote || (zone == Zone::Local && !self.exempts_local)
+    }
+}
+
+/// Values of [`super::Totals::month`] at which traffic waits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MonthBudget {
+    /// All traffic waits here until more is recorded on disk.
+    pub recorded: u64,
+    /// Only [`Priority::Control`] continues from here.
+    pub programs: u64,
+    /// All traffic stops here.
+    pub membership: u64,
+    /// Whether [`Zone::Local`] is exempt, and not counted.
+    pub exempts_local: bool,
+}
+
+impl Default for MonthBudget {
+    /// No limit.
+    fn default() -> Self {
+        Self {
+            recorded: u64::MAX,
+            programs: u64::MAX,
+            membership: u64::MAX,
+            exempts_local: false,
+        }
+    }
+}
+
+/// The state behind the meter's lock.
+#[derive(Debug, Default)]
+pub(super) struct Budget {
+    /// By [`Direction`].
+    rates: [Option<Rate>; 2],
+    pub(super) month: MonthBudget,
+    pub(super) month_bytes: u64,
+    /// Value of `month_bytes` that a task waits for.
+    pub(super) month_alarm: Option<u64>,
+    pub(super) up_bytes: u64,
+    pub(super) local_waits: u64,
+    /// Counts waits, to spread their ends.
+    waits: u32,
+}
+
+#[derive(Debug)]
+struct Rate {
+    limit: RateLimit,
+    bucket: Bucket,
+    /// A quarter of the bucket, bytes: the unit of the floors.
+    step: i64,
+    /// Smallest grant, bytes.
+    quantum: i64,
+}
+
+impl Priority {
+    /// Level down to which this priority may drain a bucket, in quarters of the bucket. From full
+    /// to the lowest floor is 1.25 s of budget, so 10 s see at most 1.125 times the paced rate.
+    const fn floor(self) -> i64 {
+        match self {
+            Self::Others => 2,
+            Self::Children => 1,
+            Self::Local => 0,
+            Self::Committed => -1,
+            Self::Control => -16,
+        }
+    }
+
+    /// The floor in the opposite direction, which carries the transport's acknowledgements. Far
+    /// below the floors of payload, so that neither a full upload nor a handshake stalls the
+    /// download.
+    const fn floor_opposite(self) -> Option<i64> {
+        match self {
+            Self::Others | Self::Children | Self::Local | Self::Committed => Some(-12),
+            Self::Control => None,
+        }
+    }
+}
+
+impl Budget {
+    pub(super) fn set_rate(&mut self, direction: Direction, limit: Option<RateLimit>) {
+        if self.rate(direction) != limit {
+            self.rates[direction as usize] = limit.map(Rate::new);
+        }
+    }
+
+    pub(super) fn rate(&self, direction: Direction) -> Option<RateLimit> {
+        let rate = self.rates[direction as usize].as_ref();
+        rate.map(|rate| rate.limit)
+    }
+
+    /// Bytes that `priority` may transfer now, at least 1; or the time until it should ask again.
+    pub(super) fn grant(
+        &mut self,
+        now: Time,
+        zone: Zone,
+        direction: Direction,
+        priority: Priority,
+    ) -> Result<usize, Duration> {
+        let month = self.month_left(zone, priority)?;
+        let check = |direction: Direction, floor: Option<i64>| {
+            let rate = self.rates[direction as usize].as_ref();
+            let rate = rate.filter(|rate| rate.limit.applies(zone)).zip(floor);
+            rate.map_or(Ok(u64::MAX), |(rate, floor)| rate.grant(now, floor))
+        };
+        let granted = check(direction.opposite(), priority.floor_opposite())
+            .and_then(|_| check(direction, Some(priority.floor())));
+        let is_local_upload = direction == Direction::Up && priority == Priority::Local;
+        self.local_waits += u64::from(is_local_upload && granted.is_err());
+        let bytes = granted.map_err(|wait| self.spread(wait))?.min(month);
+        // An eighth is left for the headers.
+        Ok(usize::try_from(bytes - bytes / 8).unwrap_or(usize::MAX))
+    }
+
+    /// Counts bytes that have passed. Returns whether the month's alarm is due.
+    pub(super) fn charge(&mut self, now: impl Fn() -> Time, zone: Zone, cost: Cost) -> bool {
+        let mut time = None;
+        for (direction, bytes) in [(Direction::Up, cost.up), (Direction::Down, cost.down)] {
+            let rate = self.rates[direction as usize].as_mut();
+            if let Some(rate) = rate.filter(|rate| rate.limit.applies(zone)) {
+                rate.bucket.overdraw(*time.get_or_insert_with(&now), bytes);
+                if direction == Direction::Up {
+                    self.up_bytes += u64::from(bytes);
+                }
+            }
+        }
+        if self.month_applies(zone) {
+            self.month_bytes += u64::from(cost.up) + u64::from(cost.down);
+        }
+        let bytes = self.month_bytes;
+        self.month_alarm.take_if(|alarm| bytes >= *alarm).is_some()
+    }
+
+    fn month_applies(&self, zone: Zone) -> bool {
+        zone == Zone::Remote || !self.month.exempts_local
+    }
+
+    fn month_left(&self, zone: Zone, priority: Priority) -> Result<u64, Duration> {
+        if !self.month_applies(zone) {
+            return Ok(u64::MAX);
+        }
+        let end = if priority == Priority::Control {
+            self.month.membership
+        } else {
+            self.month.programs
+        };
+        if self.month_bytes >= end {
+            Err(WAIT_MONTH)
+        } else if self.month_bytes >= self.month.recorded {
+            Err(WAIT_RECORDING)
+        } else {
+            Ok(end.min(self.month.recorded) - self.month_bytes)
+        }
+    }
+
+    /// Lengthens a wait by a varying fraction. Senders of one priority would otherwise wake in the
+    /// same order each time, and the first would take the whole budget.
+    fn spread(&mut self, wait: Duration) -> Duration {
+        // The finaliser of MurmurHash3, in part: consecutive counts give unrelated fractions.
+        self.waits = self.waits.wrapping_add(0x9e37_79b9);
+        let mixed = (self.waits ^ (self.waits >> 16)).wrapping_mul(0x85eb_ca6b);
+        let wait = wait.clamp(Duration::from_millis(2), WAIT_MAX);
+        wait / 2 + wait * (mixed >> 24) / 256
+    }
+}
+
+impl Rate {
+    fn new(limit: RateLimit) -> Self {
+        let per_s = limit.bytes_per_s.saturating_mul(PACE_PERCENT) / 100;
+        let per_s = u32::try_from(per_s).unwrap_or(u32::MAX);
+        let burst = (per_s / BURSTS_PER_S).max(4 * QUANTUM_BYTES.0);
+        Self {
+            limit,
+            bucket: Bucket::new(per_s, burst),
+            step: (burst / 4).into(),
+            quantum: (burst / 16).clamp(QUANTUM_BYTES.0, QUANTUM_BYTES.1).into(),
+        }
+    }
+
+    fn grant(&self, now: Time, floor: i64) -> Result<u64, Duration> {
+        let floor = floor * self.step;
+        let above = self.bucket.tokens(now) - floor;
+        if above >= self.quantum {
+            Ok(above.unsigned_abs())
+        } else {
+            Err(self.bucket.reaches(now, floor + self.quantum) - now)
+        }
+    }
+}

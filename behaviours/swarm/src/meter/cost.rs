@@ -1,0 +1,159 @@
+//! What bytes cost on the wire: an estimate of headers, acknowledgements and retransmissions.
+
+use std::time::Duration;
+
+/// Payload of a full packet. Slightly below that of Ethernet, as on DSL lines and in tunnels.
+const PACKET_BYTES: u64 = 1_400;
+/// Allowance for retransmissions, percent of the bytes on the wire.
+const RETRANSMITTED_PERCENT: u64 = 3;
+/// Keep-alive traffic of a connection in each direction, bytes per second. QUIC sends a packet
+/// each 5 s and yamux a ping each 10 s; both ends do, and both acknowledge.
+const IDLE_BYTES_PER_S: u32 = 36;
+
+/// Where the far end of a connection is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Zone {
+    /// On this machine. Never limited.
+    Loopback,
+    /// At a private address in one of the node's own subnets.
+    Local,
+    /// Anywhere else.
+    Remote,
+}
+
+/// The protocol that carries the bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Transport {
+    /// Plain TCP.
+    Tcp,
+    /// TCP with Noise and yamux.
+    Yamux,
+    /// QUIC.
+    Quic,
+    /// Plain UDP.
+    Udp,
+}
+
+/// Sending or receiving.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Direction {
+    /// From this node.
+    Up,
+    /// To this node.
+    Down,
+}
+
+/// The properties of a connection that decide what its bytes cost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Route {
+    /// Where the far end is.
+    pub zone: Zone,
+    /// The protocol.
+    pub transport: Transport,
+    /// Whether packets have IPv6 headers, which are 20 bytes longer.
+    pub is_ipv6: bool,
+}
+
+/// Bytes on the wire, in both directions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Cost {
+    pub(super) up: u32,
+    pub(super) down: u32,
+}
+
+impl Cost {
+    /// The cost of keeping a connection open for `time`.
+    pub(super) fn idle(time: Duration) -> Self {
+        let bytes = (time * IDLE_BYTES_PER_S).as_secs();
+        Self {
+            up: saturate(bytes),
+            down: saturate(bytes),
+        }
+    }
+}
+
+impl Direction {
+    pub(super) const fn opposite(self) -> Self {
+        match self {
+            Self::Up => Self::Down,
+            Self::Down => Self::Up,
+        }
+    }
+}
+
+impl Route {
+    /// The cost of `bytes` of payload. `begins_packet`: they do not continue an earlier read or
+    /// write, so they need at least one packet.
+    pub(super) fn cost(self, direction: Direction, bytes: usize, begins_packet: bool) -> Cost {
+        let (bytes, header) = (bytes as u64, self.header_bytes());
+        // Both in 1/PACKET_BYTES of a packet. Receivers acknowledge every second packet.
+        let packets = bytes + if begins_packet { PACKET_BYTES } else { 0 };
+        let acknowledgements = match self.transport {
+            Transport::Udp => 0,
+            Transport::Tcp | Transport::Yamux | Transport::Quic => packets / 2,
+        };
+        let framing = if begins_packet && self.transport == Transport::Yamux {
+            // The header of yamux, and the length and tag of Noise.
+            12 + 18
+        } else {
+            0
+        };
+        let wire = bytes + framing + (packets * header).div_ceil(PACKET_BYTES);
+        let forward = saturate(wire + wire * RETRANSMITTED_PERCENT / 100);
+        let back = saturate((acknowledgements * header).div_ceil(PACKET_BYTES));
+        match direction {
+            Direction::Up => Cost {
+                up: forward,
+                down: back,
+            },
+            Direction::Down => Cost {
+                up: back,
+                down: forward,
+            },
+        }
+    }
+
+    /// The cost of a dial without an answer: the first packet, and two repetitions.
+    pub(super) fn dial(self) -> Cost {
+        let payload = if self.transport == Transport::Quic {
+            1_200
+        } else {
+            8
+        };
+        Cost {
+            up: saturate(3 * (payload + self.header_bytes())),
+            down: 0,
+        }
+    }
+
+    /// The cost of opening and closing a connection. QUIC pads its first packets to 1,200 bytes,
+    /// and then probes the path's MTU with four more.
+    pub(super) fn handshake(self) -> Cost {
+        let bytes = match self.transport {
+            Transport::Udp => 0,
+            Transport::Tcp => 300,
+            Transport::Yamux => 1_200,
+            Transport::Quic => 8_000,
+        };
+        Cost {
+            up: bytes,
+            down: bytes,
+        }
+    }
+
+    /// Headers of one packet, from Ethernet upwards.
+    fn header_bytes(self) -> u64 {
+        let ip = 14 + if self.is_ipv6 { 40 } else { 20 };
+        ip + match self.transport {
+            // With the timestamp option.
+            Transport::Tcp | Transport::Yamux => 32,
+            // UDP, the short header, the tag, and the header of a frame.
+            Transport::Quic => 8 + 11 + 16 + 11,
+            Transport::Udp => 8,
+        }
+    }
+}
+
+fn saturate(bytes: u64) -> u32 {
+    u32::try_from(bytes).unwrap_or(u32::MAX)
+}

@@ -1,0 +1,86 @@
+//! One sender's or receiver's access to the meter.
+
+use std::task::{Context, Poll};
+
+use futures::FutureExt;
+use futures_timer::Delay;
+
+use super::{Direction, Meter, Priority, Route, Zone};
+
+/// Paces and counts the bytes of one substream or socket in one direction.
+#[derive(Debug)]
+pub struct Gate {
+    meter: Meter,
+    route: Route,
+    direction: Direction,
+    /// Wakes the task when it should ask again.
+    retry: Option<Box<Delay>>,
+    /// Whether the next bytes continue a packet: there was no [`Gate::pause`] since the last ones.
+    is_continued: bool,
+}
+
+impl Gate {
+    pub(super) fn new(meter: Meter, route: Route, direction: Direction) -> Self {
+        Self {
+            meter,
+            route,
+            direction,
+            retry: None,
+            is_continued: false,
+        }
+    }
+
+    /// Bytes that may pass now at `priority`, at least 1. Reserves nothing.
+    pub fn poll_grant(&mut self, cx: &mut Context<'_>, priority: Priority) -> Poll<usize> {
+        if self.route.zone == Zone::Loopback {
+            return Poll::Ready(usize::MAX);
+        }
+        let wait = match self.grant(priority) {
+            Ok(bytes) => {
+                self.retry = None;
+                return Poll::Ready(bytes);
+            }
+            Err(wait) => wait,
+        };
+        // A running timer stays: a task that is polled often would otherwise never see it fire.
+        let is_armed = |retry: &mut Delay, cx: &mut Context<'_>| retry.poll_unpin(cx).is_pending();
+        if !self.retry.as_mut().is_some_and(|retry| is_armed(retry, cx))
+            && !is_armed(self.retry.insert(Box::new(Delay::new(wait))), cx)
+        {
+            cx.waker().wake_by_ref();
+        }
+        Poll::Pending
+    }
+
+    /// Bytes that may pass now at `priority`; `None` if it has to wait. Arms no timer.
+    pub fn try_grant(&self, priority: Priority) -> Option<usize> {
+        if self.route.zone == Zone::Loopback {
+            return Some(usize::MAX);
+        }
+        self.grant(priority).ok()
+    }
+
+    /// Counts `bytes` of payload that have passed, with their overhead.
+    pub fn count(&mut self, bytes: usize) {
+        let begins_packet = !std::mem::replace(&mut self.is_continued, true);
+        let cost = self.route.cost(self.direction, bytes, begins_packet);
+        self.meter.charge(self.route.zone, cost);
+    }
+
+    /// Marks the end of a packet: a writer has flushed, or a reader has found no more bytes.
+    pub fn pause(&mut self) {
+        self.is_continued = false;
+    }
+
+    /// Whether the owner, and not a profile, has limited the rate of this direction and route.
+    pub fn has_owner_limit(&self) -> bool {
+        let limit = || self.meter.rate(self.direction);
+        self.route.zone != Zone::Loopback && limit().is_some_and(|limit| !limit.exempts_local)
+    }
+
+    fn grant(&self, priority: Priority) -> Result<usize, std::time::Duration> {
+        let mut budget = self.meter.budget();
+        let now = self.meter.0.clock.now();
+        budget.grant(now, self.route.zone, self.direction, priority)
+    }
+}
