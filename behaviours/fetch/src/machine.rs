@@ -71,6 +71,9 @@ pub enum Command {
     Want(Digest),
     /// The directory says that these have it, and the node knows where they are.
     Found(Digest, Vec<NodeId>),
+    /// Whether fetched items are passed on to other nodes; initially they are. Items of
+    /// [`Command::Hold`] always are, since their application depends on this node.
+    PassOn(bool),
 }
 
 /// What this machine tells its own node.
@@ -86,6 +89,17 @@ pub enum Event {
     Publish(Digest),
     /// An item had to make room.
     Dropped(Digest),
+    /// A part of an item was sent.
+    Served {
+        /// The item.
+        digest: Digest,
+        /// The receiver.
+        to: NodeId,
+        /// Size of the part, bytes.
+        bytes: usize,
+        /// Whether the item came from [`Command::Hold`].
+        is_given: bool,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -111,6 +125,8 @@ pub struct Fetch {
     links: BoundedMap<NodeId, Link>,
     shelf: Shelf,
     quests: BoundedMap<Digest, Quest>,
+    /// See [`Command::PassOn`].
+    passes_on: bool,
 }
 
 impl Fetch {
@@ -124,6 +140,7 @@ impl Fetch {
             links: BoundedMap::new(config.peers_max),
             shelf: Shelf::new(config.items_max, config.bytes_max),
             quests: BoundedMap::new(config.quests_max),
+            passes_on: true,
         }
     }
 
@@ -135,6 +152,10 @@ impl Fetch {
     /// What this node has.
     pub fn held(&self) -> impl Iterator<Item = &Digest> {
         self.shelf.digests()
+    }
+
+    fn offers(&self, digest: &Digest) -> bool {
+        self.passes_on || self.shelf.is_given(digest)
     }
 
     fn tell(&mut self, event: Event) {
@@ -160,7 +181,9 @@ impl Fetch {
             self.tell(Event::Dropped(gone));
         }
         self.timers.set(Name::Publish(digest), now + PUBLISH);
-        self.tell(Event::Publish(digest));
+        if self.offers(&digest) {
+            self.tell(Event::Publish(digest));
+        }
     }
 
     fn want(&mut self, now: Time, digest: Digest) {
@@ -274,6 +297,10 @@ impl Fetch {
     }
 
     fn on_message(&mut self, now: Time, from: NodeId, message: Message) {
+        let is_offered = match &message {
+            Message::Who(digest) | Message::Get(digest, _) => self.offers(digest),
+            Message::Has(..) | Message::Part(..) => false,
+        };
         let Some(link) = self.links.get_mut(&from) else {
             return;
         };
@@ -283,6 +310,7 @@ impl Fetch {
             return;
         }
         match message {
+            Message::Who(_) | Message::Get(..) if !is_offered => {}
             Message::Who(digest) => {
                 let size = self.shelf.size(&digest);
                 if let Some(size) = size.and_then(|size| u32::try_from(size).ok()) {
@@ -306,6 +334,12 @@ impl Fetch {
                 {
                     let end = bytes.len().min(begin + PART_BYTES);
                     self.say(from, Message::Part(digest, at, bytes.slice(begin..end)));
+                    self.tell(Event::Served {
+                        digest,
+                        to: from,
+                        bytes: end - begin,
+                        is_given: self.shelf.is_given(&digest),
+                    });
                 }
             }
             Message::Part(digest, at, part) => self.on_part(now, from, digest, at, part),
@@ -354,6 +388,7 @@ impl Machine for Fetch {
             Input::Command(Command::Hold(bytes)) => self.hold(now, bytes, true),
             Input::Command(Command::Want(digest)) => self.want(now, digest),
             Input::Command(Command::Found(digest, peers)) => self.found(digest, peers),
+            Input::Command(Command::PassOn(passes_on)) => self.passes_on = passes_on,
             Input::Connected(peer) => self.on_connected(now, peer),
             Input::Disconnected(peer) => self.on_gone(now, peer),
             // Others are asked, and the look at the item ends what comes to nothing.
@@ -368,7 +403,9 @@ impl Machine for Fetch {
                 Name::Look(digest) => self.look(now, digest),
                 Name::Publish(digest) => {
                     self.timers.set(name, now + PUBLISH);
-                    self.tell(Event::Publish(digest));
+                    if self.offers(&digest) {
+                        self.tell(Event::Publish(digest));
+                    }
                 }
             }
         }

@@ -59,6 +59,11 @@ impl Shelf {
         self.items.get(digest).map(|(bytes, ..)| bytes.len())
     }
 
+    /// Whether the item was given by our own node, and not fetched.
+    pub(crate) fn is_given(&self, digest: &Digest) -> bool {
+        self.items.get(digest).is_some_and(|(_, given, _)| *given)
+    }
+
     pub(crate) fn digests(&self) -> impl Iterator<Item = &Digest> {
         self.items.keys()
     }

@@ -61,6 +61,32 @@ fn an_item_of_any_size_comes_from_a_neighbour_and_goes_on_to_the_next() {
 }
 
 #[test]
+fn node_that_passes_nothing_on_serves_only_its_own_items() {
+    let (item, mut net) = (item(PART_BYTES + 5), net(3));
+    let digest = Digest::of(&item);
+    for at in [0, 1] {
+        net.command(node(at), Command::PassOn(false));
+    }
+    net.connect(node(0), node(1));
+    net.command(node(0), Command::Hold(item.clone()));
+    net.command(node(1), Command::Want(digest));
+    net.run_for(3 * SECOND);
+    assert_eq!(answers(&net, 1)[0].1, Event::Got(digest, item));
+    let last_part = Event::Served {
+        digest,
+        to: node(1),
+        bytes: 5,
+        is_given: true,
+    };
+    assert!(net.events.iter().any(|(_, _, event)| *event == last_part));
+    net.crash(node(0));
+    net.connect(node(1), node(2));
+    net.command(node(2), Command::Want(digest));
+    net.run_for(30 * SECOND);
+    assert_eq!(answers(&net, 2)[0].1, Event::Missing(digest));
+}
+
+#[test]
 fn whom_the_directory_names_is_dialled_and_asked() {
     let (item, mut net) = (item(99_999), net(4));
     let digest = Digest::of(&item);

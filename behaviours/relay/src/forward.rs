@@ -9,6 +9,7 @@ use std::{
 use bytes::{Bytes, BytesMut};
 use opus_core::{Deadline, NodeId, Offence, OverlayId, Time, Timers};
 
+pub use self::duties::Purpose;
 use self::early::Early;
 use crate::{
     command::{Command, Delivery, Event, FlowId},
@@ -23,6 +24,7 @@ use crate::{
     stats::FlowStats,
 };
 
+mod duties;
 mod early;
 mod frames;
 mod plans;

@@ -176,6 +176,14 @@ pub(crate) fn name_of(body: &[u8]) -> (u64, u64) {
     (u64_at(body, 20), u64_at(body, 28))
 }
 
+/// Payload bytes of a frame that this node has written, and its flow tag if it is a data frame.
+pub(crate) fn data_of(head: &[u8; HEADER_BYTES]) -> (usize, Option<u64>) {
+    let [a, b, c, d, body @ ..] = head;
+    let length = u32::from_le_bytes([*a, *b, *c, *d]) as usize;
+    let tag = (body[17] == Kind::Data as u8).then(|| u64_at(body, 20));
+    (length.saturating_sub(BODY_BYTES), tag)
+}
+
 /// Whether whoever sent `body` can wait for the acknowledgement.
 pub(crate) fn is_patient(body: &[u8]) -> bool {
     body.get(13).is_some_and(|flags| flags & PATIENT != 0)

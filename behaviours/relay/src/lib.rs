@@ -101,7 +101,7 @@ pub use crate::{
     command::{Class, Command, Delivery, Event, FlowId},
     config::Config,
     dedup::{Dedup, Seen},
-    forward::{Forward, Verdict},
+    forward::{Forward, Purpose, Verdict},
     header::{
         BadFrame, FLAG_ACK_NOW, FLAG_COMPLETE, FLAG_LAST, FLAG_SEALED, FLAG_STANDBY, FRAME_MAX,
         HEADER_BYTES, Header, Kind, flow_tag,

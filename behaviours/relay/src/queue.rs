@@ -110,6 +110,11 @@ impl Queue {
         Some(item)
     }
 
+    /// The frames, oldest first.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Queued> {
+        self.frames.iter()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.frames.is_empty()
     }
