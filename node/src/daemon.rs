@@ -34,6 +34,7 @@ use self::{anchors::Anchors, files::Files};
 use crate::{
     config::{Config, ConfigError},
     identity::{Identity, IdentityError},
+    limits::Limiter,
     net::transport,
     runner::Runner,
     runtime::{Handle, StartError},
@@ -117,10 +118,11 @@ pub(crate) async fn run(
     files.hand_over(&dir, &handle).await;
     let runner = Runner::new(handle.clone(), settings.clone(), dir.clone());
     let specs = Specs::open(&dir, &config.network, &handle).await;
-    let facts = facts(&settings, &dir, &files, &runner, &specs, log);
+    let limiter = Limiter::start(settings.clone(), handle.clone(), dir.clone(), specs.clone());
+    let facts = facts(&settings, &dir, &files, &runner, &specs, &limiter, log);
     let service = NodeService::new(handle.clone(), facts);
     let (scraped, page) = metrics::start(&config, &service).await?;
-    let fronts = fronts::open(&config, &handle).await?;
+    let fronts = fronts::open(&settings, &handle).await?;
     let mut stop_asked = service.stop_asked();
     let about = about(&config, &identity);
     let components = runner.start(service.clone(), about.clone());
@@ -140,6 +142,7 @@ pub(crate) async fn run(
             return Err(RunError::Ended(why.unwrap_or_else(|| "no handle left".to_owned())));
         }
         () = files.keep(&dir, &settings, &handle) => None,
+        () = parts::follow(&settings, &handle) => None,
         () = clock::follow(&handle, since_1970) => None,
     };
     let limit = asked.map_or(config.drain, |asked| asked.min(config.drain));
@@ -153,7 +156,7 @@ pub(crate) async fn run(
             drain(&handle, &server, &mut files.anchors, limit),
             components
         );
-        tokio::join!(specs.flush(&handle), files.close());
+        tokio::join!(specs.flush(&handle), files.close(), limiter.close());
     };
     tokio::select! {
         () = drained => {}
@@ -174,6 +177,7 @@ fn facts(
     files: &Files,
     runner: &Runner,
     specs: &Specs,
+    limiter: &Limiter,
     log: Option<Arc<dyn LogControl>>,
 ) -> Facts {
     let config = settings.current();
@@ -182,7 +186,7 @@ fn facts(
         profile: config.profile.to_string(),
         socket: config.socket.clone(),
         data_dir: Some(dir.path().to_owned()),
-        bootstrapped: !config.bootstrap.is_empty(),
+        limiter: Some(limiter.clone()),
         ledger: Some(files.ledger.clone()),
         runner: Some(runner.clone()),
         settings: Some(settings.clone()),

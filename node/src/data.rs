@@ -6,6 +6,7 @@
 //! queue of its attachment, which the core itself bounds (4 MiB a sink); what it tells waits in a
 //! bounded queue for the node's loop.
 
+mod plane;
 mod sink;
 mod source;
 
@@ -14,13 +15,9 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-use bytes::{Bytes, BytesMut};
 use opus_core::{NodeId, OverlayId, Time};
-use opus_relay::{Class, Command, Event, Forward, Verdict};
-use opus_swarm::{
-    Clock,
-    frames::{Plane, Wake},
-};
+use opus_relay::{Class, Command, Event, Forward};
+use opus_swarm::{Clock, frames::Wake};
 use tokio::sync::Notify;
 
 use self::sink::SinkQueue;
@@ -28,6 +25,7 @@ pub use self::{
     sink::{Batch, Deliveries},
     source::{SendError, Sending},
 };
+use crate::traffic::{Tally, Traffic};
 
 /// Most events that wait for the node's loop. Overflow: the newest is dropped, counted and told by
 /// `doctor`.
@@ -37,6 +35,7 @@ const EVENTS_MAX: usize = 1_024;
 #[derive(Debug)]
 pub struct Data {
     clock: Clock,
+    traffic: Traffic,
     inner: Mutex<Inner>,
     /// The core's next deadline moved.
     rearm: Notify,
@@ -50,6 +49,8 @@ pub struct Data {
 struct Inner {
     forward: Forward,
     wakes: BTreeMap<NodeId, Wake>,
+    /// Payload of the frames that were handed to the connections.
+    tally: Tally,
     sinks: BTreeMap<u32, SinkQueue>,
     events: VecDeque<Event>,
     events_dropped: u64,
@@ -119,12 +120,14 @@ impl Inner {
 
 impl Data {
     /// A data plane around `forward`. [`Data::run`] must be running for its timers to fire.
-    pub fn new(forward: Forward, clock: Clock) -> Self {
+    pub fn new(forward: Forward, clock: Clock, traffic: Traffic) -> Self {
         Self {
             clock,
+            traffic,
             inner: Mutex::new(Inner {
                 forward,
                 wakes: BTreeMap::new(),
+                tally: Tally::default(),
                 sinks: BTreeMap::new(),
                 events: VecDeque::new(),
                 events_dropped: 0,
@@ -190,6 +193,21 @@ impl Data {
     /// Reads the core, for status and reports.
     pub fn inspect<T>(&self, read: impl FnOnce(&Forward) -> T) -> T {
         read(&self.lock().forward)
+    }
+
+    /// The meter and the accounts.
+    pub fn traffic(&self) -> &Traffic {
+        &self.traffic
+    }
+
+    /// Takes the payload of the frames that were sent since the last call.
+    pub fn take_tally(&self) -> Tally {
+        std::mem::take(&mut self.lock().tally)
+    }
+
+    /// Limits the bytes in all backup rings together.
+    pub fn set_ring_bytes(&self, bytes: usize) {
+        self.lock().forward.set_ring_bytes(bytes);
     }
 
     /// Events that the node's loop never saw because it was too slow.
@@ -259,35 +277,5 @@ impl Data {
                 }
             }
         }
-    }
-}
-
-impl Plane for Data {
-    fn up(&self, peer: NodeId, wake: Wake) {
-        self.lock().wakes.insert(peer, wake);
-        self.mutate(|forward, now| forward.link_up(now, peer));
-    }
-
-    fn down(&self, peer: NodeId) {
-        self.lock().wakes.remove(&peer);
-        self.mutate(|forward, now| forward.link_down(now, peer));
-    }
-
-    fn received(&self, peer: NodeId, frames: &mut Vec<Bytes>) -> bool {
-        self.mutate(|forward, now| {
-            let mut lawful = true;
-            for frame in frames.drain(..) {
-                lawful &= forward.on_frame(now, peer, frame) != Verdict::Offence;
-            }
-            lawful
-        })
-    }
-
-    fn fill(&self, peer: NodeId, out: &mut BytesMut, budget: usize) -> bool {
-        self.mutate(|forward, now| forward.poll_send(now, peer, out, budget))
-    }
-
-    fn fill_stripes(&self, peer: NodeId, outs: &mut [BytesMut], budget: usize) -> bool {
-        self.mutate(|forward, now| forward.poll_stripes(now, peer, outs, budget))
     }
 }

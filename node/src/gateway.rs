@@ -15,9 +15,11 @@ use tokio::{
     sync::Semaphore,
     time::{sleep, timeout},
 };
+use tokio_util::compat::FuturesAsyncReadCompatExt;
 
 use crate::{
     runtime::{Followed, Handle},
+    traffic::{Counted, Payload, Why, metered_socket},
     tunnel::{Reached, Tunnels, pass_on, places_of_files},
 };
 
@@ -100,6 +102,10 @@ async fn serve(client: TcpStream, app: &AppRef, tunnels: &Tunnels) -> io::Result
     let service = follow(app, tunnels.handle()).await?;
     let replica = connect(&service, tunnels).await?;
     client.set_nodelay(true)?;
+    let traffic = tunnels.handle().traffic();
+    let (client, is_remote) = metered_socket(client, traffic)?;
+    let payload = is_remote.then(|| Payload::own(service.overlay, Why::Gateway, None));
+    let client = Counted::new(client, traffic, payload).compat();
     match replica {
         Reached::Here(program) => pass_on(client, program).await,
         Reached::There(tunnel, _place) => pass_on(client, tunnel).await,

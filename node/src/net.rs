@@ -13,6 +13,7 @@ pub mod limits;
 pub mod peers;
 pub mod record;
 pub mod transport;
+pub mod twins;
 
 pub use self::{
     behaviour::{

@@ -21,6 +21,8 @@ mod items;
 mod keys;
 mod leases;
 mod lending;
+mod limits;
+mod links;
 mod market;
 mod network;
 mod place;
@@ -46,8 +48,8 @@ use opus_swarm::{Clock, Stats};
 use tokio::sync::{broadcast, mpsc, oneshot};
 
 use self::{
-    availability::Histories, circuits::Circuits, endpoints::Endpoints, keys::Keys, market::Market,
-    network::Links, routes::Routes, told::Tellers, tree::Tree,
+    availability::Histories, circuits::Circuits, endpoints::Endpoints, keys::Keys, links::Links,
+    market::Market, routes::Routes, tree::Tree,
 };
 pub use self::{
     availability::Shares,
@@ -59,11 +61,12 @@ pub use self::{
     health::Ailment,
     keys::KeyReply,
     leases::{Ends, LeaseNews, Stands},
-    network::PeerRow,
+    limits::{Permits, SLOWED_EVENT},
+    links::PeerRow,
     prices::Prices,
     reach::Reachability,
     routes::Report,
-    told::{Level, Told},
+    told::{Level, Tellers, Told},
 };
 use crate::{
     config::LinkPrices,
@@ -128,6 +131,8 @@ pub struct MachineConfigs {
     pub prices: LinkPrices,
     /// The data plane.
     pub relay: opus_relay::Config,
+    /// Programs that applications bring.
+    pub fetch: opus_fetch::Config,
     /// Decisions.
     pub site: opus_site::Config,
     /// Public key of who grants weight to applications; `None`: all have the same.
@@ -162,6 +167,7 @@ pub struct Core {
     me: NodeId,
     clock: Clock,
     links: Links,
+    limited: limits::Limited,
     reach: Reachability,
     circuits: Circuits,
     around: addresses::Surroundings,
@@ -220,7 +226,7 @@ impl Runtime {
         let secret = secret_of(&parts.keypair).ok_or(StartError::Identity)?;
         let market = open_market(&mut parts.machines, network, secret);
         let prices = std::mem::take(&mut parts.machines.prices);
-        let machines = machines_of(parts.machines, me, parts.boots, parts.seed, clock);
+        let machines = machines_of(parts.machines, me, parts.boots, seed, clock, &parts.guard);
         let data = Arc::clone(&machines.data);
         let mut behaviour = Behaviour::new(
             &parts.keypair,
@@ -232,7 +238,7 @@ impl Runtime {
             &parts.seed,
         );
         let prices = Prices::begin(prices, &mut behaviour);
-        let swarm = start_swarm(parts.transport, behaviour, peer, &parts.options)?;
+        let (swarm, limited) = start_swarm(parts.transport, behaviour, peer, &parts.options)?;
         let (asks_in, asks) = mpsc::channel(ASKS_MAX);
         let (reckoned_in, reckoned) = mpsc::channel(RECKONED_MAX);
         let (members, _) = broadcast::channel(MEMBER_LAG_MAX);
@@ -247,6 +253,7 @@ impl Runtime {
             me,
             clock,
             links: Links::default(),
+            limited,
             reach: Reachability::default(),
             circuits: Circuits::new(rng("circuits")),
             around: addresses::Surroundings::default(),
@@ -269,15 +276,13 @@ impl Runtime {
             ids: 0,
             draining: false,
         };
-        Ok((
-            Self {
-                core,
-                asks,
-                heard,
-                reckoned,
-            },
-            handle,
-        ))
+        let runtime = Self {
+            core,
+            asks,
+            heard,
+            reckoned,
+        };
+        Ok((runtime, handle))
     }
 
     /// Runs until every [`Handle`] is gone, or a question stops it.
@@ -311,6 +316,7 @@ impl Runtime {
                 _ = addresses.tick() => {
                     core.look_at_addresses();
                     core.look_at_health();
+                    core.account();
                 }
                 _ = flows.tick() => core.look_at_flows(),
                 _ = trades.tick() => {
@@ -365,6 +371,7 @@ fn machines_of(
     boots: u32,
     seed: Seed,
     clock: Clock,
+    guard: &Guard,
 ) -> Machines {
     let rng = |purpose| seed.derive(purpose, 0).rng();
     let contact = Contact::bare(me);
@@ -380,8 +387,12 @@ fn machines_of(
         overlay: Overlay::new(me, configs.overlay, rng("overlay")),
         site: Site::new(configs.site, contact, life, seed),
         trader: Trader::new(configs.trader, me, rng("trader")),
-        fetch: Fetch::new(opus_fetch::Config::default(), rng("fetch")),
-        data: Arc::new(Data::new(Forward::new(configs.relay, me), clock)),
+        fetch: Fetch::new(configs.fetch, rng("fetch")),
+        data: Arc::new(Data::new(
+            Forward::new(configs.relay, me),
+            clock,
+            guard.traffic().clone(),
+        )),
     }
 }
 
@@ -390,16 +401,18 @@ fn start_swarm(
     behaviour: Behaviour,
     peer: PeerId,
     options: &NetOptions,
-) -> Result<Swarm<Behaviour>, StartError> {
+) -> Result<(Swarm<Behaviour>, limits::Limited), StartError> {
     let mut swarm = Swarm::new(transport, behaviour, peer, swarm_config(options));
+    let mut listeners = Vec::new();
     for address in &options.listen {
         let listening = swarm.listen_on(address.clone());
-        listening.map_err(|error| StartError::Listen {
+        let id = listening.map_err(|error| StartError::Listen {
             address: address.clone(),
             reason: bootstrap::innermost(&error),
         })?;
+        listeners.push((address.clone(), Some(id)));
     }
-    Ok(swarm)
+    Ok((swarm, limits::Limited::new(listeners)))
 }
 
 fn swarm_config(options: &NetOptions) -> libp2p::swarm::Config {

@@ -24,6 +24,7 @@ mod plan;
 mod prices;
 pub(crate) mod routes;
 mod served;
+mod status;
 mod trees;
 mod usage;
 
@@ -155,7 +156,7 @@ impl Inner {
 
     async fn answer(self: Arc<Self>, conn: &Arc<Conn>, request: Request) {
         match request {
-            Request::NodeStatus(_, reply) => reply.end(self.status().await),
+            Request::NodeStatus(_, reply) => reply.end(self.status(conn.peer.role).await),
             Request::NodePeers(_, reply) => reply.end(self.peers().await),
             Request::NodeEvents(params, sink) => self.events(&params, sink).await,
             Request::NodeDoctor(_, reply) => reply.end(self.doctor().await.map_err(Fault::from)),
@@ -165,6 +166,7 @@ impl Inner {
                 reply.ok(&Empty {});
             }
             Request::NodeLogSet(params, reply) => reply.end(self.log_set(&params)),
+            Request::NodeTraffic(params, reply) => reply.end(self.traffic(params).await),
             Request::NodeUsage(params, reply) => reply.end(self.usage(params).await),
             Request::NodeConfig(_, reply) => reply.end(self.config(conn.peer.role).await),
             Request::NodeConfigCheck(_, reply) => reply.end(self.config_check().await),

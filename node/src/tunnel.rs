@@ -40,7 +40,10 @@ use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt};
 
 use self::{muxer::Order, serve::reach};
 pub(crate) use self::{pass::pass_on, seek::seek, serve::serve};
-use crate::runtime::Handle;
+use crate::{
+    runtime::Handle,
+    traffic::{Counted, Payload, Why},
+};
 
 /// The libp2p protocol name.
 pub const PROTOCOL: &str = "/opus/tunnel/1";
@@ -65,7 +68,7 @@ pub(crate) enum Reached {
     /// At this node.
     Here(TcpStream),
     /// At another one. The permit is to be held as long as the client is there.
-    There(Compat<yamux::Stream>, OwnedSemaphorePermit),
+    There(Compat<Counted<yamux::Stream>>, OwnedSemaphorePermit),
 }
 
 /// The ways to other nodes. Those that nobody used for a minute are given up.
@@ -114,7 +117,9 @@ impl Tunnels {
         let mut tunnel = ordered.await.map_err(|_| gone())?.compat();
         tunnel.write_all(&service.0.to_be_bytes()).await?;
         if tunnel.read_u8().await? == ACCEPTED {
-            Ok(Reached::There(tunnel, place))
+            let payload = Payload::own(service, Why::Gateway, Some(to.id));
+            let tunnel = Counted::new(tunnel.into_inner(), self.handle.traffic(), Some(payload));
+            Ok(Reached::There(tunnel.compat(), place))
         } else {
             Err(io::ErrorKind::ConnectionRefused.into())
         }

@@ -129,6 +129,7 @@ impl Service for Desk {
             | Request::NodeConfigCheck(..)
             | Request::NodeReload(..)
             | Request::NodeLimitSet(..)
+            | Request::NodeTraffic(..)
             | Request::AppDeploy(..)
             | Request::AppUpdate(..)
             | Request::AppRetire(..)

@@ -18,7 +18,7 @@ pub mod route;
 pub mod usage;
 
 pub use self::{
-    activity::{AppTraffic, NodeLimits, Resources, Traffic},
+    activity::{AppTraffic, NodeLimits, NodeTraffic, Resources, Traffic, TrafficLine},
     app::{
         AppAttach, AppDeploy, AppDetach, AppLine, AppList, AppProgram, AppRetire, AppShow,
         AppUpdate, AppView, As, Attached, Availability, Deployed, Edge, FlowLine, Kind, Lease,

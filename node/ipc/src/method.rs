@@ -9,10 +9,10 @@ use crate::{
         Frame, FramesFlush, FramesRecv, FramesSend, IpcSchema, LeaseItem, LeaseWatch, LimitsSet,
         LogItem, MarketItem, MarketShow, MarketView, MarketWant, MarketWatch, MemberItem,
         MembershipWatch, NodeConfig, NodeConfigCheck, NodeDoctor, NodeDrain, NodeEvents,
-        NodeLimitSet, NodeLogSet, NodePeers, NodeReload, NodeStatus, NodeUsage, OverlayLine,
-        OverlayList, OverlayPriceSet, OverlayPrices, OverlayShow, OverlayView, PeerLine,
-        PricesView, ProgramKept, Reloaded, Role, RouteResolve, RouteWatch, Routes, Sent, Status,
-        Tree, UsageLine, View, WhyView,
+        NodeLimitSet, NodeLogSet, NodePeers, NodeReload, NodeStatus, NodeTraffic, NodeUsage,
+        OverlayLine, OverlayList, OverlayPriceSet, OverlayPrices, OverlayShow, OverlayView,
+        PeerLine, PricesView, ProgramKept, Reloaded, Role, RouteResolve, RouteWatch, Routes, Sent,
+        Status, TrafficLine, Tree, UsageLine, View, WhyView,
     },
 };
 
@@ -63,6 +63,7 @@ macro_rules! for_each_method {
             NodeConfigCheck, "node.config_check", App, call, Vec<Check>;
             NodeReload, "node.reload", Admin, call, Reloaded;
             NodeLimitSet, "node.limit_set", Admin, call, LimitsSet;
+            NodeTraffic, "node.traffic", App, call, Vec<TrafficLine>;
             AppDeploy, "app.deploy", App, call, Deployed;
             AppUpdate, "app.update", App, call, Deployed;
             AppRetire, "app.retire", App, call, Deployed;

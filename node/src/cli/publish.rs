@@ -7,6 +7,7 @@
 
 use std::{
     collections::{BTreeSet, VecDeque},
+    convert::Infallible,
     fs::File,
     io::{self, BufRead, BufReader, Read},
     path::PathBuf,
@@ -17,19 +18,20 @@ use bytes::Bytes;
 use clap::Args;
 use opus_ipc::{
     Code,
-    client::{Answer, Attachment, CallError},
-    message::{AppAttach, As, MemberItem, MemberState, Sent},
+    client::{Answer, Attachment, CallError, Client},
+    message::{AppAttach, As, EventItem, EventLine, MemberItem, MemberState, NodeEvents, Sent},
 };
 use serde_json::json;
 use tokio::time::{Instant, timeout};
 
 use super::{
     args::Global,
+    complain,
     connect::{connect_patiently, lease},
     exit::{Exit, Failure},
     output::{Output, duration},
 };
-use crate::config::units;
+use crate::{config::units, runtime::SLOWED_EVENT};
 
 /// Bytes of a payload: below `limits.payload`, and 16 of them with their heads fit a frame.
 const PAYLOAD: usize = 48 << 10;
@@ -80,21 +82,52 @@ pub(super) async fn publish(
     let attachment = client.attach(params).await?;
     let sinks = wait_for_sinks(&attachment, args).await?;
     let started = Instant::now();
-    let sent = send_all(&attachment, input).await?;
-    flush(&attachment).await?;
+    let mut limited_by = None;
+    let sent = tokio::select! {
+        sent = async {
+            let sent = send_all(&attachment, input).await?;
+            flush(&attachment).await.map(|()| sent)
+        } => sent?,
+        never = report_limits(&client, &mut limited_by) => match never {},
+    };
     let ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
     let app = attachment.attached().app;
     drop(attachment.detach().await);
     let Summary { frames, bytes, .. } = sent;
-    let document = json!({
+    let mut document = json!({
         "app": app, "frames": frames, "bytes": bytes, "seq": sent.first, "last_seq": sent.last,
         "sinks": sinks, "ms": ms,
     });
+    if let Some(key) = limited_by {
+        document["limited_by"] = key.into();
+    }
     output.result(&document, |to| {
         let (size, time) = (units::about(bytes), duration(ms));
         writeln!(to, "{app}: sent {frames} frames, {size}, in {time}")
     })?;
     Ok(Exit::Done)
+}
+
+/// Reports on standard error when a limit of the node slows its programs down, and keeps the
+/// limit's key in `limited_by`. Components may not read events, and learn nothing.
+async fn report_limits(client: &Client, limited_by: &mut Option<String>) -> Infallible {
+    let params = NodeEvents {
+        level: Some("debug".to_owned()),
+        kind: Some(SLOWED_EVENT.to_owned()),
+    };
+    if let Ok(mut events) = client.watch(&params).await {
+        while let Some(Ok(event)) = events.next().await {
+            if let EventItem::Event(EventLine { msg: key, .. }) = event
+                && limited_by.as_ref() != Some(&key)
+            {
+                complain(&format!(
+                    "{key} of this node slows down the stream; see: opus-node limit"
+                ));
+                *limited_by = Some(key);
+            }
+        }
+    }
+    std::future::pending().await
 }
 
 /// Waits until as many sinks have joined as were asked for; tells how many have.

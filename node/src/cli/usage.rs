@@ -1,9 +1,9 @@
-//! `usage`: what applications used of the node's slots, and what they were charged.
+//! `usage`: what applications used of the node's slots and were charged, and their traffic by month.
 
 use std::io::{self, Write};
 
 use clap::{Args, ValueEnum};
-use opus_ipc::message::{NodeUsage, UsageBy, UsageLine};
+use opus_ipc::message::{NodeTraffic, NodeUsage, TrafficLine, UsageBy, UsageLine};
 
 use super::{
     args::Global,
@@ -12,6 +12,7 @@ use super::{
     output::{Output, table},
     overlays::short,
 };
+use crate::config::units;
 
 /// `usage`
 #[derive(Args, Clone, Debug, Default)]
@@ -32,6 +33,8 @@ enum Part {
     Epoch,
     /// Where users are.
     Region,
+    /// Calendar months: bytes sent for each application, and why.
+    Month,
 }
 
 /// A line for each application, and each epoch or region if that is asked for.
@@ -41,20 +44,49 @@ pub(super) async fn usage(
     output: &mut Output,
 ) -> Result<Exit, Failure> {
     let client = connect(global).await?;
-    let params = NodeUsage {
-        app: args.app.clone(),
-        by: args.by.map(|by| match by {
-            Part::Epoch => UsageBy::Epoch,
-            Part::Region => UsageBy::Region,
-        }),
-        since: args.since,
+    let app = args.app.clone();
+    let by = match args.by {
+        None => None,
+        Some(Part::Epoch) => Some(UsageBy::Epoch),
+        Some(Part::Region) => Some(UsageBy::Region),
+        Some(Part::Month) if args.since.is_some() => {
+            return Err(Failure::usage(
+                "--since names an epoch; leave it out with --by month",
+            ));
+        }
+        Some(Part::Month) => {
+            let lines = client.call(&NodeTraffic { app }).await?;
+            output.result(&lines, |to| show_months(to, &lines))?;
+            return Ok(Exit::Done);
+        }
     };
-    let lines = client.call(&params).await?;
-    output.result(&lines, |to| show(to, args.by, &lines))?;
+    let since = args.since;
+    let lines = client.call(&NodeUsage { app, by, since }).await?;
+    output.result(&lines, |to| show(to, by, &lines))?;
     Ok(Exit::Done)
 }
 
-fn show(to: &mut dyn Write, by: Option<Part>, lines: &[UsageLine]) -> io::Result<()> {
+fn show_months(to: &mut dyn Write, lines: &[TrafficLine]) -> io::Result<()> {
+    if lines.is_empty() {
+        return writeln!(to, "this node has sent no payload for any application");
+    }
+    let head = ["MONTH", "APP", "WHY", "OWN", "CARRIED", "TO"];
+    let mut rows = vec![head.map(str::to_owned).to_vec()];
+    rows.extend(lines.iter().map(|line| {
+        let app = if line.app.is_empty() { "-" } else { &line.app };
+        vec![
+            line.month.clone(),
+            short(app),
+            line.why.clone(),
+            units::about(line.own),
+            units::about(line.carried),
+            line.to.to_string(),
+        ]
+    }));
+    table(to, &rows)
+}
+
+fn show(to: &mut dyn Write, by: Option<UsageBy>, lines: &[UsageLine]) -> io::Result<()> {
     if lines.is_empty() {
         return writeln!(to, "no application has used a slot of this node");
     }
@@ -63,15 +95,15 @@ fn show(to: &mut dyn Write, by: Option<Part>, lines: &[UsageLine]) -> io::Result
     rows.extend(lines.iter().map(row));
     if let Some(by) = by {
         let part = |line: &UsageLine| match by {
-            Part::Epoch => line.epoch.map(|epoch| epoch.to_string()),
-            Part::Region => line.region.clone(),
+            UsageBy::Epoch => line.epoch.map(|epoch| epoch.to_string()),
+            UsageBy::Region => line.region.clone(),
         };
         let parts = lines
             .iter()
             .map(|line| part(line).unwrap_or_else(|| "-".to_owned()));
         let head = match by {
-            Part::Epoch => "EPOCH",
-            Part::Region => "REGION",
+            UsageBy::Epoch => "EPOCH",
+            UsageBy::Region => "REGION",
         };
         let column = std::iter::once(head.to_owned()).chain(parts);
         for (row, cell) in rows.iter_mut().zip(column) {
@@ -101,7 +133,7 @@ fn row(line: &UsageLine) -> Vec<String> {
 mod tests {
     use super::*;
 
-    fn shown(by: Option<Part>, lines: &[UsageLine]) -> String {
+    fn shown(by: Option<UsageBy>, lines: &[UsageLine]) -> String {
         let mut text = Vec::new();
         show(&mut text, by, lines).unwrap();
         String::from_utf8(text).unwrap()
@@ -126,9 +158,9 @@ mod tests {
             "APP        SLOT S  CREDITS   REFUNDED  IN TIME  BYTES\n\
              web.owner  20.0    4.500000  0.000000  99.9 %   64\n"
         );
-        let text = shown(Some(Part::Epoch), std::slice::from_ref(&line));
+        let text = shown(Some(UsageBy::Epoch), std::slice::from_ref(&line));
         assert!(text.starts_with("EPOCH  APP ") && text.contains("\n7      web.owner "));
-        assert!(shown(Some(Part::Region), &[line]).contains("\n-       web.owner "));
+        assert!(shown(Some(UsageBy::Region), &[line]).contains("\n-       web.owner "));
         assert!(shown(None, &[]).starts_with("no application"));
     }
 }

@@ -11,6 +11,7 @@ use super::{RunError, listen, since_1970, system};
 use crate::{
     config::{self, Config, PrivateAddresses, Profile},
     identity::Identity,
+    limits,
     net::{
         Guard, NetOptions, PublicQuota,
         addr::Policy,
@@ -20,6 +21,7 @@ use crate::{
         transport,
     },
     runtime::{Handle, MachineConfigs, Parts, Runtime},
+    settings::Settings,
 };
 
 /// Builds a node that listens, but does not run yet. `anchors`: peers of the last run.
@@ -40,6 +42,7 @@ pub(super) fn build(
     options.listen.clone_from(&reserved.addresses);
     options.known = anchors.to_vec();
     let guard = Guard::new(policy(config), &config.bootstrap).with_lists(options.lists.clone());
+    limits::set_rates(guard.traffic().meter(), &config.limits);
     let (connections, relay_client) =
         transport::real(&keypair, psk, config.relay_client, guard.clone())?;
     let line = config.ping_port.and_then(|port| open_line(config, port));
@@ -61,6 +64,10 @@ pub(super) fn build(
                 apps_max: config.limits.apps,
                 ..opus_site::Config::default()
             },
+            fetch: opus_fetch::Config {
+                bytes_max: limits::share_for_buffers(config.limits.memory_bytes),
+                ..opus_fetch::Config::default()
+            },
             authority: config.market.authority,
             trader: opus_site::trader::Config {
                 slots: config.market.slots,
@@ -75,6 +82,21 @@ pub(super) fn build(
     let started = Runtime::new(parts)?;
     drop(reserved);
     Ok(started)
+}
+
+/// Passes each change of the network options and of the offer to the running node. Never ends.
+pub(super) async fn follow(settings: &Settings, handle: &Handle) {
+    let mut changes = settings.watch();
+    // A reload during the start would otherwise be missed.
+    changes.mark_changed();
+    while changes.changed().await.is_ok() {
+        let config = changes.borrow_and_update().clone();
+        let (options, offer) = (net_options(&config), config.market);
+        handle.order(move |core| {
+            core.reconfigure(options);
+            core.set_offer(offer);
+        });
+    }
 }
 
 /// The socket for datagrams. A node without one measures by dials.

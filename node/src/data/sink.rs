@@ -168,7 +168,11 @@ mod tests {
 
     fn with_deliveries(count: u64) -> (Arc<Data>, Deliveries) {
         let core = Forward::new(Config::default(), NodeId([1; 32]));
-        let data = Arc::new(Data::new(core, Clock::new()));
+        let data = Arc::new(Data::new(
+            core,
+            Clock::new(),
+            crate::traffic::Traffic::default(),
+        ));
         data.open_queue(1);
         for seq in 1..=count {
             let mut inner = data.lock();

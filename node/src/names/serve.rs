@@ -10,6 +10,7 @@ use std::{
 
 use hickory_proto::op::{Message, MessageType};
 use opus_core::{Bucket, Time};
+use opus_swarm::meter::{Priority, Transport};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream, UdpSocket},
@@ -17,12 +18,18 @@ use tokio::{
     task::JoinHandle,
     time::{interval, sleep, timeout},
 };
+use tokio_util::compat::FuturesAsyncReadCompatExt;
 
 use super::{
     ANSWERS, Meaning, Names,
     answer::{self, Asked},
 };
-use crate::{net::addr::block_of, runtime::Followed, service::routes::places};
+use crate::{
+    net::addr::block_of,
+    runtime::Followed,
+    service::routes::places,
+    traffic::{Traffic, metered_socket},
+};
 
 /// Longest question.
 const QUESTION_MAX: usize = 1_500;
@@ -139,22 +146,23 @@ async fn answer_datagrams(socket: UdpSocket, names: Arc<Names>, limits: Arc<Limi
             continue;
         };
         errors = 0;
-        let Some(question) = read(&buffer[..length]) else {
+        let traffic = names.handle.traffic();
+        let route = traffic.route_to(from.ip(), Transport::Udp);
+        traffic.meter().count_received(route, length);
+        // The rate limit comes first, so that a flood is not parsed.
+        let share = limits.share(from.ip(), names.handle.clock().now());
+        let question = (share != Share::Nothing).then(|| read(&buffer[..length]));
+        let Some(question) = question.flatten() else {
             continue;
         };
-        let now = names.handle.clock().now();
-        let short = match limits.share(from.ip(), now) {
-            Share::Answer => None,
-            Share::Short => answer::cut_short(&question),
-            Share::Nothing => continue,
-        };
+        let short = (share == Share::Short).then(|| answer::cut_short(&question));
+        let short = short.flatten();
         let told = short.or_else(|| {
             let answer = known(&names, &question)?;
             answer::datagram(&question, &answer)
         });
         if let Some(bytes) = told {
-            // Who does not get it asks again.
-            drop(socket.send_to(&bytes, from).await);
+            reply(&socket, &bytes, from, traffic).await;
             continue;
         }
         let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
@@ -164,10 +172,21 @@ async fn answer_datagrams(socket: UdpSocket, names: Arc<Names>, limits: Arc<Limi
         tokio::spawn(async move {
             let answer = looked_up(&names, &question).await;
             if let Some(bytes) = answer::datagram(&question, &answer) {
-                drop(socket.send_to(&bytes, from).await);
+                reply(&socket, &bytes, from, names.handle.traffic()).await;
             }
             drop(place);
         });
+    }
+}
+
+/// Sends a reply if the node's limits allow it. A client that gets none asks again.
+async fn reply(socket: &UdpSocket, bytes: &[u8], to: SocketAddr, traffic: &Traffic) {
+    let route = traffic.route_to(to.ip(), Transport::Udp);
+    if traffic
+        .meter()
+        .try_send(route, Priority::Committed, bytes.len())
+    {
+        drop(socket.send_to(bytes, to).await);
     }
 }
 
@@ -195,18 +214,19 @@ async fn accept(listener: TcpListener, names: Arc<Names>, limits: Arc<Limits>) {
 
 /// Questions over TCP have their length in front, and so have the answers.
 async fn converse(
-    mut stream: TcpStream,
+    stream: TcpStream,
     from: IpAddr,
     names: &Names,
     limits: &Limits,
 ) -> io::Result<()> {
+    let mut stream = metered_socket(stream, names.handle.traffic())?.0.compat();
     loop {
         let length = timeout(IDLE, stream.read_u16()).await??;
         let mut bytes = vec![0; usize::from(length).min(QUESTION_MAX)];
         timeout(IDLE, stream.read_exact(&mut bytes)).await??;
         let now = names.handle.clock().now();
-        let Some(question) = read(&bytes).filter(|_| limits.share(from, now) != Share::Nothing)
-        else {
+        let question = (limits.share(from, now) != Share::Nothing).then(|| read(&bytes));
+        let Some(question) = question.flatten() else {
             return Ok(());
         };
         let answer = match known(names, &question) {

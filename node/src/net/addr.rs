@@ -219,7 +219,13 @@ impl Subnet {
         Self { ip, prefix }
     }
 
-    fn contains(self, other: IpAddr) -> bool {
+    /// The address of the interface.
+    pub const fn ip(self) -> IpAddr {
+        self.ip
+    }
+
+    /// Whether `other` is in this network.
+    pub fn contains(self, other: IpAddr) -> bool {
         let differ = match (self.ip, other) {
             (IpAddr::V4(own), IpAddr::V4(other)) => {
                 (own.to_bits() ^ other.to_bits()).leading_zeros()
@@ -231,6 +237,20 @@ impl Subnet {
         };
         differ >= u32::from(self.prefix)
     }
+}
+
+/// Networks of this machine's interfaces.
+pub fn own_subnets() -> Vec<Subnet> {
+    let interfaces = if_addrs::get_if_addrs().unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot read the interfaces: private addresses are not dialled");
+        Vec::new()
+    });
+    let subnets = interfaces.iter().filter(|it| !it.is_loopback());
+    let subnet = |it: &if_addrs::Interface| match &it.addr {
+        if_addrs::IfAddr::V4(v4) => Subnet::new(v4.ip.into(), v4.prefixlen),
+        if_addrs::IfAddr::V6(v6) => Subnet::new(v6.ip.into(), v6.prefixlen),
+    };
+    subnets.map(subnet).collect()
 }
 
 /// Which addresses that others told are good for dialling and for passing on.

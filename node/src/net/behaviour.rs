@@ -28,6 +28,7 @@ use super::{
     limits, peers,
     peers::MeshConfig,
     transport::Guard,
+    twins,
 };
 use crate::{data::Data, tunnel};
 
@@ -70,6 +71,18 @@ pub struct Links {
     pub peers: peers::Behaviour,
     identify: identify::Behaviour,
     ping: ping::Behaviour,
+    /// Identities that run twice.
+    pub twins: twins::Behaviour,
+}
+
+impl Links {
+    /// Applies the connection limits, lists and bootstrap addresses of `options` from now on.
+    pub fn reconfigure(&mut self, options: &NetOptions) {
+        *self.limits.limits_mut() = connection_limits_of(options);
+        self.addresses
+            .reconfigure(options.address_limits, options.lists.clone());
+        self.peers.set_bootstrap(&options.bootstrap);
+    }
 }
 
 /// Discovery and NAT traversal, each as the operator has it.
@@ -305,12 +318,7 @@ impl Behaviour {
     ) -> Self {
         let me = keypair.public().to_peer_id();
         let rng = |purpose| seed.derive(purpose, 0).rng();
-        let mut book = Book::new(me, guard.policy());
-        for address in &options.known {
-            if let Some(peer) = peer_of(address) {
-                book.learn(clock.now(), peer, address.clone(), Source::Told);
-            }
-        }
+        let book = address_book(me, options, guard, clock);
         let local = opus_swarm::node_id(&me).unwrap_or(opus_core::NodeId([0; 32]));
         let swarm = opus_swarm::Config::new(local);
         let links = Links {
@@ -325,6 +333,10 @@ impl Behaviour {
             ),
             identify: identify::Behaviour::new(identify_of(keypair, options)),
             ping: ping::Behaviour::new(ping::Config::new().with_interval(PING_EVERY)),
+            twins: twins::Behaviour::new(
+                keypair.clone(),
+                rand::Rng::next_u64(&mut rng("instance")),
+            ),
         };
         let reach = Reach {
             kad: options
@@ -372,6 +384,17 @@ impl Behaviour {
             frames: frames::Behaviour::new(machines.data, local),
         }
     }
+}
+
+/// An address book with the peers of the last run.
+fn address_book(me: PeerId, options: &NetOptions, guard: &Guard, clock: Clock) -> Book {
+    let mut book = Book::new(me, guard.policy());
+    for address in &options.known {
+        if let Some(peer) = peer_of(address) {
+            book.learn(clock.now(), peer, address.clone(), Source::Told);
+        }
+    }
+    book
 }
 
 fn connection_limits_of(options: &NetOptions) -> connection_limits::ConnectionLimits {

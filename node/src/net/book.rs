@@ -121,6 +121,13 @@ impl Book {
         }
     }
 
+    /// Forgets all addresses that the operator wrote.
+    pub fn clear_written(&mut self) {
+        for entry in self.entries.values_mut() {
+            entry.written.clear();
+        }
+    }
+
     /// Takes an address that somebody told. Returns whether it is good for dialling.
     pub fn learn(&mut self, now: Time, peer: PeerId, address: Multiaddr, source: Source) -> bool {
         let address = without_peer(address);

@@ -12,7 +12,6 @@ use std::{
     future::poll_fn,
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
-    sync::Arc,
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -23,10 +22,13 @@ use opus_core::{
     NodeId,
     datagram::{self, Key, Post},
 };
-use opus_swarm::Clock;
+use opus_swarm::{
+    Clock,
+    meter::{Priority, Transport},
+};
 use tokio::{io::ReadBuf, net::UdpSocket, sync::mpsc};
 
-use super::{addr::ip_of, limits::Lists, transport::Guard};
+use super::{addr::ip_of, transport::Guard};
 
 /// Datagrams that wait for the node's loop, and for the task. Overflow: the newest is dropped.
 const WAITING_MAX: usize = 256;
@@ -157,7 +159,7 @@ impl Datagrams {
         line: Box<dyn Line>,
         keypair: &identity::Keypair,
         network: &str,
-        rules: Rules,
+        guard: Guard,
         clock: Clock,
     ) -> Option<(Self, mpsc::Receiver<Heard>)> {
         let secret = Secret::new(keypair, network)?;
@@ -168,7 +170,7 @@ impl Datagrams {
             post: Post::new(secret.me),
             line,
             secret,
-            rules,
+            guard,
             clock,
             outgoing,
             heard,
@@ -195,28 +197,12 @@ impl Datagrams {
     }
 }
 
-/// With whom the node speaks.
-#[derive(Clone, Debug)]
-pub struct Rules {
-    /// Which addresses it dials.
-    pub guard: Guard,
-    /// Whom the operator admits.
-    pub lists: Arc<Lists>,
-}
-
-impl Rules {
-    fn admit(&self, peer: NodeId, place: SocketAddr) -> bool {
-        let address = Multiaddr::from(place.ip());
-        self.lists.admit(opus_swarm::peer_id(&peer), &address)
-    }
-}
-
 /// The task.
 struct Carrier {
     line: Box<dyn Line>,
     post: Post<SocketAddr>,
     secret: Secret,
-    rules: Rules,
+    guard: Guard,
     clock: Clock,
     outgoing: mpsc::Receiver<Letter>,
     heard: mpsc::Sender<Heard>,
@@ -254,20 +240,38 @@ impl Carrier {
         // To a stranger at each address: which of them leads there only an answer tells.
         let back = self.post.way_back(now, letter.to).map(|place| vec![place]);
         for place in back.as_ref().unwrap_or(&letter.places) {
-            if self.rules.guard.admits(place.ip()) && self.rules.admit(letter.to, *place) {
+            let traffic = self.guard.traffic();
+            let route = traffic.route_to(place.ip(), Transport::Udp);
+            if self.guard.admits(place.ip())
+                && self.admits(letter.to, *place)
+                && traffic
+                    .meter()
+                    .try_send(route, Priority::Control, sealed.len())
+            {
                 self.line.send(*place, &sealed);
             }
         }
     }
 
+    /// Whether the operator's lists admit `peer` at `place`.
+    fn admits(&self, peer: NodeId, place: SocketAddr) -> bool {
+        let address = Multiaddr::from(place.ip());
+        self.guard
+            .lists()
+            .admit(opus_swarm::peer_id(&peer), &address)
+    }
+
     fn receive(&mut self, from: SocketAddr, datagram: &[u8]) {
-        if !self.rules.guard.admits(from.ip()) {
+        let traffic = self.guard.traffic();
+        let route = traffic.route_to(from.ip(), Transport::Udp);
+        traffic.meter().count_received(route, datagram.len());
+        if !self.guard.admits(from.ip()) {
             return;
         }
         let agree = |peer| self.secret.agree(peer);
         let opened = self.post.open(self.clock.now(), from, datagram, agree);
         if let Some((peer, message)) = opened
-            && self.rules.admit(peer, from)
+            && self.admits(peer, from)
         {
             // A loop that is behind would answer late anyway.
             drop(self.heard.try_send((peer, message.to_vec())));

@@ -77,6 +77,14 @@ impl Lists {
         self.may_admit(Some(peer), address)
     }
 
+    /// Whether an established connection may stay. The address behind a host name is unknown here,
+    /// so an `allow` list that has address blocks is taken to admit it.
+    pub fn may_keep(&self, peer: PeerId, address: &Multiaddr) -> bool {
+        let is_unknown = is_name(address) && self.allow.iter().any(|rule| rule.peer().is_none());
+        let is_denied = self.deny.iter().any(|rule| rule.matches(Some(peer), None));
+        self.admit(peer, address) || (is_unknown && !is_denied)
+    }
+
     /// Whether an address may be dialled. Without `peer`, a peer that `allow` names may answer.
     pub(super) fn may_admit(&self, peer: Option<PeerId>, address: &Multiaddr) -> bool {
         let ip = ip_of(address);
@@ -107,6 +115,9 @@ pub enum Denied {
     /// On the operator's `deny` list, or not on the `allow` list.
     #[error("the operator's lists do not admit {0}")]
     Listed(PeerId),
+    /// The node is close to `limits.memory`.
+    #[error("the node is short of memory")]
+    Memory,
 }
 
 impl Denied {
@@ -117,7 +128,7 @@ impl Denied {
             Self::Address(ip) => Some((ip, "limits.per_address")),
             Self::Block(ip) => Some((ip, "limits.per_block")),
             Self::Share(ip) => Some((ip, "limits.connections")),
-            Self::Rate(_) | Self::Handshakes(_) | Self::Listed(_) => None,
+            Self::Rate(_) | Self::Handshakes(_) | Self::Listed(_) | Self::Memory => None,
         }
     }
 }
@@ -139,6 +150,8 @@ pub struct Behaviour {
     denied: u64,
     /// The last connection that a configurable limit denied, and when.
     reached: Option<(Time, Denied)>,
+    /// Whether other nodes may open new connections.
+    accepts: bool,
 }
 
 /// Members of a cluster at most, and as many who are about to go.
@@ -160,7 +173,18 @@ impl Behaviour {
             expected: BTreeMap::new(),
             denied: 0,
             reached: None,
+            accepts: true,
         }
+    }
+
+    /// Replaces limits and lists, for new connections.
+    pub fn reconfigure(&mut self, limits: AddressLimits, lists: Lists) {
+        (self.limits, self.lists) = (limits, lists);
+    }
+
+    /// Sets whether other nodes may open new connections.
+    pub fn accept(&mut self, accepts: bool) {
+        self.accepts = accepts;
     }
 
     /// Connections denied so far.
@@ -285,6 +309,9 @@ impl NetworkBehaviour for Behaviour {
         local: &Multiaddr,
         remote: &Multiaddr,
     ) -> Result<(), ConnectionDenied> {
+        if !self.accepts {
+            return Err(ConnectionDenied::new(Denied::Memory));
+        }
         // Of a circuit, our end names the relay, and the remote one the peer alone.
         let from = if is_relayed(local) { local } else { remote };
         self.admit(connection, from).map_err(ConnectionDenied::new)

@@ -117,26 +117,13 @@ pub struct Behaviour {
 impl Behaviour {
     /// No neighbours yet; `bootstrap` is what the operator wrote.
     pub fn new(
-        mut book: Book,
+        book: Book,
         bootstrap: &[Multiaddr],
         config: MeshConfig,
         clock: Clock,
         rng: Rng,
     ) -> Self {
-        let mut nameless = Vec::new();
-        for address in bootstrap {
-            match peer_of(address) {
-                Some(peer) => book.write(clock.now(), peer, address.clone()),
-                None => nameless.push(Nameless {
-                    address: address.clone(),
-                    failures: 0,
-                    retry_at: Time::ZERO,
-                    dialling: None,
-                    peer: None,
-                }),
-            }
-        }
-        Self {
+        let mut behaviour = Self {
             book,
             config,
             clock,
@@ -144,9 +131,33 @@ impl Behaviour {
             links: BTreeMap::new(),
             dialling: BTreeMap::new(),
             testers: BTreeMap::new(),
-            nameless,
+            nameless: Vec::new(),
             actions: VecDeque::new(),
             look: Delay::new(Duration::ZERO),
+        };
+        behaviour.set_bootstrap(bootstrap);
+        behaviour
+    }
+
+    /// Replaces the operator's addresses. Connections to removed ones stay until they end.
+    pub fn set_bootstrap(&mut self, bootstrap: &[Multiaddr]) {
+        let now = self.clock.now();
+        self.book.clear_written();
+        self.nameless
+            .retain(|entry| bootstrap.contains(&entry.address));
+        for address in bootstrap {
+            let known = self.nameless.iter().find(|entry| entry.address == *address);
+            match peer_of(address).or(known.and_then(|entry| entry.peer)) {
+                Some(peer) => self.book.write(now, peer, address.clone()),
+                None if known.is_some() => {}
+                None => self.nameless.push(Nameless {
+                    address: address.clone(),
+                    failures: 0,
+                    retry_at: Time::ZERO,
+                    dialling: None,
+                    peer: None,
+                }),
+            }
         }
     }
 

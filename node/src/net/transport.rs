@@ -27,6 +27,7 @@ use libp2p::{
     pnet::{PnetConfig, PreSharedKey},
     quic, relay, tcp, yamux,
 };
+use opus_swarm::meter::{Direction, RateLimit, Zone};
 
 use super::{
     addr::{Policy, ip_of, peer_of, without_peer},
@@ -34,6 +35,7 @@ use super::{
     gather::Gathering,
     limits::Lists,
 };
+use crate::traffic::{Traffic, metered};
 
 /// Streams of one connection: more than all our protocols need, less than the default of 256.
 const YAMUX_STREAMS_MAX: usize = 128;
@@ -43,6 +45,8 @@ const QUIC_STREAMS_MAX: u32 = 128;
 /// Bytes of a peer that may wait here until they are read, over QUIC: one substream's, and all of
 /// a connection. 4 MiB carry 330 Mbit/s over a round trip of 100 ms.
 const QUIC_WINDOWS: (u32, u32) = (4 << 20, 6 << 20);
+/// Smallest window of a substream: a dozen packets.
+const QUIC_WINDOW_MIN: u32 = 16 << 10;
 
 /// Longest time to establish a connection, with its handshake. 10 s, as in libp2p: a silent peer,
 /// or one with another private network key, would otherwise block all further dials to it.
@@ -57,9 +61,13 @@ tokio::task_local! {
     static CONFIGURED: ();
 }
 
-/// Address rules, shared by the transport and the node, which learns its own addresses late.
+/// Address rules and the meter, shared by the transports and the node, which changes them while
+/// it runs.
 #[derive(Clone, Debug)]
-pub struct Guard(Arc<Mutex<Rules>>);
+pub struct Guard {
+    rules: Arc<Mutex<Rules>>,
+    traffic: Traffic,
+}
 
 #[derive(Debug)]
 struct Rules {
@@ -72,19 +80,15 @@ struct Rules {
 impl Guard {
     /// Allows what `policy` allows, and the addresses in `written`, which the operator configured.
     pub fn new(policy: Policy, written: &[Multiaddr]) -> Self {
-        // The relay of a circuit is dialled on its own.
-        let direct = |address: &Multiaddr| {
-            let parts = address.iter();
-            parts
-                .take_while(|part| !matches!(part, Protocol::P2pCircuit))
-                .collect()
-        };
-        let written = written.iter().map(direct).map(without_peer).collect();
-        Self(Arc::new(Mutex::new(Rules {
+        let rules = Rules {
             policy,
-            written,
+            written: dialled_for(written),
             lists: Arc::default(),
-        })))
+        };
+        Self {
+            rules: Arc::new(Mutex::new(rules)),
+            traffic: Traffic::default(),
+        }
     }
 
     /// Also applies the operator's lists to all dials.
@@ -92,6 +96,23 @@ impl Guard {
     pub fn with_lists(self, lists: Lists) -> Self {
         self.rules().lists = Arc::new(lists);
         self
+    }
+
+    /// Replaces the operator's addresses and lists.
+    pub fn reconfigure(&self, written: &[Multiaddr], lists: Lists) {
+        let mut rules = self.rules();
+        rules.written = dialled_for(written);
+        rules.lists = Arc::new(lists);
+    }
+
+    /// The operator's lists.
+    pub fn lists(&self) -> Arc<Lists> {
+        Arc::clone(&self.rules().lists)
+    }
+
+    /// The meter and the accounts of the node.
+    pub fn traffic(&self) -> &Traffic {
+        &self.traffic
     }
 
     /// Replaces the policy.
@@ -112,7 +133,7 @@ impl Guard {
     }
 
     fn rules(&self) -> MutexGuard<'_, Rules> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.rules.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn is_written(&self, address: &Multiaddr) -> bool {
@@ -131,8 +152,22 @@ impl Guard {
         if !rules.lists.may_admit(peer_of(address), address) {
             return Err(Refused::Listed(address.clone()));
         }
+        if self.traffic.is_offline() && self.traffic.route_of(address).zone != Zone::Loopback {
+            return Err(Refused::Offline);
+        }
         Ok(Arc::clone(&rules.lists))
     }
+}
+
+/// The addresses that are dialled for those in the configuration: of a circuit, its relay.
+fn dialled_for(written: &[Multiaddr]) -> Vec<Multiaddr> {
+    let direct = |address: &Multiaddr| {
+        let parts = address.iter();
+        parts
+            .take_while(|part| !matches!(part, Protocol::P2pCircuit))
+            .collect()
+    };
+    written.iter().map(direct).map(without_peer).collect()
 }
 
 /// Whether an address begins with a name that DNS resolves.
@@ -150,6 +185,8 @@ enum Refused {
     /// On `deny`, or missing on `allow`.
     #[error("not dialled: `allow` and `deny` exclude {0}")]
     Listed(Multiaddr),
+    #[error("not dialled: limits.month is used up")]
+    Offline,
 }
 
 /// Why a transport could not be made.
@@ -162,6 +199,7 @@ pub enum TransportFailure {
 
 /// TCP, QUIC, DNS and, if `relayed`, the circuit relay client, for the given identity.
 ///
+/// QUIC's windows follow the download limit that the guard's meter has now.
 /// With a private network key TCP is closed to others, and QUIC, which cannot use one, is off.
 /// DNS that cannot be set up (no resolver configured) is left out with a warning: a node that is
 /// told IP addresses works without.
@@ -172,7 +210,11 @@ pub fn real(
     guard: Guard,
 ) -> Result<(Connections, Option<relay::client::Behaviour>), TransportFailure> {
     let guarded = || {
-        let inner = TransportTimeout::new(direct(keypair, psk)?, CONNECT_MAX).boxed();
+        let direct = direct(keypair, psk, guard.traffic.meter().rate(Direction::Down))?;
+        let inner = metered(
+            TransportTimeout::new(direct, CONNECT_MAX).boxed(),
+            guard.traffic.clone(),
+        );
         let guard = guard.clone();
         Ok::<_, TransportFailure>(Guarded { inner, guard }.boxed())
     };
@@ -202,12 +244,13 @@ pub fn real(
 fn direct(
     keypair: &identity::Keypair,
     psk: Option<PreSharedKey>,
+    down: Option<RateLimit>,
 ) -> Result<Connections, TransportFailure> {
     let tcp = tcp::tokio::Transport::new(tcp::Config::default().nodelay(true));
     let Some(key) = psk else {
         let mut config = quic::Config::new(keypair);
         config.max_concurrent_stream_limit = QUIC_STREAMS_MAX;
-        (config.max_stream_data, config.max_connection_data) = QUIC_WINDOWS;
+        (config.max_stream_data, config.max_connection_data) = quic_windows(down);
         let quic = quic::tokio::Transport::new(config)
             .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)));
         let both = secure(tcp, keypair)?.or_transport(quic);
@@ -218,6 +261,18 @@ fn direct(
         tcp.and_then(move |socket, _| config.handshake(socket)),
         keypair,
     )
+}
+
+/// Receive windows of a substream and of a connection. A sender can exceed the download limit by
+/// one window, so under a limit a substream's holds a quarter of a second. The connection's is so
+/// much larger that paced substreams cannot block the control messages.
+fn quic_windows(down: Option<RateLimit>) -> (u32, u32) {
+    let Some(limit) = down else {
+        return QUIC_WINDOWS;
+    };
+    let stream = u32::try_from(limit.bytes_per_s / 4).unwrap_or(u32::MAX);
+    let stream = stream.clamp(QUIC_WINDOW_MIN, QUIC_WINDOWS.0);
+    (stream, (12 * stream).min(QUIC_WINDOWS.1))
 }
 
 /// Noise and yamux over any byte stream, as all transports but QUIC have it.
@@ -277,7 +332,9 @@ impl Guarded {
         let refuse = |refused| TransportError::Other(io::Error::other(refused));
         let lists = self.guard.judge(&address).map_err(refuse)?;
         let dial = self.inner.dial(address.clone(), opts)?;
+        let traffic = self.guard.traffic.clone();
         let checked = async move {
+            traffic.meter().count_dial(traffic.route_of(&address));
             let (peer, muxer) = dial.await?;
             if lists.admit(peer, &address) {
                 return Ok((peer, muxer));

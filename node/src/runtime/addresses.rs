@@ -16,7 +16,7 @@ use opus_core::{NodeId, Time};
 
 use super::{Core, place, reach::Scene, told::Level};
 use crate::net::{
-    addr::{self, Policy, Reach, Subnet, block_of, ip_of, is_global, is_relayed, reach_of},
+    addr::{self, Policy, Reach, block_of, ip_of, is_global, is_relayed, own_subnets, reach_of},
     datagrams::Datagrams,
 };
 
@@ -49,6 +49,8 @@ impl Core {
         self.forget_lost_addresses();
         self.settle_reach();
         self.look_at_circuits();
+        let now = self.now();
+        self.behaviour().links.twins.tick(now);
     }
 
     pub(super) fn on_autonat(&mut self, event: autonat::v1::Event) {
@@ -137,7 +139,7 @@ impl Core {
             self.swarm.add_external_address(address.clone());
         }
         if wanted != before {
-            self.serve_others(is_public);
+            self.serve_others();
             self.refresh_hint();
         }
         self.tell_tree_reach();
@@ -166,11 +168,16 @@ impl Core {
     }
 
     /// Relays circuits and keeps records for others, or ceases to.
-    fn serve_others(&mut self, is_public: bool) {
+    pub(super) fn serve_others(&mut self) {
+        if !self.options.autonat_client {
+            return;
+        }
+        let is_public = self.reach.is_public(self.clock.now()) == Some(true);
+        let relays = is_public && self.limited.relays_circuits;
         let decides = self.options.kademlia == Some(None);
         let reach = &mut self.swarm.behaviour_mut().reach;
         if let Some(relay) = reach.relay_server.as_mut() {
-            relay.set_status(Some(if is_public {
+            relay.set_status(Some(if relays {
                 relay::Status::Enable
             } else {
                 relay::Status::Disable
@@ -368,18 +375,4 @@ fn is_own(ip: IpAddr, observed: &BTreeMap<IpAddr, usize>) -> bool {
     let observers: usize = family.map(|(_, peers)| *peers).sum();
     let peers = observed.get(&ip).copied().unwrap_or(0);
     peers > 0 && peers >= observers.min(2)
-}
-
-/// Networks of this machine's interfaces.
-fn own_subnets() -> Vec<Subnet> {
-    let interfaces = if_addrs::get_if_addrs().unwrap_or_else(|error| {
-        tracing::warn!(%error, "cannot read the interfaces: private addresses are not dialled");
-        Vec::new()
-    });
-    let subnets = interfaces.iter().filter(|it| !it.is_loopback());
-    let subnet = |it: &if_addrs::Interface| match &it.addr {
-        if_addrs::IfAddr::V4(v4) => Subnet::new(v4.ip.into(), v4.prefixlen),
-        if_addrs::IfAddr::V6(v6) => Subnet::new(v6.ip.into(), v6.prefixlen),
-    };
-    subnets.map(subnet).collect()
 }

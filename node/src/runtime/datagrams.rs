@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use super::Core;
 use crate::net::{
     Guard, NetOptions,
-    datagrams::{Datagrams, Heard, Line, Rules},
+    datagrams::{Datagrams, Heard, Line},
 };
 
 /// Runs the line, if there is one; without it nothing is ever heard.
@@ -20,12 +20,9 @@ pub(super) fn start(
     guard: &Guard,
     clock: Clock,
 ) -> (Option<Datagrams>, mpsc::Receiver<Heard>) {
-    let rules = Rules {
-        guard: guard.clone(),
-        lists: options.lists.clone().into(),
-    };
+    let guard = guard.clone().with_lists(options.lists.clone());
     let started =
-        line.and_then(|line| Datagrams::start(line, keypair, &options.network, rules, clock));
+        line.and_then(|line| Datagrams::start(line, keypair, &options.network, guard, clock));
     match started {
         Some((datagrams, heard)) => (Some(datagrams), heard),
         None => (None, mpsc::channel(1).1),

@@ -7,7 +7,7 @@ use opus_swarm::Clock;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{Core, told::Tellers};
-use crate::data::Data;
+use crate::{data::Data, traffic::Traffic};
 
 /// A question for the loop: runs between two events, with the loop's state at hand.
 pub(super) type Ask = Box<dyn FnOnce(&mut Core) + Send>;
@@ -90,6 +90,11 @@ impl Handle {
     /// The data plane.
     pub fn data(&self) -> &Arc<Data> {
         &self.data
+    }
+
+    /// The meter and the accounts.
+    pub fn traffic(&self) -> &Traffic {
+        self.data.traffic()
     }
 
     /// This node.

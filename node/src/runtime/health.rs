@@ -6,7 +6,8 @@ use std::time::Duration;
 use opus_core::Time;
 use opus_dicast::{Scope, aggregate::KeyId};
 
-use super::{Core, bootstrap::Failure};
+use super::{Core, Level, bootstrap::Failure};
+use crate::net::twins;
 
 /// A state that lasts shorter is part of a normal start, or of a recovery.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -20,6 +21,8 @@ pub(super) struct Vigil {
     joined: bool,
     /// Why the last dial of a bootstrap address failed.
     pub(super) bootstrap_failure: Option<Failure>,
+    /// When a neighbour last proved that this identity runs twice.
+    twin: Option<Time>,
     outside: Option<Time>,
     alone: Option<Time>,
     missing: Option<(Time, u64, u64)>,
@@ -53,6 +56,32 @@ impl Core {
         let all = count + missing;
         let is_split = missing > 0 && missing * MISSING_SHARE >= all;
         vigil.missing = since(before, is_split).map(|at| (at, missing, all));
+    }
+
+    pub(super) fn on_twins(&mut self, event: twins::Event) {
+        match event {
+            twins::Event::Own => {
+                let is_known = self.twin().is_some();
+                self.vigil.twin = Some(self.now());
+                if let Some((cause, fix)) = self.twin().filter(|_| !is_known) {
+                    self.tellers
+                        .tell(Level::Warn, "life", format!("{cause}; {fix}"));
+                }
+            }
+            twins::Event::Peer(peer) => {
+                let msg = format!("the identity of peer {peer} runs twice");
+                self.tellers.tell(Level::Info, "peer", msg);
+            }
+        }
+    }
+
+    /// Cause and remedy, while neighbours report another process with this node's identity.
+    pub fn twin(&self) -> Option<(&'static str, &'static str)> {
+        let is_recent = self.now() - self.vigil.twin? < 2 * twins::REPEAT;
+        is_recent.then_some((
+            "this identity runs twice: another node has a copy of identity.key",
+            "on the copy, stop the node, delete identity.key from its data directory, and start it",
+        ))
     }
 
     /// What has been wrong for long enough to be told. A bootstrap address that fails at the start

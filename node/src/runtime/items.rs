@@ -6,14 +6,18 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use opus_core::Contact;
+use opus_core::{Contact, OverlayId};
 use opus_dicast::Name;
 use opus_fetch::{Command, Digest, Event};
+use opus_site::spec::Component;
 use opus_swarm::Event as Adapted;
 use tokio::sync::oneshot;
 
 use super::Core;
-use crate::net::record;
+use crate::{
+    net::record,
+    traffic::{Payload, Why},
+};
 
 /// Who waits for an item. Whoever gave up is cleared away with the answer.
 pub(super) type Waiting = BTreeMap<Digest, Vec<oneshot::Sender<Option<Bytes>>>>;
@@ -47,6 +51,18 @@ impl Core {
                 let us = Contact { id: self.me, hint };
                 self.publish(self.name_of_item(&digest), &[us]);
             }
+            Event::Served {
+                digest,
+                to,
+                bytes,
+                is_given,
+            } => self.guard.traffic().note(Payload {
+                overlay: self.app_of_item(&digest),
+                why: Why::Program,
+                to: Some(to),
+                is_own: is_given,
+                bytes: bytes as u64,
+            }),
             Event::Dropped(digest) => tracing::debug!(?digest, "a program made room for others"),
         }
     }
@@ -56,6 +72,13 @@ impl Core {
             // Who gave up needs no answer.
             drop(reply.send(bytes.cloned()));
         }
+    }
+
+    /// An application whose spec names the program.
+    fn app_of_item(&self, digest: &Digest) -> Option<OverlayId> {
+        let mut apps = self.site().apps().map(|row| row.app);
+        let named = apps.find(|app| app.spec.components.contains(&Component::Wasm(digest.0)));
+        named.map(|app| app.overlay)
     }
 
     fn name_of_item(&self, digest: &Digest) -> Name {

@@ -1,29 +1,22 @@
 //! Connections and addresses: what the swarm says, and what the node makes of it.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::IpAddr,
-    time::Duration,
-};
+use std::time::Duration;
 
 use libp2p::{
     Multiaddr, PeerId, StreamProtocol, autonat,
     core::ConnectedPoint,
-    identify, kad, mdns,
-    multiaddr::Protocol,
-    ping, relay,
+    identify, kad, mdns, ping, relay,
     swarm::{ConnectionId, SwarmEvent},
     upnp,
 };
 use opus_core::{Contact, NodeId};
 use opus_swarm::frames;
 
-use super::{Core, told::Level, tree::speaks_dicast};
+use super::{Core, links::End, told::Level, tree::speaks_dicast};
 use crate::net::{
     BehaviourEvent, ControlEvent, LinksEvent, OpusEvent, ReachEvent,
-    addr::{self, block_of, ip_of, is_global, is_relayed},
+    addr::{self, ip_of, is_global, is_relayed},
     book::Source,
-    limits::Denied,
 };
 
 /// Streams in negotiation at once; the default is 128.
@@ -36,127 +29,6 @@ const IDENTIFY_ADDRESSES_MAX: usize = 8;
 const RELAY_PROTOCOL: StreamProtocol = relay::HOP_PROTOCOL_NAME;
 /// Most peers that Kademlia's table is fed with.
 const KAD_PEERS_MAX: usize = 256;
-
-/// One connected peer, for `node.peers`.
-#[derive(Clone, Debug, PartialEq)]
-pub struct PeerRow {
-    /// Who.
-    pub peer: PeerId,
-    /// The remote address of the newest connection.
-    pub address: Multiaddr,
-    /// Whether it goes through a circuit relay.
-    pub relayed: bool,
-    /// Round trip in milliseconds, if known.
-    pub rtt_ms: Option<f64>,
-    /// Share of probes lost, if any were sent.
-    pub loss: Option<f64>,
-    /// What it says it runs.
-    pub version: String,
-}
-
-/// One end of a connection.
-#[derive(Debug)]
-struct End {
-    /// Remote address.
-    address: Multiaddr,
-    is_relayed: bool,
-    is_dialled: bool,
-    /// Public IP address of this node, as the peer observes it on this connection.
-    observed: Option<IpAddr>,
-}
-
-#[derive(Debug, Default)]
-struct Link {
-    connections: BTreeMap<ConnectionId, End>,
-    ping: Option<Duration>,
-    version: String,
-    /// Whether identify named dicast among its protocols.
-    in_tree: bool,
-    /// Whether it is a circuit relay: only nodes that are proven public are.
-    is_relay: bool,
-    /// Whether it tests the reachability of others.
-    is_tester: bool,
-}
-
-impl Link {
-    fn direct(&self) -> impl Iterator<Item = &End> {
-        self.connections.values().filter(|end| !end.is_relayed)
-    }
-}
-
-/// Connected peers. Bounded by the connection limits.
-#[derive(Debug, Default)]
-pub(super) struct Links(BTreeMap<PeerId, Link>);
-
-impl Links {
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// Connected circuit relays, with their round trip and the address at which we dialled them.
-    pub(super) fn relays(
-        &self,
-    ) -> impl Iterator<Item = (PeerId, Option<Duration>, Option<Multiaddr>)> {
-        let relays = self.0.iter().filter(|(_, link)| link.is_relay);
-        relays.filter_map(|(peer, link)| {
-            let direct = link.direct().next()?;
-            let dialled = direct.is_dialled.then(|| direct.address.clone());
-            Some((*peer, link.ping, dialled))
-        })
-    }
-
-    /// Whether a peer that is connected directly says that it does not relay.
-    pub(super) fn ceased_to_relay(&self, peer: &PeerId) -> bool {
-        let link = self.0.get(peer);
-        link.is_some_and(|link| !link.is_relay && link.direct().next().is_some())
-    }
-
-    /// Public IP addresses of peers that are connected directly.
-    pub(super) fn public_ips(&self) -> impl Iterator<Item = IpAddr> {
-        let ends = self.0.values().flat_map(Link::direct);
-        let public = ends.filter(|end| is_global(&end.address));
-        public.filter_map(|end| ip_of(&end.address))
-    }
-
-    /// Public IP address of a peer that is connected directly.
-    pub(super) fn public_ip(&self, peer: &PeerId) -> Option<IpAddr> {
-        let mut ends = self.0.get(peer)?.direct();
-        ends.find_map(|end| ip_of(&end.address).filter(|_| is_global(&end.address)))
-    }
-
-    /// Address blocks of peers that can test whether strangers reach this node.
-    pub(super) fn tester_blocks(&self) -> BTreeSet<IpAddr> {
-        let testers = self.0.values().filter(|link| link.is_tester);
-        let ends = testers.flat_map(Link::direct);
-        let ips = ends.filter(|end| is_global(&end.address));
-        ips.filter_map(|end| ip_of(&end.address))
-            .map(block_of)
-            .collect()
-    }
-
-    /// Public IP addresses of this node, as its peers observe them, with the number of peers.
-    pub(super) fn observed(&self) -> BTreeMap<IpAddr, usize> {
-        let mut peers = BTreeMap::new();
-        for link in self.0.values() {
-            let ips = link.connections.values().filter_map(|end| end.observed);
-            for ip in ips.collect::<BTreeSet<_>>() {
-                *peers.entry(ip).or_default() += 1;
-            }
-        }
-        peers
-    }
-
-    /// Peers that speak dicast.
-    pub(super) fn speakers(&self) -> impl Iterator<Item = PeerId> {
-        let speak = |(peer, link): (&PeerId, &Link)| link.in_tree.then_some(*peer);
-        self.0.iter().filter_map(speak)
-    }
-
-    /// Whether a peer is connected.
-    pub(super) fn has(&self, peer: &PeerId) -> bool {
-        self.0.contains_key(peer)
-    }
-}
 
 impl Core {
     #[expect(
@@ -239,11 +111,13 @@ impl Core {
 
     fn on_connected(&mut self, peer: PeerId, connection: ConnectionId, end: &ConnectedPoint) {
         let link = self.links.0.entry(peer).or_default();
+        let traffic = self.guard.traffic();
         let end = End {
             address: end.get_remote_address().clone(),
             // A circuit that the peer opened has the remote address `/p2p/ID`.
             is_relayed: end.is_relayed(),
             is_dialled: end.is_dialer(),
+            route: (!end.is_relayed()).then(|| traffic.route_of(end.get_remote_address())),
             observed: None,
         };
         link.connections.insert(connection, end);
@@ -280,6 +154,7 @@ impl Core {
         match event {
             LinksEvent::Identify(event) => self.on_identify(event),
             LinksEvent::Ping(event) => self.on_ping(&event),
+            LinksEvent::Twins(event) => self.on_twins(event),
             LinksEvent::Limits(event) | LinksEvent::Addresses(event) | LinksEvent::Peers(event) => {
                 match event {}
             }
@@ -492,68 +367,6 @@ impl Core {
     pub fn seek(&mut self, near: PeerId) {
         if let Some(kad) = self.behaviour().reach.kad.as_mut() {
             kad.get_closest_peers(near);
-        }
-    }
-
-    /// Addresses of connected peers, each ending in `/p2p/ID`: worth trying at the next start.
-    /// Public nodes first.
-    pub fn anchors(&self) -> Vec<Multiaddr> {
-        let book = &self.swarm.behaviour().links.peers.book;
-        let known = |peer: &PeerId| book.addresses(peer).into_iter().next();
-        let full = |peer: &PeerId| Some(known(peer)?.with(Protocol::P2p(*peer)));
-        let (relays, others): (Vec<_>, Vec<_>) =
-            self.links.0.iter().partition(|(_, link)| link.is_relay);
-        let peers = relays.into_iter().chain(others);
-        peers.filter_map(|(peer, _)| full(peer)).collect()
-    }
-
-    /// Connections that the limits per address block denied.
-    pub fn connections_denied(&self) -> u64 {
-        self.swarm.behaviour().links.addresses.denied()
-    }
-
-    /// The limit per address or block that was reached within `age_max`, if one was.
-    pub fn limit_reached(&self, age_max: Duration) -> Option<Denied> {
-        let limits = &self.swarm.behaviour().links.addresses;
-        limits.limit_reached(age_max)
-    }
-
-    /// Since the node was built.
-    pub fn uptime_ms(&self) -> u64 {
-        self.clock.now().as_micros() / 1_000
-    }
-
-    /// Number of connected peers.
-    pub fn peer_count(&self) -> usize {
-        self.links.0.len()
-    }
-
-    /// Connected peers, by rising id.
-    pub fn peer_rows(&self) -> Vec<PeerRow> {
-        self.links
-            .0
-            .iter()
-            .map(|(peer, link)| self.row(*peer, link))
-            .collect()
-    }
-
-    fn row(&self, peer: PeerId, link: &Link) -> PeerRow {
-        let now = self.clock.now();
-        let path = opus_swarm::node_id(&peer).and_then(|id: NodeId| self.probe().path(now, id));
-        let ping_ms = link.ping.map(|rtt| rtt.as_secs_f64() * 1_000.0);
-        let probed_ms = path.map(|path| f64::from(path.rtt_smoothed_us) / 1_000.0);
-        let sent = path.filter(|path| path.sent > 0);
-        // The direct connection is in use if there is one.
-        let newest = link.direct().last();
-        let newest = newest.or_else(|| link.connections.values().next_back());
-        let address = newest.map_or_else(Multiaddr::empty, |end| end.address.clone());
-        PeerRow {
-            peer,
-            relayed: link.direct().next().is_none(),
-            address,
-            rtt_ms: probed_ms.or(ping_ms),
-            loss: sent.map(|path| f64::from(path.lost) / f64::from(path.sent)),
-            version: link.version.clone(),
         }
     }
 }

@@ -31,10 +31,10 @@ impl Core {
         opus.tunnels.open(to.id)
     }
 
-    /// Clients come in at this address: no replica is there, whatever a program says, or they
-    /// would go in circles.
-    pub fn front(&mut self, at: SocketAddr) {
-        self.routes.fronts.push(at);
+    /// Sets the addresses of the gateways. No replica counts as being there, whatever a program
+    /// reports, or clients would go in circles.
+    pub fn set_fronts(&mut self, fronts: Vec<SocketAddr>) {
+        self.routes.fronts = fronts;
     }
 
     /// Where the replica of a service at this node may be reached from within it: at its own

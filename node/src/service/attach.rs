@@ -88,6 +88,9 @@ impl Inner {
             None => Ok(Lease::edge(attached.overlay.0.to_be_bytes().to_vec())),
         };
         let (overlay, att) = (attached.overlay, attached.att);
+        if conn.peer.role == message::Role::Component {
+            self.handle.order(move |core| core.mark_component(att));
+        }
         let lease = match lease {
             Ok(lease) => lease,
             Err(fault) => {

@@ -9,8 +9,7 @@ use std::{
 
 use opus_ipc::{
     message::{
-        Check, Code, Empty, EventItem, EventLine, Fault, NodeEvents, NodeLogSet, PeerLine, Status,
-        Verdict, Via,
+        Check, Code, Empty, EventItem, EventLine, Fault, NodeEvents, NodeLogSet, PeerLine, Via,
     },
     serve::Sink,
 };
@@ -19,6 +18,7 @@ use tokio::sync::broadcast::error::RecvError;
 use super::Inner;
 use crate::{
     ledger::Ledger,
+    limits::Limiter,
     runner::Runner,
     runtime::{Ailment, Core, Level, Stopped},
 };
@@ -57,8 +57,8 @@ pub struct Facts {
     pub socket: PathBuf,
     /// Where the node keeps its state; `None` in process.
     pub data_dir: Option<PathBuf>,
-    /// Whether the operator named peers to start from: without them, no peer is no fault.
-    pub bootstrapped: bool,
+    /// The owner's limits; `None` in process.
+    pub limiter: Option<Limiter>,
     /// What its leases earned; `None` in process.
     pub ledger: Option<Ledger>,
     /// What runs in its slots; `None` in process.
@@ -85,7 +85,7 @@ impl Facts {
             profile: "isolated".to_owned(),
             socket: PathBuf::new(),
             data_dir: None,
-            bootstrapped: false,
+            limiter: None,
             ledger: None,
             runner: None,
             settings: None,
@@ -106,55 +106,7 @@ impl fmt::Debug for Facts {
     }
 }
 
-impl super::NodeService {
-    /// The value that `status`, the page and the metrics render. Errors: the node is stopping.
-    pub async fn status(&self) -> Result<Status, Fault> {
-        self.0.status().await
-    }
-
-    /// Records the URL of the page, for `status`.
-    pub fn set_page(&self, url: String) {
-        self.0.facts.page.get_or_init(|| url);
-    }
-}
-
 impl Inner {
-    pub(super) async fn status(&self) -> Result<Status, Fault> {
-        let doctor = self.doctor().await?;
-        let bad = doctor.iter().find(|check| !check.ok).cloned();
-        let facts = self.facts.clone();
-        let read = move |core: &mut Core| Status {
-            peer_id: core.peer_id().to_string(),
-            listen: core.addresses().iter().map(ToString::to_string).collect(),
-            peers: core.peer_count() as u64,
-            verdict: if bad.is_some() {
-                Verdict::Degraded
-            } else {
-                Verdict::Ok
-            },
-            cause: bad.as_ref().and_then(|check| check.cause.clone()),
-            fix: bad.and_then(|check| check.fix),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-            network: facts.network,
-            profile: facts.profile,
-            socket: facts.socket.display().to_string(),
-            pid: std::process::id(),
-            uptime_ms: core.uptime_ms(),
-            reach: core.reach().to_owned(),
-            draining: core.is_draining(),
-            peers_relayed: None,
-            carry: None,
-            page: facts.page.get().cloned(),
-            traffic: None,
-            limits: None,
-            resources: None,
-            apps: None,
-            checks: Some(doctor),
-            nodes: super::dicast::nodes(core),
-        };
-        Ok(self.handle.ask(read).await?)
-    }
-
     pub(super) async fn peers(&self) -> Result<Vec<PeerLine>, Fault> {
         let rows = self.handle.ask(|core| core.peer_rows()).await?;
         let line = |row: crate::runtime::PeerRow| PeerLine {
@@ -237,11 +189,14 @@ impl Inner {
     }
 
     pub(super) async fn doctor(&self) -> Result<Vec<Check>, Stopped> {
-        let bootstrapped = self.facts.bootstrapped;
-        let mut checks = self
-            .handle
-            .ask(move |core| network_checks(core, bootstrapped))
-            .await?;
+        // The first failure is the cause that `status` reports, and these two explain many others.
+        let mut checks: Vec<Check> = self
+            .facts
+            .limiter
+            .iter()
+            .flat_map(Limiter::checks)
+            .collect();
+        checks.extend(self.handle.ask(network_checks).await?);
         checks.push(self.slow_check());
         checks.extend(self.clock_check().await?);
         checks.extend(self.file_checks().await);
@@ -271,7 +226,7 @@ impl Inner {
     }
 }
 
-fn network_checks(core: &mut Core, bootstrapped: bool) -> Vec<Check> {
+fn network_checks(core: &mut Core) -> Vec<Check> {
     let listening = core.listening();
     let ports = if listening.is_empty() {
         bad(
@@ -283,7 +238,7 @@ fn network_checks(core: &mut Core, bootstrapped: bool) -> Vec<Check> {
         good("ports")
     };
     let peers = match core.ailment() {
-        Some(Ailment::Alone) if bootstrapped => {
+        Some(Ailment::Alone) if core.has_bootstrap() => {
             let (cause, fix) = core.why_alone();
             bad("peers", cause, fix)
         }
@@ -313,10 +268,27 @@ fn network_checks(core: &mut Core, bootstrapped: bool) -> Vec<Check> {
     } else {
         good("reach")
     };
+    let limits = limits_check(core);
+    let twin = core
+        .twin()
+        .map(|(cause, fix)| bad("unique", cause.to_owned(), fix.to_owned()));
+    let mut checks = vec![
+        twin.unwrap_or_else(|| good("unique")),
+        ports,
+        peers,
+        tree,
+        reach,
+        limits,
+    ];
+    checks.extend(super::trees::check(core));
+    checks
+}
+
+fn limits_check(core: &Core) -> Check {
     let reached = core.limit_reached(LIMIT_AGE_MAX);
     let reached = reached.and_then(|denied| Some((denied.limit()?, denied)));
     let dropped = core.data().events_dropped();
-    let limits = if let Some(((ip, key), denied)) = reached {
+    if let Some(((ip, key), denied)) = reached {
         bad(
             "limits",
             format!("{denied}: others behind {ip} could not connect"),
@@ -330,10 +302,7 @@ fn network_checks(core: &mut Core, bootstrapped: bool) -> Vec<Check> {
         )
     } else {
         good("limits")
-    };
-    let mut checks = vec![ports, peers, tree, reach, limits];
-    checks.extend(super::trees::check(core));
-    checks
+    }
 }
 
 pub(super) fn good(name: &str) -> Check {

@@ -14,7 +14,10 @@ use tokio::{
 use tokio_util::compat::FuturesAsyncReadCompatExt;
 
 use super::{ACCEPTED, CLIENTS_MAX, REFUSED, muxer, pass_on, places_of_files};
-use crate::runtime::{Core, Handle};
+use crate::{
+    runtime::{Core, Handle},
+    traffic::{Counted, Payload, Why},
+};
 
 /// Clients of all peers together, as far as the system lets the node have files: each takes one,
 /// and an eighth of all are for them. Overflow: the next ones wait.
@@ -85,7 +88,7 @@ pub(crate) async fn serve(handle: Handle) {
                     Ok::<_, AcquireError>((served.acquire().await?, all.acquire().await?))
                 };
                 if let Ok(Ok(_place)) = timeout(WAITS, place).await
-                    && let Err(error) = serve_one(stream, &handle).await
+                    && let Err(error) = serve_one(stream, peer, &handle).await
                 {
                     tracing::debug!(?peer, %error, "a client of a peer was not served");
                 }
@@ -99,13 +102,15 @@ pub(crate) async fn serve(handle: Handle) {
     }
 }
 
-async fn serve_one(stream: yamux::Stream, handle: &Handle) -> io::Result<()> {
+async fn serve_one(stream: yamux::Stream, peer: NodeId, handle: &Handle) -> io::Result<()> {
     let mut client = stream.compat();
     let service = OverlayId(timeout(PATIENCE, client.read_u64()).await??);
     match timeout(PATIENCE, reach(service, handle)).await? {
         Ok(program) => {
             client.write_all(&[ACCEPTED]).await?;
-            pass_on(client, program).await
+            let payload = Payload::own(service, Why::Attached, Some(peer));
+            let client = Counted::new(client.into_inner(), handle.traffic(), Some(payload));
+            pass_on(client.compat(), program).await
         }
         Err(error) => {
             client.write_all(&[REFUSED]).await?;

@@ -67,7 +67,11 @@ impl Node {
         let peer = keypair.public().to_peer_id();
         let id = opus_swarm::node_id(&peer).unwrap();
         let core = Forward::new(Config::default(), id);
-        let data = Arc::new(Data::new(core, start.clock));
+        let data = Arc::new(Data::new(
+            core,
+            start.clock,
+            opus_node::traffic::Traffic::default(),
+        ));
         let guard = Guard::new(Policy::Any, &[]);
         let (transport, _) = transport::real(&keypair, None, false, guard).unwrap();
         // The swarm itself polls its connections: who stops it stops reading.

@@ -1,6 +1,10 @@
-//! The parts of `node.status` that report traffic, limits and the use of resources.
+//! `node.traffic`, and the parts of `node.status` that report traffic, limits and resources.
 
+use opus_core::Malformed;
 use serde::{Deserialize, Serialize};
+
+use super::app::appref;
+use crate::body::bodies;
 
 /// Bytes that a node has sent and received. Totals include headers and loopback traffic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,4 +76,35 @@ pub struct AppTraffic {
     /// Timed frames that this node dropped because they waited too long.
     #[serde(default)]
     pub dropped: u64,
+}
+
+/// `node.traffic`: the payload of the last three months, by application.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeTraffic {
+    /// Only this application: `name.owner`, or `name` for all of its owners.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub app: Option<String>,
+}
+
+/// One element of the result of `node.traffic`: [`AppTraffic`] over a calendar month.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrafficLine {
+    /// The month (UTC), as `2027-01`.
+    pub month: String,
+    /// See [`AppTraffic::app`].
+    pub app: String,
+    /// See [`AppTraffic::why`].
+    pub why: String,
+    /// Payload bytes sent for local programs.
+    pub own: u64,
+    /// Payload bytes sent for others.
+    pub carried: u64,
+    /// Number of nodes that currently receive the payload; 0 in earlier months.
+    pub to: u64,
+}
+
+bodies!(NodeTraffic => traffic);
+
+fn traffic(params: &NodeTraffic) -> Result<(), Malformed> {
+    params.app.as_deref().map_or(Ok(()), appref)
 }

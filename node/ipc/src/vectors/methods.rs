@@ -47,6 +47,7 @@ pub(super) fn all() -> Vec<(&'static str, Vec<Vector>)> {
             Method::NodeDoctor => node_doctor(&mut of),
             Method::NodeDrain => node_drain(&mut of),
             Method::NodeLogSet => node_log_set(&mut of),
+            Method::NodeTraffic => usage::traffic(&mut of),
             Method::NodeUsage => usage::usage(&mut of),
             Method::NodeConfig => config::config(&mut of),
             Method::NodeConfigCheck => config::check(&mut of),

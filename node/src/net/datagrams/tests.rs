@@ -1,6 +1,7 @@
 //! Nodes that write to each other over sockets on loopback.
 
 use super::*;
+use crate::net::limits::Lists;
 use crate::{config::Rule, net::addr::Policy};
 
 struct Node {
@@ -13,11 +14,8 @@ impl Node {
     fn new(key: u8, network: &str, policy: Policy, lists: Lists) -> Self {
         let keypair = identity::Keypair::ed25519_from_bytes([key; 32]).unwrap();
         let line = Socket::open(&["/ip4/127.0.0.1/tcp/0".parse().unwrap()], 0).unwrap();
-        let rules = Rules {
-            guard: Guard::new(policy, &[]),
-            lists: Arc::new(lists),
-        };
-        let started = Datagrams::start(Box::new(line), &keypair, network, rules, Clock::new());
+        let guard = Guard::new(policy, &[]).with_lists(lists);
+        let started = Datagrams::start(Box::new(line), &keypair, network, guard, Clock::new());
         let (datagrams, heard) = started.unwrap();
         Self {
             id: opus_swarm::node_id(&keypair.public().to_peer_id()).unwrap(),

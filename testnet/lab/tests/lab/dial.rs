@@ -51,6 +51,7 @@ fn node(index: usize, wires: &Wires) -> (NodeId, Swarm<Behaviour>) {
         data: Arc::new(Data::new(
             Forward::new(opus_relay::Config::default(), id),
             clock,
+            opus_node::traffic::Traffic::default(),
         )),
     };
     let options = NetOptions {

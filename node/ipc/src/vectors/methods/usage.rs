@@ -1,7 +1,7 @@
-//! Of `node.usage`.
+//! Of `node.usage` and `node.traffic`.
 
 use super::{APP, Of};
-use crate::message::{Code, Fault, NodeUsage, UsageBy, UsageLine};
+use crate::message::{Code, Fault, NodeTraffic, NodeUsage, TrafficLine, UsageBy, UsageLine};
 
 pub(super) fn usage(of: &mut Of) {
     let line = UsageLine {
@@ -45,4 +45,22 @@ pub(super) fn usage(of: &mut Of) {
     of.res("of an epoch, the spec is gone", 3, &vec![epoch]);
     let no_ledger = Fault::new(Code::Unsupported, "this node keeps no ledger");
     of.err("a node inside another program", 1, no_ledger);
+}
+
+pub(super) fn traffic(of: &mut Of) {
+    let line = TrafficLine {
+        month: "2027-01".to_owned(),
+        app: APP.to_owned(),
+        why: "attached".to_owned(),
+        own: 4_096,
+        carried: 1 << 33,
+        to: 3,
+    };
+    let app = Some(APP.to_owned());
+    of.req("all applications", 1, &NodeTraffic::default());
+    of.req("one application", 2, &NodeTraffic { app });
+    of.res("nothing yet", 1, &Vec::<TrafficLine>::new());
+    of.res("one month", 2, &vec![line]);
+    let no_record = Fault::new(Code::Unsupported, "this node records no traffic");
+    of.err("a node inside another program", 1, no_record);
 }

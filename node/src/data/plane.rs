@@ -1,0 +1,90 @@
+//! The connections' end of the data plane: frames in and out, their priority and their account.
+
+use bytes::{Bytes, BytesMut};
+use libp2p::Multiaddr;
+use opus_core::NodeId;
+use opus_relay::{Purpose, Verdict};
+use opus_swarm::{
+    frames::{Plane, Wake},
+    meter::{Direction, Gate, Priority, Zone},
+};
+
+use super::{Data, Inner};
+use crate::traffic::{Payload, Why};
+
+impl Plane for Data {
+    fn up(&self, peer: NodeId, wake: Wake) {
+        self.lock().wakes.insert(peer, wake);
+        self.mutate(|forward, now| forward.link_up(now, peer));
+    }
+
+    fn down(&self, peer: NodeId) {
+        self.lock().wakes.remove(&peer);
+        self.mutate(|forward, now| forward.link_down(now, peer));
+    }
+
+    fn received(&self, peer: NodeId, frames: &mut Vec<Bytes>) -> bool {
+        self.mutate(|forward, now| {
+            let mut is_valid = true;
+            for frame in frames.drain(..) {
+                is_valid &= forward.on_frame(now, peer, frame) != Verdict::Offence;
+            }
+            is_valid
+        })
+    }
+
+    fn fill(&self, peer: NodeId, out: &mut BytesMut, budget: usize) -> bool {
+        let mut inner = self.lock();
+        let before = out.len();
+        let more = inner.forward.poll_send(self.clock.now(), peer, out, budget);
+        inner.count(peer, &out[before..]);
+        self.settle(&mut inner);
+        more
+    }
+
+    fn fill_stripes(&self, peer: NodeId, outs: &mut [BytesMut], budget: usize) -> bool {
+        let mut inner = self.lock();
+        let more = inner
+            .forward
+            .poll_stripes(self.clock.now(), peer, outs, budget);
+        for out in outs {
+            inner.count(peer, out);
+        }
+        self.settle(&mut inner);
+        more
+    }
+
+    fn gate(&self, remote: &Multiaddr, direction: Direction) -> Option<Gate> {
+        let route = self.traffic.route_of(remote);
+        (route.zone != Zone::Loopback).then(|| self.traffic.meter().gate(route, direction))
+    }
+
+    fn priority(&self, peer: NodeId) -> Priority {
+        match self.lock().forward.waiting(peer) {
+            Some(Purpose::Others) => Priority::Others,
+            Some(Purpose::Members) => Priority::Children,
+            Some(Purpose::Own) => Priority::Local,
+            // With nothing to send, a fill only tells the channel so.
+            Some(Purpose::Control) | None => Priority::Committed,
+        }
+    }
+}
+
+impl Inner {
+    /// Notes the payload of frames that were written for `peer`.
+    fn count(&mut self, peer: NodeId, written: &[u8]) {
+        self.forward.payloads(written, |overlay, purpose, bytes| {
+            self.tally.add(Payload {
+                overlay: Some(overlay),
+                why: if purpose == Purpose::Others {
+                    Why::Plan
+                } else {
+                    Why::Attached
+                },
+                to: Some(peer),
+                is_own: purpose == Purpose::Own,
+                bytes,
+            });
+        });
+    }
+}

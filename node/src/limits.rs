@@ -1,0 +1,284 @@
+//! Keeps a running node within the limits that its owner has set.
+//!
+//! The [`Limiter`] follows the configuration. It passes the rates to the meter, records the month's
+//! traffic on disk before it is used, and measures the resident memory. Once a second it tells the
+//! node's loop what is left to lend. `limits.disk` is enforced by [`crate::state`].
+
+mod memory;
+mod month;
+mod record;
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use opus_ipc::message::{Check, NodeLimits, Resources, TrafficLine};
+use opus_site::{Lending, Restraint};
+use opus_swarm::meter::{Direction, Meter, RateLimit};
+use tokio::time::{MissedTickBehavior, interval};
+use tokio_util::sync::CancellationToken;
+
+pub use self::memory::share_for_buffers;
+use self::{month::Stage, record::Record};
+use crate::{
+    config::{Config, Limits, units},
+    daemon::since_1970,
+    runtime::{Handle, Level, Permits},
+    settings::Settings,
+    specs::Specs,
+    state::StateDir,
+};
+
+/// Interval at which the loop learns the state of the limits.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// See the module. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Limiter(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    settings: Settings,
+    handle: Handle,
+    dir: StateDir,
+    record: Record,
+    started_s: u64,
+    closed: CancellationToken,
+    /// The state that the loop and the log last learned.
+    reported: Mutex<(Stage, Restraint)>,
+}
+
+impl Limiter {
+    /// Reads the month's record and puts the limits in force. Call it before the node runs, and
+    /// end it with [`Limiter::close`].
+    pub fn start(settings: Settings, handle: Handle, dir: StateDir, specs: Specs) -> Self {
+        let meter = handle.traffic().meter().clone();
+        let limiter = Self(Arc::new(Shared {
+            record: Record::load(dir.clone(), meter, handle.tellers()),
+            settings,
+            handle,
+            dir,
+            started_s: since_1970().as_secs(),
+            closed: CancellationToken::new(),
+            reported: Mutex::new((Stage::Open, Restraint::None)),
+        }));
+        limiter.apply(&specs);
+        tokio::spawn(limiter.clone().run(specs));
+        limiter
+    }
+
+    /// Follows the configuration and the use of the limits, until the limiter is closed.
+    async fn run(self, specs: Specs) {
+        let settings = &self.0.settings;
+        let follow = async {
+            let mut changes = settings.watch();
+            let mut ticks = interval(INTERVAL);
+            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            while self.collect().await {
+                self.apply(&specs);
+                tokio::select! {
+                    _ = ticks.tick() => {}
+                    Ok(()) = changes.changed() => {}
+                    // A fast link can pass a whole stage of a small budget between two ticks.
+                    () = self.0.record.saved() => {}
+                }
+            }
+        };
+        tokio::select! {
+            () = follow => {}
+            () = self.0.closed.cancelled() => {}
+            () = self.0.record.keep(settings) => {}
+        }
+    }
+
+    /// Stops, and records the exact traffic of the month.
+    pub async fn close(&self) {
+        self.0.closed.cancel();
+        self.collect().await;
+        self.0.record.close().await;
+    }
+
+    /// The limits in force.
+    pub fn limits(&self) -> NodeLimits {
+        let limits = self.0.settings.current().limits;
+        let finite = |bytes: u64| (bytes < u64::MAX).then_some(bytes);
+        NodeLimits {
+            up: limits.up_bits_per_s,
+            down: limits.down_bits_per_s,
+            month: limits.month_bytes,
+            memory: finite(limits.memory_bytes),
+            disk: finite(limits.disk_bytes),
+        }
+    }
+
+    /// Bytes that count against `limits.month` so far.
+    pub fn month_bytes(&self) -> u64 {
+        self.0.record.read(|months| months.current().bytes)
+    }
+
+    /// Use of memory and disk, and the outlook for the month.
+    pub fn resources(&self) -> Resources {
+        let limits = self.0.settings.current().limits;
+        let now_s = since_1970().as_secs();
+        let (month_ends_s, month_runs_out_s) = self.0.record.read(|months| {
+            let month = months.current();
+            let runs_out = limits
+                .month_bytes
+                .and_then(|it| month.runs_out_s(it, now_s));
+            (month.ends_s(), runs_out)
+        });
+        let defaults = limits.from_profile;
+        let exempt = [
+            ("up", defaults.up),
+            ("down", defaults.down),
+            ("month", defaults.month),
+        ];
+        let exempt = exempt.into_iter().filter(|(_, exempts)| *exempts);
+        Resources {
+            memory: memory::resident_bytes().unwrap_or(0),
+            disk: self.0.dir.used_bytes(),
+            started_s: self.0.started_s,
+            month_ends_s,
+            month_runs_out_s,
+            local_exempt: exempt.map(|(name, _)| name.to_owned()).collect(),
+        }
+    }
+
+    /// The payload of the recorded months, by application. `to` is left 0.
+    pub async fn months(&self) -> Vec<TrafficLine> {
+        self.collect().await;
+        self.0.record.read(month::Months::lines)
+    }
+
+    /// The checks `month` and `memory` of `doctor`.
+    pub fn checks(&self) -> [Check; 2] {
+        let config = self.0.settings.current();
+        let memory = memory::finding(self.reported().1, config.limits.memory_bytes);
+        let stage = self.stage(&config.limits);
+        let month = self.month_finding(stage, &config.limits);
+        let month = month.filter(|_| stage >= Stage::Membership);
+        let unsaved = || {
+            let cause = format!("{}; a crash would lose traffic", self.0.record.failure()?);
+            Some((cause, "make the data directory writable".to_owned()))
+        };
+        let check = |name: &str, finding: Option<(String, String)>| {
+            let (cause, fix) = finding.unzip();
+            Check {
+                name: name.to_owned(),
+                ok: cause.is_none(),
+                cause,
+                fix,
+            }
+        };
+        [
+            check("month", month.or_else(unsaved)),
+            check("memory", memory),
+        ]
+    }
+
+    /// Moves the applications' payload to the month's record. Returns whether the node still runs.
+    async fn collect(&self) -> bool {
+        let payload = self.0.handle.ask(crate::runtime::Core::take_payload).await;
+        payload.map(|apps| self.0.record.add_apps(&apps)).is_ok()
+    }
+
+    fn apply(&self, specs: &Specs) {
+        let config = self.0.settings.current();
+        let (limits, traffic) = (&config.limits, self.0.handle.traffic());
+        set_rates(traffic.meter(), limits);
+        self.0.record.limit(limits);
+        let (stage, memory) = self.report(limits);
+        traffic.set_offline(stage == Stage::Offline);
+        let permits = permits(&config, specs, stage, memory);
+        self.0.handle.order(move |core| core.obey(permits));
+    }
+
+    /// Measures month and memory, and logs each change of their state.
+    fn report(&self, limits: &Limits) -> (Stage, Restraint) {
+        let mut reported = self.reported();
+        let (stage_before, memory_before) = *reported;
+        let stage = self.stage(limits);
+        let resident = memory::resident_bytes().unwrap_or(0);
+        let memory = memory::restraint(resident, limits.memory_bytes, memory_before);
+        *reported = (stage, memory);
+        let log = |key: &str, finding: Option<(String, String)>| {
+            let (level, msg) = match finding {
+                Some((cause, fix)) => (Level::Warn, format!("{cause}; {fix}")),
+                None => (Level::Info, format!("{key} no longer restricts the node")),
+            };
+            self.0.handle.tellers().tell(level, "limit", msg);
+        };
+        if stage != stage_before {
+            log("limits.month", self.month_finding(stage, limits));
+        }
+        if memory != memory_before {
+            log(
+                "limits.memory",
+                memory::finding(memory, limits.memory_bytes),
+            );
+        }
+        (stage, memory)
+    }
+
+    fn stage(&self, limits: &Limits) -> Stage {
+        let limit = limits.month_bytes;
+        limit.map_or(Stage::Open, |limit| Stage::of(self.month_bytes(), limit))
+    }
+
+    /// Cause and remedy of a month that restricts the node.
+    fn month_finding(&self, stage: Stage, limits: &Limits) -> Option<(String, String)> {
+        let (used, effect) = match stage {
+            Stage::Open => return None,
+            Stage::NoNewWork => ("90 % used", "accepts no new work for others"),
+            Stage::Shed => ("95 % used", "ends its work for others"),
+            Stage::Membership => ("nearly used up", "stops the traffic of programs"),
+            Stage::Offline => ("used up", "is disconnected"),
+        };
+        let limit = units::show_size(limits.month_bytes?);
+        let until = self.0.record.read(|months| months.current().ends_on());
+        Some((
+            format!("limits.month of {limit} is {used}: the node {effect} until {until} (UTC)"),
+            "to allow more: opus-node limit --month SIZE".to_owned(),
+        ))
+    }
+
+    fn reported(&self) -> MutexGuard<'_, (Stage, Restraint)> {
+        let reported = self.0.reported.lock();
+        reported.unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Puts `limits.up` and `limits.down` in force.
+pub fn set_rates(meter: &Meter, limits: &Limits) {
+    let rate = |bits_per_s: Option<u64>, exempts_local| {
+        bits_per_s.map(|bits_per_s| RateLimit {
+            bytes_per_s: bits_per_s / 8,
+            exempts_local,
+        })
+    };
+    let up = rate(limits.up_bits_per_s, limits.from_profile.up);
+    let down = rate(limits.down_bits_per_s, limits.from_profile.down);
+    meter.set_rate(Direction::Up, up);
+    meter.set_rate(Direction::Down, down);
+}
+
+fn permits(config: &Config, specs: &Specs, stage: Stage, memory: Restraint) -> Permits {
+    let owners = config.carry_owners.clone();
+    let ring_bytes = share_for_buffers(config.limits.memory_bytes);
+    Permits {
+        lending: Lending {
+            carry: config.carry,
+            owners: owners.unwrap_or_else(|| specs.local_owners()),
+            restraint: stage.restraint().max(memory),
+            ..Lending::default()
+        },
+        accepts_connections: memory == Restraint::None,
+        programs_may_send: stage < Stage::Membership,
+        ring_bytes: if memory == Restraint::Shed {
+            ring_bytes / 4
+        } else {
+            ring_bytes
+        },
+    }
+}

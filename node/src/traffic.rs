@@ -1,0 +1,116 @@
+//! The traffic of a node: metered on the wire, and attributed to applications.
+//!
+//! Every substream, gateway socket and datagram passes the [`Meter`], which counts wire bytes and
+//! enforces the limits. Senders of payload also note in a [`Tally`] for whom they sent it; the
+//! node's loop folds these notes into the [`Activity`] that `status` reports.
+
+mod activity;
+mod stream;
+mod tally;
+mod transport;
+mod zones;
+
+use std::{
+    net::IpAddr,
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
+
+use libp2p::{Multiaddr, multiaddr::Protocol};
+use opus_swarm::meter::{Meter, Route, Transport, Zone};
+
+use self::zones::Zones;
+pub use self::{
+    activity::{Activity, AppBytes, AppTable},
+    tally::{Payload, Tally, Why},
+};
+pub(crate) use self::{
+    stream::{Counted, metered_socket},
+    transport::metered,
+};
+use crate::net::addr::ip_of;
+
+/// The meter and the accounts of one node. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub struct Traffic(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    meter: Meter,
+    zones: Zones,
+    /// All payload but frames, which the data plane notes under its own lock.
+    tally: Mutex<Tally>,
+    refuses_circuits: AtomicBool,
+    is_offline: AtomicBool,
+}
+
+impl Traffic {
+    /// The meter.
+    pub fn meter(&self) -> &Meter {
+        &self.0.meter
+    }
+
+    /// The route of a direct libp2p connection with `remote`.
+    pub fn route_of(&self, remote: &Multiaddr) -> Route {
+        let transport = if remote.iter().any(|part| part == Protocol::QuicV1) {
+            Transport::Quic
+        } else {
+            Transport::Yamux
+        };
+        let first = remote.iter().next();
+        let without_ip = if matches!(first, Some(Protocol::Memory(_))) {
+            Zone::Loopback
+        } else {
+            Zone::Remote
+        };
+        let by_ip = ip_of(remote).map(|ip| self.route_to(ip, transport));
+        by_ip.unwrap_or(Route {
+            zone: without_ip,
+            transport,
+            is_ipv6: true,
+        })
+    }
+
+    /// The route of a socket that exchanges bytes with `ip`.
+    pub fn route_to(&self, ip: IpAddr, transport: Transport) -> Route {
+        let ip = ip.to_canonical();
+        Route {
+            zone: self.0.zones.of(ip),
+            transport,
+            is_ipv6: ip.is_ipv6(),
+        }
+    }
+
+    /// Notes payload that was sent.
+    pub fn note(&self, payload: Payload) {
+        let tally = self.0.tally.lock();
+        tally.unwrap_or_else(PoisonError::into_inner).add(payload);
+    }
+
+    /// Takes the payload that was noted since the last call.
+    pub fn take_tally(&self) -> Tally {
+        let tally = self.0.tally.lock();
+        std::mem::take(&mut tally.unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Sets whether circuits that this node relays end with their next bytes.
+    pub fn refuse_circuits(&self, refuses: bool) {
+        self.0.refuses_circuits.store(refuses, Relaxed);
+    }
+
+    /// Sets whether the month's budget is used up: the node then dials loopback only.
+    pub fn set_offline(&self, is_offline: bool) {
+        self.0.is_offline.store(is_offline, Relaxed);
+    }
+
+    /// See [`Traffic::set_offline`].
+    pub fn is_offline(&self) -> bool {
+        self.0.is_offline.load(Relaxed)
+    }
+
+    fn refuses_circuits(&self) -> bool {
+        self.0.refuses_circuits.load(Relaxed)
+    }
+}

@@ -1,0 +1,259 @@
+//! Puts every substream of the direct transports behind the meter, where TCP and QUIC meet.
+//!
+//! libp2p's own protocols offer no hook for pacing, so a substream takes its priority from the
+//! protocol name that it writes during negotiation. Connections through a circuit are not wrapped
+//! again: the substream to their relay is metered.
+
+use std::{
+    io,
+    pin::Pin,
+    task::{Context, Poll, ready},
+};
+
+use futures::{AsyncRead, AsyncWrite};
+use libp2p::{
+    core::{
+        Transport,
+        muxing::{StreamMuxer, StreamMuxerBox, StreamMuxerEvent, StreamMuxerExt, SubstreamBox},
+    },
+    relay,
+};
+use opus_core::{Machine, NodeId};
+use opus_fetch::Fetch;
+use opus_swarm::{
+    frames,
+    meter::{Priority, Route},
+};
+
+use super::{Payload, Traffic, Why, stream::Metered};
+use crate::{net::Connections, tunnel};
+
+/// Longest write of `fetch` that is a request, and not a part of a program.
+const FETCH_REQUEST_MAX: usize = 512;
+
+/// Meters all connections of `transport`, which must not lead through circuits.
+pub(crate) fn metered(transport: Connections, traffic: Traffic) -> Connections {
+    let wrapped = transport.map(move |(peer, inner), endpoint| {
+        let route = traffic.route_of(endpoint.get_remote_address());
+        traffic.meter().count_handshake(route);
+        let muxer = Muxer {
+            inner,
+            traffic,
+            route,
+            peer: opus_swarm::node_id(&peer),
+        };
+        (peer, StreamMuxerBox::new(muxer))
+    });
+    wrapped.boxed()
+}
+
+struct Muxer {
+    inner: StreamMuxerBox,
+    traffic: Traffic,
+    route: Route,
+    peer: Option<NodeId>,
+}
+
+struct Substream {
+    inner: Metered<SubstreamBox>,
+    kind: Kind,
+    traffic: Traffic,
+    peer: Option<NodeId>,
+}
+
+/// What a substream carries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    /// Not known yet.
+    Negotiating {
+        is_inbound: bool,
+    },
+    Frames,
+    Tunnel,
+    Fetch,
+    /// A circuit that this node relays for two others.
+    Circuit,
+    Control,
+}
+
+impl Kind {
+    /// The kind of a substream after it has written `bytes` of multistream-select: messages of a
+    /// length byte and a line. The dialler writes its proposal, and the listener echoes it.
+    fn negotiate(mut bytes: &[u8], is_inbound: bool) -> Self {
+        while let Some((&length, rest)) = bytes.split_first() {
+            let Some((line, rest)) = rest.split_at_checked(length.into()) else {
+                return Self::Control;
+            };
+            match line {
+                b"/multistream/1.0.0\n" | b"na\n" => bytes = rest,
+                _ => return Self::of(line.trim_ascii_end(), is_inbound),
+            }
+        }
+        Self::Negotiating { is_inbound }
+    }
+
+    fn of(protocol: &[u8], is_inbound: bool) -> Self {
+        // A relay accepts `hop` from the source of a circuit, and opens `stop` to its destination.
+        let circuit = if is_inbound {
+            relay::HOP_PROTOCOL_NAME
+        } else {
+            relay::STOP_PROTOCOL_NAME
+        };
+        match str::from_utf8(protocol) {
+            Ok(frames::PROTOCOL | frames::STRIPE_PROTOCOL) => Self::Frames,
+            Ok(tunnel::PROTOCOL) => Self::Tunnel,
+            Ok(Fetch::PROTOCOL) => Self::Fetch,
+            Ok(name) if name == circuit.as_ref() => Self::Circuit,
+            Ok(_) | Err(_) => Self::Control,
+        }
+    }
+
+    fn read_priority(self) -> Priority {
+        match self {
+            Self::Frames | Self::Tunnel | Self::Fetch => Priority::Local,
+            Self::Circuit => Priority::Others,
+            Self::Negotiating { .. } | Self::Control => Priority::Control,
+        }
+    }
+
+    fn write_priority(self, bytes: usize) -> Priority {
+        match self {
+            // The frame channel has waited for the frames' own priority before it took them.
+            Self::Frames => Priority::Committed,
+            Self::Tunnel => Priority::Local,
+            Self::Fetch if bytes <= FETCH_REQUEST_MAX => Priority::Local,
+            Self::Fetch | Self::Circuit => Priority::Others,
+            Self::Negotiating { .. } | Self::Control => Priority::Control,
+        }
+    }
+}
+
+impl Muxer {
+    fn wrap(&self, stream: SubstreamBox, is_inbound: bool) -> Substream {
+        Substream {
+            inner: Metered::new(stream, &self.traffic, self.route, Priority::Control),
+            kind: Kind::Negotiating { is_inbound },
+            traffic: self.traffic.clone(),
+            peer: self.peer,
+        }
+    }
+}
+
+impl StreamMuxer for Muxer {
+    type Substream = Substream;
+    type Error = io::Error;
+
+    fn poll_inbound(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<Substream>> {
+        let stream = ready!(self.inner.poll_inbound_unpin(cx))?;
+        Poll::Ready(Ok(self.wrap(stream, true)))
+    }
+
+    fn poll_outbound(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<Substream>> {
+        let stream = ready!(self.inner.poll_outbound_unpin(cx))?;
+        Poll::Ready(Ok(self.wrap(stream, false)))
+    }
+
+    fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.inner.poll_close_unpin(cx)
+    }
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<StreamMuxerEvent>> {
+        self.inner.poll_unpin(cx)
+    }
+}
+
+impl AsyncRead for Substream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut [u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.inner).poll_read(cx, buf)
+    }
+}
+
+impl AsyncWrite for Substream {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        // Negotiation never waits for payload: its timeout would break the protocol's channel.
+        let (kind, priority) = match self.kind {
+            Kind::Negotiating { is_inbound } => {
+                (Kind::negotiate(buf, is_inbound), Priority::Control)
+            }
+            kind @ (Kind::Frames | Kind::Tunnel | Kind::Fetch | Kind::Circuit | Kind::Control) => {
+                (kind, kind.write_priority(buf.len()))
+            }
+        };
+        if kind == Kind::Circuit && self.traffic.refuses_circuits() {
+            return Poll::Ready(Err(io::ErrorKind::PermissionDenied.into()));
+        }
+        self.inner.writes = priority;
+        let written = ready!(Pin::new(&mut self.inner).poll_write(cx, buf))?;
+        if self.kind == Kind::Circuit {
+            self.traffic.note(Payload {
+                overlay: None,
+                why: Why::Circuit,
+                to: self.peer,
+                is_own: false,
+                bytes: written as u64,
+            });
+        }
+        self.kind = kind;
+        self.inner.reads = kind.read_priority();
+        Poll::Ready(Ok(written))
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_flush(cx)
+    }
+
+    fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_close(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn messages(lines: &[&str]) -> Vec<u8> {
+        let message = |line: &&str| {
+            let length = u8::try_from(line.len() + 1).unwrap();
+            [&[length], line.as_bytes(), b"\n"].concat()
+        };
+        lines.iter().flat_map(message).collect()
+    }
+
+    #[test]
+    fn negotiation_reveals_the_kind() {
+        const HEADER: &str = "/multistream/1.0.0";
+        const HOP: &str = "/libp2p/circuit/relay/0.2.0/hop";
+        const STOP: &str = "/libp2p/circuit/relay/0.2.0/stop";
+        let undecided = Kind::Negotiating { is_inbound: true };
+        let cases: [(&[&str], bool, Kind); 7] = [
+            (&[HEADER, "na"], true, undecided),
+            (
+                &[HEADER, "/opus/frames/1", "/opus/tunnel/1"],
+                false,
+                Kind::Frames,
+            ),
+            (&["/opus/fetch/1"], true, Kind::Fetch),
+            (&[HOP], true, Kind::Circuit),
+            (&[HEADER, STOP], false, Kind::Circuit),
+            // This node's own circuits, through another relay.
+            (&[HEADER, HOP], false, Kind::Control),
+            (&[STOP], true, Kind::Control),
+        ];
+        for (lines, is_inbound, kind) in cases {
+            let negotiated = Kind::negotiate(&messages(lines), is_inbound);
+            assert_eq!(negotiated, kind, "{lines:?}");
+        }
+        assert_eq!(Kind::negotiate(&[200, 1, 2], true), Kind::Control);
+    }
+}
