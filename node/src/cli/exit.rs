@@ -3,7 +3,7 @@
 use std::{fmt, io, process::ExitCode};
 
 use opus_ipc::{
-    Code, Fault,
+    Code, Fault, Method,
     client::{CallError, ConnectError},
 };
 
@@ -100,10 +100,14 @@ impl From<Fault> for Failure {
             | Code::Unavailable
             | Code::Internal => Exit::Failed,
         };
+        // After an upgrade, the running node is older than this command.
+        let is_named = |method: &Method| fault.msg.contains(&format!("{:?}", method.name()));
+        let is_older = fault.code == Code::Unsupported && Method::ALL.iter().any(is_named);
+        let upgrade = is_older.then(|| "restart the node; it runs an older version".to_owned());
         Self {
             exit,
             message: fault.to_string(),
-            help: fault.help,
+            help: upgrade.or(fault.help),
         }
     }
 }

@@ -43,7 +43,7 @@ pub(super) struct InviteArgs {
     /// Propose a setting: site, carry, limits.* or apps.run=relay; may be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     propose: Vec<Proposal>,
-    /// Use this address instead of those that the node knows; up to three
+    /// Use this address instead of the node's own choice; up to three
     #[arg(long, value_name = "MULTIADDR")]
     address: Vec<Multiaddr>,
 }
@@ -127,7 +127,7 @@ pub(super) fn join(global: &Global, args: &JoinArgs) -> Result<Exit, Failure> {
     run::run(global, &args.run)
 }
 
-/// Parses `code`, shows its proposals, and removes those that the user does not accept.
+/// Parses `code`, shows its proposals, and keeps only the accepted ones.
 ///
 /// Errors: the code is invalid (exit 2).
 pub(super) fn accept(code: &str, yes: bool) -> Result<Invite, Failure> {
@@ -198,7 +198,7 @@ fn access(config: &ConfigView, with_key: bool) -> Result<Access, Failure> {
     }
 }
 
-/// Reports what the inviter must know before passing the code on.
+/// Reports whether the code is secret, and where it works.
 fn explain(invite: &Invite) {
     match invite.access {
         Access::Open => {}

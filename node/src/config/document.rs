@@ -124,6 +124,7 @@ fn explain(message: &str, line: &str) -> String {
     let shown: String = shown.filter(|letter| !letter.is_control()).collect();
     let remedy = match line.split_once('=') {
         _ if line.contains('\0') => "; save the file as UTF-8".to_owned(),
+        _ if line.starts_with("```") => "; remove this line of Markdown".to_owned(),
         _ if line.starts_with([';', '/']) => "; comments begin with #".to_owned(),
         None if !line.is_empty() && !line.starts_with(['[', ']', '"', '\'']) => {
             "; a setting has the form key = value".to_owned()

@@ -449,7 +449,8 @@ fn key_hint(name: &str) -> String {
     }
     let names = || KEYS.iter().map(|key| key.name);
     let last = |name: &str| name.rsplit('.').next().map(str::to_owned);
-    hint(nearest(name, names()).or_else(|| names().find(|known| last(known) == last(name))))
+    let in_other_table = names().find(|known| last(known) == last(name));
+    hint(in_other_table.or_else(|| nearest(name, names())))
 }
 
 fn hint(nearest: Option<&str>) -> String {

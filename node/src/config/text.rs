@@ -39,7 +39,13 @@ pub(crate) fn is_quote(letter: char) -> bool {
 
 /// A value with plain spaces, and without invisible characters and surrounding space.
 pub(super) fn plain(text: &str) -> String {
-    let visible = text.chars().filter(|&letter| !is_invisible(letter));
+    // Joiners are part of the spelling in Persian, in Indic scripts and in emoji.
+    let is_joiner = |letter| matches!(letter, '\u{200c}' | '\u{200d}');
+    let has_script =
+        text.contains(|it: char| !it.is_ascii() && !it.is_whitespace() && !is_invisible(it));
+    let visible = text
+        .chars()
+        .filter(|&it| !is_invisible(it) || (has_script && is_joiner(it)));
     let spaced = visible.map(|letter| if letter.is_whitespace() { ' ' } else { letter });
     spaced.collect::<String>().trim().to_owned()
 }

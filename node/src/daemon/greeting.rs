@@ -64,10 +64,13 @@ fn limits(config: &Config) -> String {
     if traffic.is_empty() {
         return format!("{head}, no limit on traffic");
     }
-    let exemption = if limits.from_profile == ProfileLimits::default() {
-        ""
-    } else {
-        " (defaults exempt the local network)"
+    let ProfileLimits { up, down, month } = limits.from_profile;
+    let exempt = [(up, "up"), (down, "down"), (month, "month")].into_iter();
+    let exempt: Vec<&str> = exempt.filter_map(|(is, name)| is.then_some(name)).collect();
+    let exemption = match exempt.len() {
+        0 => String::new(),
+        all if all == traffic.len() => " (local network exempt)".to_owned(),
+        _ => format!(" (local network exempt from {})", exempt.join(" and ")),
     };
     format!("{head}, {}{exemption}", traffic.join(", "))
 }

@@ -15,9 +15,8 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use tracing::Level;
 use tracing_subscriber::{
-    EnvFilter, Layer, Registry,
-    filter::dynamic_filter_fn,
-    fmt::{self, format::Writer, time::FormatTime},
+    EnvFilter, Registry,
+    fmt::{self, format::Writer, time::FormatTime, writer::MakeWriterExt},
     layer::SubscriberExt,
     reload,
     util::SubscriberInitExt,
@@ -73,18 +72,17 @@ impl LogControl for FilterHandle {
 pub fn start_log(log: &Log) -> Result<FilterHandle, String> {
     set_log_format(log.format);
     let (filter, handle) = reload::Layer::new(parse(&log.filter)?);
-    // Both layers see all spans, so that either can take over.
+    // Both layers format each event, and one writes it. Per-layer filters would hide the maximum
+    // level, which keeps disabled events cheap on the data path.
     let text = fmt::layer()
-        .with_writer(io::stderr)
+        .with_writer(io::stderr.with_filter(|_| !is_json()))
         .log_internal_errors(false)
         .with_ansi(has_colours())
-        .with_target(false)
-        .with_filter(dynamic_filter_fn(|it, _| it.is_span() || !is_json()));
+        .with_target(false);
     let json = fmt::layer()
-        .with_writer(io::stderr)
+        .with_writer(io::stderr.with_filter(|_| is_json()))
         .log_internal_errors(false)
-        .json()
-        .with_filter(dynamic_filter_fn(|it, _| it.is_span() || is_json()));
+        .json();
     let registry = tracing_subscriber::registry().with(filter);
     let started = registry.with(text).with(json).try_init();
     started.map_err(|error| error.to_string())?;

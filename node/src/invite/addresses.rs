@@ -1,4 +1,4 @@
-//! Chooses the addresses of an invitation: those that a stranger most likely can dial.
+//! Chooses the addresses of an invitation, by how likely a stranger can dial them.
 
 use std::net::IpAddr;
 
@@ -9,13 +9,13 @@ use crate::net::addr::{Reach, ip_of, is_relayed, peer_of, reach_of};
 
 /// Chooses up to three addresses, the best first.
 ///
-/// `own`: the node's addresses, those that strangers have dialled first. `bootstrap`: the addresses
+/// `own`: the node's addresses, with the proven ones first. `bootstrap`: the addresses
 /// by which it joined. `reach`: as in `status`. One host gets at most two places, for TCP and QUIC,
 /// so that the third survives its failure.
 pub fn choose(own: &[Multiaddr], bootstrap: &[Multiaddr], reach: &str) -> Vec<Multiaddr> {
     let own = own.iter().map(|address| (address, true));
     let all = own.chain(bootstrap.iter().map(|address| (address, false)));
-    let mut ranked: Vec<(u8, &Multiaddr)> = all
+    let ranked: Vec<(u8, &Multiaddr)> = all
         .filter_map(|(address, is_own)| Some((rank(address, is_own, reach)?, address)))
         .collect();
     // TCP first: if a code has room for one address, that one passes most firewalls.
@@ -26,10 +26,9 @@ pub fn choose(own: &[Multiaddr], bootstrap: &[Multiaddr], reach: &str) -> Vec<Mu
     };
     let mut sorted = ranked.clone();
     sorted.sort_by_key(|&(rank, address)| (rank, position(address), is_udp(address)));
-    ranked = sorted;
-    let best = ranked.first().and_then(|(_, address)| reach_of(address));
+    let best = sorted.first().and_then(|(_, address)| reach_of(address));
     let mut chosen: Vec<Multiaddr> = Vec::new();
-    for (_, address) in ranked {
+    for (_, address) in sorted {
         let is_useful = match reach_of(address) {
             Some(Reach::Loopback) => best == Some(Reach::Loopback),
             Some(Reach::Private) => reach != "yes" || best == Some(Reach::Private),

@@ -8,7 +8,7 @@
 //! | 1 + n (+ 32) | each address. Bit 7 of the length: a node id follows, else the last one holds |
 //! | 1 | number of proposals |
 //! | 2 + n | each proposal: key, length, value |
-//! | any | zeros, up to the shortest length |
+//! | any | padding, up to the shortest length |
 //! | 5 | checksum: BLAKE3 of the bytes before it |
 
 use std::str::FromStr;
@@ -140,7 +140,10 @@ impl FromStr for Invite {
 
 /// Pads `content`, and adds the checksum and the prefix.
 pub(super) fn seal(mut content: Vec<u8>) -> String {
-    content.resize(content.len().max(BYTES_MIN - CHECKSUM_BYTES), 0);
+    // Zeros would become a run of equal letters, which people miscount.
+    let missing = (BYTES_MIN - CHECKSUM_BYTES).saturating_sub(content.len());
+    let padding = blake3::hash(&content);
+    content.extend(padding.as_bytes().iter().cycle().take(missing));
     content.extend(checksum(&content));
     format!("{PREFIX}{}", BASE32_NOPAD.encode(&content).to_lowercase())
 }
@@ -188,8 +191,7 @@ fn decode(mut fields: Fields<'_>) -> Option<Invite> {
         }
         proposals.push(proposal);
     }
-    let is_complete =
-        (1..=ADDRESSES_MAX).contains(&addresses.len()) && fields.0.iter().all(|&byte| byte == 0);
+    let is_complete = (1..=ADDRESSES_MAX).contains(&addresses.len());
     is_complete.then_some(Invite {
         network,
         addresses,

@@ -68,6 +68,13 @@ fn saved_variants_have_the_same_result() {
 }
 
 #[test]
+fn site_keeps_the_joiners_of_its_script() {
+    let site = |text: &str| load(format!("site = \"{text}\"")).unwrap().0.site.unwrap();
+    assert_eq!(site("کتاب\u{200c}خانه"), "کتاب\u{200c}خانه");
+    assert_eq!(site("lab\u{200d}"), "lab");
+}
+
+#[test]
 fn errors_name_file_line_and_cause() {
     for (text, line, cause) in [
         ("\r\r[limits]\rup = 10 Mbit/s", 4, "put text in quotes"),
@@ -77,6 +84,7 @@ fn errors_name_file_line_and_cause() {
         ("mdns = true\nMDNS = false", 2, "line 1 sets this key too"),
         ("deny = [\n\"11.0.0.1\",\n\"bob\",\n]", 3, "\"bob\""),
         ("[limits]\ncarry = \"own\"", 2, "move the line above"),
+        ("up = \"1 Mbit/s\"", 1, "did you mean limits.up?"),
         ("mdns: true", 1, "key = value"),
         ("\n\nlisten = []", 3, "at least one address"),
         ("log.filter = \"inof\"", 1, "not a log level"),
