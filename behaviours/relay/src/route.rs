@@ -57,6 +57,8 @@ pub(crate) struct Route {
     newest: u64,
     /// At the source: the epoch that frames follow.
     followed: Option<u64>,
+    /// Whether this node has resigned from all known plans.
+    resigned: bool,
     /// What may be forwarded a second.
     bucket: Bucket,
     /// Frames that can still be sent again.
@@ -86,6 +88,7 @@ impl Route {
             parts: Vec::new(),
             newest: 0,
             followed: None,
+            resigned: false,
             bucket: Bucket::new(1, 1),
             kept: Backup::default(),
             answers: Answers::default(),
@@ -132,6 +135,7 @@ impl Route {
             }
         }
         self.newest = epoch;
+        self.resigned = false;
         self.parts.push(part);
         if self.parts.len() > PARTS_MAX {
             self.drop_part(ctx, 0);
@@ -157,6 +161,7 @@ impl Route {
 
     /// No frame goes on by the known plans, neither as a first copy nor as a retransmission.
     pub(crate) fn stop_relaying(&mut self, ctx: &mut Ctx<'_>) {
+        self.resigned = true;
         self.parts.iter_mut().for_each(Part::stop_relaying);
         self.kept.clear(ctx);
     }
@@ -182,9 +187,18 @@ impl Route {
     /// Whether a frame goes on by a plan: one that is known here, or one sent by a neighbour that
     /// the plans name. What came over the tree under an unknown plan goes on over the tree.
     pub(crate) fn is_for(&self, copy: &FrameCopy<'_>) -> bool {
-        let knows = |part: &Part| low(part.epoch) == copy.epoch;
-        copy.epoch != 0
-            && (self.parts.iter().any(knows) || copy.from.is_some_and(|from| self.is_before(from)))
+        let is_planned = self.knows(copy.epoch) || copy.from.is_some_and(|it| self.is_before(it));
+        copy.epoch != 0 && is_planned && !self.is_left_out(copy)
+    }
+
+    /// Whether a frame follows a plan that was made without this node after it resigned. It came
+    /// over the tree then, and its sender would take an answer for an offence.
+    fn is_left_out(&self, copy: &FrameCopy<'_>) -> bool {
+        self.resigned && !self.knows(copy.epoch)
+    }
+
+    fn knows(&self, epoch: u16) -> bool {
+        self.parts.iter().any(|part| low(part.epoch) == epoch)
     }
 
     /// Whether `peer` may send frames of the flow.

@@ -104,7 +104,11 @@ impl Overlay {
                 (may || !is_planned).then_some(may)
             }
             Kind::Digest => Some(self.is_downstream(now, stream, peer)),
-            Kind::Ack | Kind::Cannot | Kind::Nack => route.map(|route| route.is_after(peer)),
+            Kind::Ack | Kind::Cannot | Kind::Nack => {
+                // A child that the newest plan leaves out still answers by its last part.
+                let may = route?.is_after(peer);
+                (may || !self.children.contains(&peer)).then_some(may)
+            }
             Kind::Parity => None,
         }
     }

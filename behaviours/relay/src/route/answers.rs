@@ -111,7 +111,8 @@ impl Answers {
 impl Route {
     /// Acknowledges a copy, at once or with others, if whoever sent it awaits that.
     pub(crate) fn acknowledge(&mut self, ctx: &mut Ctx<'_>, copy: &FrameCopy<'_>) {
-        let Some(from) = copy.from.filter(|&from| self.is_awaited_by(from)) else {
+        let is_awaited = |&from: &PeerIndex| self.is_awaited_by(from) && !self.is_left_out(copy);
+        let Some(from) = copy.from.filter(is_awaited) else {
             return;
         };
         let patient = is_patient(&copy.item.frame);
