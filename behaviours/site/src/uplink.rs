@@ -187,7 +187,7 @@ impl Site {
         let exempt = children - count(self.metered_children(membership));
         let mut cap = allotted.cap.saturating_add(exempt);
         if !self.has_firm_rate(overlay) {
-            cap = cap.saturating_add(membership.share.root.extra_slots());
+            cap = cap.max(membership.share.root.cap_min);
         }
         cap = cap.min(membership.share.ceiling.unwrap_or(u8::MAX));
         if !feeds && self.lending.restraint == Restraint::NoNewWork {

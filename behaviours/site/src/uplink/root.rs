@@ -11,13 +11,13 @@
 //! The presumption fails where members cannot reach each other. The root then takes members without
 //! a parent as its own children, and lowers the presumed rate when it is full.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use opus_core::{NodeId, OverlayId, Time};
 use opus_overlay::Rate;
 
 use super::{Uplink, divide, gauge::Gauge};
-use crate::{command::Event, machine::Site, spec::AppRef};
+use crate::{command::Event, machine::Site, roster::Member, spec::AppRef};
 
 /// Lowest announced rate, bytes per second. Changes below it are not worth a message.
 const RATE_MIN: u64 = 1_000;
@@ -29,6 +29,8 @@ const MEMBERS_FEW: usize = 256;
 const LOWER_EVERY: Duration = Duration::from_secs(2);
 /// While none does, one such step is undone in this time.
 const RAISE_EVERY: Duration = Duration::from_secs(300);
+/// A member without a parent that has been silent for so long is probably gone.
+const SILENT: Duration = Duration::from_secs(20);
 /// Steps from [`PRESUMED_MAX`] to [`RATE_MIN`].
 const STEPS_MAX: u32 = 7;
 
@@ -52,18 +54,11 @@ pub struct Shortage {
 pub(super) struct Presumption {
     /// The measured rate, without small changes.
     steady: u64,
-    /// Members that found no parent, and have an extra slot at the root; at most `Config::cap`.
-    granted: BTreeSet<NodeId>,
+    /// Children that the root accepts whatever the presumed rate, since they found no other parent.
+    pub(super) cap_min: u8,
     /// How often the presumed rate was quartered, and when that last changed.
     steps: u32,
     stepped: Time,
-}
-
-impl Presumption {
-    /// Children that the root accepts beyond its capacity at a presumed rate.
-    pub(super) fn extra_slots(&self) -> u8 {
-        super::count(self.granted.len())
-    }
 }
 
 impl Site {
@@ -159,19 +154,17 @@ impl Site {
         let membership = self.membership(overlay);
         let is_full = membership.share.cap(cap) == cap;
         let (roster, state) = (&membership.roster, &mut membership.share.root);
-        let children = &membership.edges.children;
-        let orphans = roster.iter().filter(|(_, member)| member.lacks_parent(now));
-        let orphans: BTreeSet<NodeId> = orphans.map(|(id, _)| id).collect();
-        (state.granted).retain(|id| orphans.contains(id) || children.contains(id));
+        let waits = |member: &Member| member.lacks_parent(now) && now.since(member.heard) < SILENT;
+        let orphans = roster.iter().filter(|(_, member)| waits(member)).count();
+        let needed = super::count(membership.edges.children.len() + orphans);
         let waited = now.since(state.stepped);
-        if orphans.is_empty() || is_firm {
+        if orphans == 0 || is_firm {
+            state.cap_min = state.cap_min.min(needed);
             if state.steps > 0 && waited >= RAISE_EVERY {
                 (state.steps, state.stepped) = (state.steps - 1, now);
             }
         } else if !is_full {
-            let room = usize::from(cap).saturating_sub(state.granted.len());
-            let waiting: Vec<NodeId> = orphans.difference(&state.granted).copied().collect();
-            state.granted.extend(waiting.into_iter().take(room));
+            state.cap_min = needed;
         } else if waited >= LOWER_EVERY {
             (state.steps, state.stepped) = (STEPS_MAX.min(state.steps + 1), now);
         }
