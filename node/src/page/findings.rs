@@ -70,6 +70,13 @@ fn title(name: &str) -> &str {
         "ledger" => "record of earnings",
         "sandbox" => "isolation of hosted programs",
         "state" => "stored data",
+        "month" => "monthly limit",
+        "limits" => "connection limits and load",
+        "capacity" => "upload capacity for applications",
+        "identity" => "identity file",
+        "unique" => "one node for this identity",
+        "specs" => "stored applications",
+        "service" => "memory that systemd allows",
         other => other,
     }
 }
