@@ -22,7 +22,7 @@ use tokio::{
 
 use super::bench::{Bench, Node, TCP, ask, code, ends, errors, eventually, noise};
 
-async fn deploy(bench: &Bench, name: &str) {
+pub(crate) async fn deploy(bench: &Bench, name: &str) {
     let spec = format!("name = \"{name}\"\nkind = \"service\"\nversion = 1\n");
     fs::write(bench.path("app.toml"), spec).unwrap();
     if !bench.path("owner.key").exists() {
@@ -35,7 +35,7 @@ async fn deploy(bench: &Bench, name: &str) {
 }
 
 /// A replica that listens on `port`, or says so.
-async fn replica(node: &Node, app: &str, port: u16) -> (Client, Attachment) {
+pub(crate) async fn replica(node: &Node, app: &str, port: u16) -> (Client, Attachment) {
     let program = Client::connect(std::slice::from_ref(&node.socket), "replica")
         .await
         .unwrap();

@@ -82,6 +82,26 @@ fn children_miss_no_frame_when_their_parent_stops_carrying() {
     passes("carry-changed");
 }
 
+#[test]
+fn upload_limit_holds_over_tcp() {
+    passes("up-tcp");
+}
+
+#[test]
+fn upload_limit_holds_over_quic() {
+    passes("up-quic");
+}
+
+#[test]
+fn download_limit_holds_over_quic() {
+    passes("down-quic");
+}
+
+#[test]
+fn month_is_never_exceeded_and_survives_a_crash() {
+    passes("month");
+}
+
 /// Processes that have `text` in their command line.
 fn processes(text: &str) -> usize {
     let processes = fs::read_dir("/proc").unwrap();

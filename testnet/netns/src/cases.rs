@@ -7,6 +7,7 @@ use crate::Bed;
 mod cost;
 mod frames;
 mod lending;
+mod limits;
 mod network;
 mod reach;
 mod recovery;
@@ -111,6 +112,19 @@ cases! {
 
     "idle", 1, cost::idle,
         "in 100 s, an idle node at home uses 1 s of a core, and sends and receives 100 kB";
+
+    "up-tcp", 16, limits::up_tcp,
+        "`limits.up` holds on the wire over TCP, and 70 % of it carries a file";
+    "up-quic", 16, limits::up_quic,
+        "the same over QUIC";
+    "up-lossy", 20, limits::up_lossy,
+        "`limits.up` holds over QUIC on a line that loses 5 % of all packets";
+    "down-tcp", 16, limits::down_tcp,
+        "`limits.down` holds on the wire over TCP, and 70 % of it carries a file";
+    "down-quic", 16, limits::down_quic,
+        "the same over QUIC";
+    "month", 30, limits::month,
+        "`limits.month` is never exceeded and survives a crash; the node returns when it is raised";
 
     "weak-relays", 30, lending::weak_relays,
         "16 of 20 sinks may send a tenth of the stream; each receives 99 % of its frames";
