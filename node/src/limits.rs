@@ -249,8 +249,16 @@ impl Limiter {
     }
 }
 
-/// Puts `limits.up` and `limits.down` in force.
-pub fn set_rates(meter: &Meter, limits: &Limits) {
+/// Bytes that a peer may send ahead on one substream; `None` without a limit. A sender can exceed a
+/// limit by this much, so it is a quarter of a second of `limits.down`, and 1 % of `limits.month`.
+pub fn receive_window(limits: &Limits) -> Option<u64> {
+    let down = limits.down_bits_per_s.map(|bits| bits / 8 / 4);
+    down.into_iter()
+        .chain(limits.month_bytes.map(|bytes| bytes / 100))
+        .min()
+}
+
+fn set_rates(meter: &Meter, limits: &Limits) {
     let rate = |bits_per_s: Option<u64>, exempts_local| {
         bits_per_s.map(|bits_per_s| RateLimit {
             bytes_per_s: bits_per_s / 8,

@@ -1,7 +1,7 @@
 //! What runs an application's own program at a node: WebAssembly, and the small world it sees.
 //!
 //! A node starts `opus-apphost` for each application that brought a program, as it starts any
-//! component: as a process of its own, behind all its walls (`docs/operations.md`, "Components").
+//! component: as a process of its own, behind all its walls (`docs/components.md`).
 //! In here is a second wall. The program has its own memory and nothing else; whatever it wants it
 //! asks of the module `opus`, six functions ([`guest`]): to hear and say frames and answers, to
 //! keep a state, to write to its log. A program that computes for too long without a word is ended.

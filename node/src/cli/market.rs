@@ -183,6 +183,16 @@ fn explain(to: &mut dyn Write, view: &WhyView) -> io::Result<()> {
         "{} slots for users here, who could use {:.1}",
         view.slots, view.demand
     )?;
+    if let Some(failing) = &view.failing {
+        let (count, cause) = (failing.count, &failing.cause);
+        writeln!(
+            to,
+            "its program keeps failing on this node ({count} times in a row): {cause}"
+        )?;
+        if let Some(line) = &failing.last_line {
+            writeln!(to, "  last line of output: {line}")?;
+        }
+    }
     for line in &view.placed {
         writeln!(to, "  {}", sentence(line))?;
     }

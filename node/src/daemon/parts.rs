@@ -42,7 +42,7 @@ pub(super) fn build(
     options.listen.clone_from(&reserved.addresses);
     options.known = anchors.to_vec();
     let guard = Guard::new(policy(config), &config.bootstrap).with_lists(options.lists.clone());
-    limits::set_rates(guard.traffic().meter(), &config.limits);
+    guard.limit_window(limits::receive_window(&config.limits));
     let (connections, relay_client) =
         transport::real(&keypair, psk, config.relay_client, guard.clone())?;
     let line = config.ping_port.and_then(|port| open_line(config, port));
@@ -84,18 +84,14 @@ pub(super) fn build(
     Ok(started)
 }
 
-/// Passes each change of the network options and of the offer to the running node. Never ends.
+/// Passes each change of the network options to the running node. Never ends.
 pub(super) async fn follow(settings: &Settings, handle: &Handle) {
     let mut changes = settings.watch();
     // A reload during the start would otherwise be missed.
     changes.mark_changed();
     while changes.changed().await.is_ok() {
-        let config = changes.borrow_and_update().clone();
-        let (options, offer) = (net_options(&config), config.market);
-        handle.order(move |core| {
-            core.reconfigure(options);
-            core.set_offer(offer);
-        });
+        let options = net_options(&changes.borrow_and_update());
+        handle.order(move |core| core.reconfigure(options));
     }
 }
 

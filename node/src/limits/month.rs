@@ -63,7 +63,7 @@ impl Stage {
     /// The bytes used when this stage begins. The last two stages leave room for bytes that are
     /// already in flight, which under a small limit is more than 1 %.
     pub(super) fn begins(self, limit: u64) -> u64 {
-        let in_flight = IN_FLIGHT_BYTES.min(limit / 10);
+        let in_flight = IN_FLIGHT_BYTES.min(limit / 20);
         let reserve = match self {
             Self::Open => limit,
             Self::NoNewWork => limit / 10,
@@ -220,7 +220,7 @@ mod tests {
         assert_eq!(stage(95 * percent), Stage::Shed);
         assert_eq!(stage(99 * percent), Stage::Membership);
         assert_eq!(stage(100 * percent - 1), Stage::Offline);
-        assert_eq!(Stage::of(9_000_000, 10_000_000), Stage::Membership);
+        assert_eq!(Stage::of(9_500_000, 10_000_000), Stage::Membership);
     }
 
     #[test]

@@ -27,7 +27,7 @@ use libp2p::{
     pnet::{PnetConfig, PreSharedKey},
     quic, relay, tcp, yamux,
 };
-use opus_swarm::meter::{Direction, RateLimit, Zone};
+use opus_swarm::meter::Zone;
 
 use super::{
     addr::{Policy, ip_of, peer_of, without_peer},
@@ -75,6 +75,8 @@ struct Rules {
     /// Addresses from the configuration, without their final peer.
     written: Vec<Multiaddr>,
     lists: Arc<Lists>,
+    /// See [`Guard::limit_window`].
+    window: Option<u64>,
 }
 
 impl Guard {
@@ -84,6 +86,7 @@ impl Guard {
             policy,
             written: dialled_for(written),
             lists: Arc::default(),
+            window: None,
         };
         Self {
             rules: Arc::new(Mutex::new(rules)),
@@ -103,6 +106,12 @@ impl Guard {
         let mut rules = self.rules();
         rules.written = dialled_for(written);
         rules.lists = Arc::new(lists);
+    }
+
+    /// Limits the bytes that a peer may send ahead on a substream over QUIC. It applies to the
+    /// transports that are built afterwards: libp2p cannot change the windows of a running one.
+    pub fn limit_window(&self, bytes: Option<u64>) {
+        self.rules().window = bytes;
     }
 
     /// The operator's lists.
@@ -199,7 +208,6 @@ pub enum TransportFailure {
 
 /// TCP, QUIC, DNS and, if `relayed`, the circuit relay client, for the given identity.
 ///
-/// QUIC's windows follow the download limit that the guard's meter has now.
 /// With a private network key TCP is closed to others, and QUIC, which cannot use one, is off.
 /// DNS that cannot be set up (no resolver configured) is left out with a warning: a node that is
 /// told IP addresses works without.
@@ -210,7 +218,7 @@ pub fn real(
     guard: Guard,
 ) -> Result<(Connections, Option<relay::client::Behaviour>), TransportFailure> {
     let guarded = || {
-        let direct = direct(keypair, psk, guard.traffic.meter().rate(Direction::Down))?;
+        let direct = direct(keypair, psk, guard.rules().window)?;
         let inner = metered(
             TransportTimeout::new(direct, CONNECT_MAX).boxed(),
             guard.traffic.clone(),
@@ -244,13 +252,13 @@ pub fn real(
 fn direct(
     keypair: &identity::Keypair,
     psk: Option<PreSharedKey>,
-    down: Option<RateLimit>,
+    window: Option<u64>,
 ) -> Result<Connections, TransportFailure> {
     let tcp = tcp::tokio::Transport::new(tcp::Config::default().nodelay(true));
     let Some(key) = psk else {
         let mut config = quic::Config::new(keypair);
         config.max_concurrent_stream_limit = QUIC_STREAMS_MAX;
-        (config.max_stream_data, config.max_connection_data) = quic_windows(down);
+        (config.max_stream_data, config.max_connection_data) = quic_windows(window);
         let quic = quic::tokio::Transport::new(config)
             .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)));
         let both = secure(tcp, keypair)?.or_transport(quic);
@@ -263,14 +271,11 @@ fn direct(
     )
 }
 
-/// Receive windows of a substream and of a connection. A sender can exceed the download limit by
-/// one window, so under a limit a substream's holds a quarter of a second. The connection's is so
-/// much larger that paced substreams cannot block the control messages.
-fn quic_windows(down: Option<RateLimit>) -> (u32, u32) {
-    let Some(limit) = down else {
-        return QUIC_WINDOWS;
-    };
-    let stream = u32::try_from(limit.bytes_per_s / 4).unwrap_or(u32::MAX);
+/// Receive windows of a substream and of a connection. The connection's is so much larger that
+/// paced substreams cannot block the control messages.
+fn quic_windows(limit: Option<u64>) -> (u32, u32) {
+    let stream = limit.and_then(|bytes| u32::try_from(bytes).ok());
+    let stream = stream.unwrap_or(u32::MAX);
     let stream = stream.clamp(QUIC_WINDOW_MIN, QUIC_WINDOWS.0);
     (stream, (12 * stream).min(QUIC_WINDOWS.1))
 }

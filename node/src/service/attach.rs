@@ -106,6 +106,11 @@ impl Inner {
                 if ports.is_empty() {
                     ports.clone_from(&inner);
                 }
+                // Under an owner's limit it listens on loopback, which no client can reach.
+                let runner = self.facts.runner.as_ref();
+                if runner.is_some_and(|runner| runner.is_behind_gateways(overlay)) {
+                    ports.clear();
+                }
             }
             let inner = inner.iter().filter(|port| !port.udp).map(|port| port.port);
             let inner: Vec<u16> = inner.collect();

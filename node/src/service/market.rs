@@ -92,15 +92,22 @@ impl Inner {
             let (terms, _) = core.terms_of(overlay, &row.app.spec);
             let target = row.app.spec.sla.reliability;
             let paths = paths(core, overlay, target);
-            Ok::<_, Fault>((terms, paths, core.ask_offers(overlay)))
+            Ok::<_, Fault>((overlay, terms, paths, core.ask_offers(overlay)))
         });
-        let (terms, paths, answer) = asked.await??;
+        let (overlay, terms, paths, answer) = asked.await??;
         let offers = heard(answer).await?;
         let named = self
             .handle
             .ask(move |core| explained(core, &terms, &offers));
+        let runner = self.facts.runner.as_ref();
+        let failing = runner.and_then(|runner| runner.failing(overlay));
         Ok(WhyView {
             paths,
+            failing: failing.map(|it| opus_ipc::message::Failing {
+                count: it.count,
+                cause: it.cause,
+                last_line: it.last_line,
+            }),
             ..named.await?
         })
     }
