@@ -114,7 +114,7 @@ fn is_address(word: &str) -> bool {
     let is_multiaddress = word.contains('/') && word.split('/').any(|it| PROTOCOLS.contains(&it));
     let has_ipv4 = (word.split(|c: char| !c.is_ascii_digit() && c != '.'))
         .any(|part| part.trim_matches('.').parse::<Ipv4Addr>().is_ok());
-    let has_ipv6 = (word.split(['[', ']', '/', '%']))
+    let has_ipv6 = (word.split(|c: char| !c.is_ascii() || "[]/%".contains(c)))
         .any(|part| part.trim_end_matches('.').parse::<Ipv6Addr>().is_ok());
     let has_port = word.rsplit_once(':').is_some_and(|(host, port)| {
         let is_host = host.contains('.') && host.contains(char::is_alphabetic);
