@@ -123,7 +123,7 @@ struct App {
 }
 
 impl Runner {
-    /// A runner that runs nothing yet. It follows `apps.*`, `market.*` and the limits in `settings`.
+    /// A runner that runs nothing yet. It follows `apps.*`, `market.*` and the limits.
     pub fn new(handle: Handle, settings: Settings, dir: StateDir) -> Self {
         // A component has another working directory than the node.
         let root = std::path::absolute(dir.path());

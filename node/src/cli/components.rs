@@ -45,8 +45,8 @@ pub(super) struct ComponentArgs {
     #[arg(long)]
     probe: bool,
     /// The program
-    #[arg(long, required_unless_present = "probe", default_value = "")]
-    program: PathBuf,
+    #[arg(long, required_unless_present = "probe")]
+    program: Option<PathBuf>,
     /// Its digest
     #[arg(long, default_value = "")]
     digest: String,
@@ -85,7 +85,7 @@ pub(super) fn component(args: &ComponentArgs, output: &mut Output) -> Result<Exi
     }
     let digest = approved::digest(&args.digest);
     let launch = Launch {
-        program: args.program.clone(),
+        program: args.program.clone().unwrap_or_default(),
         digest: digest.ok_or_else(|| Failure::usage("--digest must be one"))?,
         read: args.read.clone(),
         args: args.args.clone(),

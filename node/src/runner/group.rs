@@ -1,8 +1,8 @@
 //! The kernel's group of a component (cgroup v2): a share of the processor, memory, threads.
 //!
-//! A node has groups only if systemd delegates them (`Delegate=yes`). It must then run in a subgroup
-//! called `node`. In its own unit the node moves there itself, since `DelegateSubgroup=node` needs
-//! systemd 254. Without groups, resource limits and a low priority apply.
+//! A node has groups only if systemd delegates them (`Delegate=yes`). It must then run in a
+//! subgroup called `node`. In its own unit the node moves there itself, since `DelegateSubgroup`
+//! needs systemd 254. Without groups, resource limits and a low priority apply.
 
 use std::{
     fs, io,

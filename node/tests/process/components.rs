@@ -201,11 +201,12 @@ async fn a_component_takes_part_in_its_application_and_in_nothing_else() {
 
     let process = process(&node, &good.name).await;
     assert!(process.exists());
+    let mut checks = node.doctor().await.into_iter();
+    let sandbox = checks.find(|check| check.name == "sandbox").unwrap();
+    let lacks = sandbox.cause.unwrap_or_default();
     assert!(
-        node.doctor()
-            .await
-            .iter()
-            .any(|check| check.name == "sandbox")
+        sandbox.ok || lacks.starts_with("the kernel has no"),
+        "{lacks}"
     );
     node.kill().await;
     eventually("it dies with its node", async || {

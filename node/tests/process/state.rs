@@ -1,5 +1,5 @@
-//! Damaged state files: the node starts healthy, reports an event, and puts the file aside. Each offset and length
-//! is tried beside the code; here are samples with a real start.
+//! Damaged state files: the node starts healthy, reports an event, and puts the file aside. The
+//! unit tests try each offset and length; here are samples with a real start.
 
 use std::{fs, path::PathBuf};
 
