@@ -68,10 +68,13 @@ pub(super) async fn carry_nothing(bed: &mut Bed, limit: Duration) -> anyhow::Res
 pub(super) async fn carry_changed(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
     let settings = |number| match number {
         1 => setting("limits.up=5 Mbit/s"),
-        2 => Start::default(),
+        2 | 3 => Start::default(),
         _ => setting("carry=nothing"),
     };
     start(bed, 5, settings).await?;
+    // A flag would override the later change.
+    bed.opus("p3", "limit --carry nothing --socket socket")
+        .await?;
     let mut stream = bed.open_stream(LIVE, "p1", &hosts(2..=5), limit).await?;
     stream.send(2).await?;
     let begun = Instant::now();
@@ -120,7 +123,6 @@ async fn start(bed: &mut Bed, count: u8, settings: impl Fn(u8) -> Start) -> anyh
     for number in 1..=count {
         bed.start(&format!("p{number}"), settings(number)).await?;
     }
-    bed.ready().await?;
     bed.deploy("p1").await
 }
 
