@@ -7,7 +7,7 @@ use std::{
 
 use opus_ipc::{
     Code,
-    client::Client,
+    client::{CallError, Client},
     message::{Check, NodeConfigCheck, NodeDoctor},
 };
 
@@ -60,8 +60,11 @@ pub(super) async fn doctor(
 
 /// The node checks its own files: it has other paths, rights and limits than this process.
 async fn ask(client: &Client) -> Result<Vec<Check>, Failure> {
+    // A node that refuses these checks, such as an older one, can still report its own.
     let mut checks = match client.call(&NodeConfigCheck {}).await {
-        Err(error) if error.fault().is_some_and(|it| it.code == Code::Unsupported) => Vec::new(),
+        Err(CallError::Fault(it)) if matches!(it.code, Code::Unsupported | Code::Denied) => {
+            Vec::new()
+        }
         checks => checks?,
     };
     checks.extend(client.call(&NodeDoctor {}).await?);
