@@ -16,6 +16,7 @@ use opus_ipc::{
     endpoint::SYSTEM_DIR,
     message::{NodeStatus, Status, Verdict},
 };
+use rustix::{fs::Mode, process::umask};
 use serde_json::json;
 
 use self::manager::{Manager, failed};
@@ -114,6 +115,10 @@ fn install(args: &InstallArgs, output: &mut Output) -> Result<Exit, Failure> {
     manager.require_running(args.code.is_some())?;
     manager.require_rights()?;
     manager.require_own_unit()?;
+    if scope == Scope::System {
+        // The service and all clients read the new directories, whatever root's umask.
+        umask(Mode::WGRP | Mode::WOTH);
+    }
     manager.create_accounts()?;
     if let Some(invite) = &invite
         && let Some(key) = invite.store(&config_dir)?.key

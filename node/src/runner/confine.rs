@@ -23,8 +23,8 @@ use rustix::{
     io::{FdFlags, fcntl_setfd},
     process::{Pid, Signal, getppid, nice, set_parent_process_death_signal},
     thread::{
-        CapabilitiesSecureBits, CapabilitySet, CapabilitySets, set_capabilities,
-        set_capabilities_secure_bits, set_no_new_privs,
+        CapabilitiesSecureBits, CapabilitySet, CapabilitySets, clear_ambient_capability_set,
+        set_capabilities, set_capabilities_secure_bits, set_no_new_privs,
     },
 };
 
@@ -103,6 +103,8 @@ fn confine(
 ) -> Result<Vec<&'static str>, LaunchError> {
     let mut missing = Vec::new();
     set_no_new_privs(true).map_err(step("give up new privileges"))?;
+    // A unit may grant the node capabilities, for ports below 1024.
+    clear_ambient_capability_set().map_err(step("give up the node's capabilities"))?;
     if rustix::process::geteuid().is_root() {
         give_up_root().map_err(step("give up the rights of root"))?;
     }

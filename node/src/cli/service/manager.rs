@@ -140,11 +140,14 @@ impl Manager {
 
     /// Stops and disables the service, and removes its files. `false`: it was not installed.
     pub(super) fn remove(&self) -> Result<bool, Failure> {
-        let is_known = self.systemctl(&["cat", UNIT]).is_ok();
+        // Fails if this instance of systemd does not run.
+        let state = self.systemctl(&["show", "--property=ActiveState", "--value", UNIT]);
+        let was_active = state.as_ref().is_ok_and(|state| state != "inactive");
         let was_enabled = self.systemctl(&["is-enabled", UNIT]).is_ok();
-        let was_active = self.systemctl(&["is-active", UNIT]).is_ok();
-        if is_known && is_booted() {
+        if was_active {
             self.systemctl(&["stop", UNIT])?;
+            // Fails if the unit has not failed, and is already unloaded.
+            drop(self.systemctl(&["reset-failed", UNIT]));
         }
         if was_enabled {
             self.systemctl(&["disable", UNIT])?;
@@ -153,7 +156,7 @@ impl Manager {
         let had_files = remove(&self.dir.join(UNIT))? | remove(&drop_in)?;
         // The directory stays if it has the administrator's own drop-ins.
         drop(drop_in.parent().map(fs::remove_dir));
-        if is_known && is_booted() {
+        if state.is_ok() && is_booted() {
             self.systemctl(&["daemon-reload"])?;
         }
         Ok(had_files || was_enabled || was_active)
