@@ -130,9 +130,12 @@ impl Manager {
             };
             let mut journal = Command::new("journalctl");
             let log = run(journal.args([unit, UNIT, "--lines=8", "--output=cat", "--quiet"]));
+            // A user may have no access to the journal.
+            let log = log.ok().filter(|log| !log.is_empty());
             let message = format!(
-                "the service is installed, but does not start; systemd keeps trying. Its log:\n{}",
-                log.unwrap_or_default()
+                "the service is installed, but does not start; systemd keeps trying{}",
+                log.map(|log| format!(". Its log:\n{log}"))
+                    .unwrap_or_default()
             );
             Failure::new(Exit::Failed, message).help(format!("journalctl {unit} {UNIT}"))
         })
