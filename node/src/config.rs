@@ -248,7 +248,10 @@ pub enum ConfigError {
         problem: String,
     },
     /// A value does not fit its key.
-    #[error("{key} ({origin}{}): {problem}", line.map(|n| format!(", line {n}")).unwrap_or_default())]
+    #[error(
+        "{key} ({origin}{}): {problem}",
+        line.map(|n| format!(", line {n}")).unwrap_or_default()
+    )]
     Value {
         /// The key.
         key: String,

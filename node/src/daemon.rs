@@ -26,7 +26,7 @@ use std::{
 
 use opus_ipc::{
     bind::BindError,
-    serve::{About, Roles, Server},
+    serve::{self, About, Budget, Roles, Server},
 };
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -34,7 +34,7 @@ use self::{anchors::Anchors, files::Files};
 use crate::{
     config::{Config, ConfigError},
     identity::{Identity, IdentityError},
-    limits::Limiter,
+    limits::{Limiter, share_for_buffers},
     net::transport,
     runner::Runner,
     runtime::{Handle, StartError},
@@ -126,7 +126,7 @@ pub(crate) async fn run(
     let mut stop_asked = service.stop_asked();
     let about = about(&config, &identity);
     let components = runner.start(service.clone(), about.clone());
-    let server = Server::new(Arc::new(service.clone()), about);
+    let server = ipc_server(&config, &service, about);
     let roles = Roles::of_this_machine().without(runner.barred().clone());
     let accept = socket::serve(bound, server.clone(), roles, handle.clone())?;
     let mut node = tokio::spawn(runtime.run());
@@ -196,6 +196,19 @@ fn facts(
         cautions: files.cautions.clone(),
         log,
     }
+}
+
+/// The buffers of all clients together take a quarter of the memory limit, but at least what two
+/// clients need.
+fn ipc_server(config: &Config, service: &NodeService, about: About) -> Server {
+    let bytes = 2 * share_for_buffers(config.limits.memory_bytes);
+    let budget = Budget::new(bytes.clamp(8 << 20, Budget::BYTES_MAX));
+    Server::with(
+        Arc::new(service.clone()),
+        about,
+        serve::Config::default(),
+        budget,
+    )
 }
 
 /// Facts that each program receives first.

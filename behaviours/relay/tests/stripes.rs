@@ -15,7 +15,7 @@ use opus_model::{
     Link, Network,
     flow::{Plan, Standby},
 };
-use opus_relay::{Config, Header, Kind, Verdict};
+use opus_relay::{Config, Header, Kind, Purpose, Verdict};
 
 /// Node 0 sends to node 1, which acknowledges.
 fn pair() -> Net {
@@ -135,4 +135,36 @@ fn without_stripes_all_stays_for_the_first_substream_and_new_frames_wake_again()
     let data = frames(&mut out).into_iter();
     let data = data.filter(|frame| Header::read(frame).unwrap().kind == Kind::Data);
     assert_eq!(data.count(), 6);
+}
+
+#[test]
+fn reports_the_purpose_and_the_payload_of_written_frames() {
+    let mut net = pair();
+    send(&mut net, 20);
+    let (now, forward) = (net.now, &mut net.nodes[0].forward);
+    assert_eq!(forward.waiting(id(1)), Some(Purpose::Own));
+    let mut outs = vec![BytesMut::new(); 8];
+    forward.poll_stripes(now, id(1), &mut outs, 1 << 20);
+    assert_eq!(forward.waiting(id(1)), None);
+    let mut payload = 0;
+    for out in &outs {
+        forward.payloads(out, |overlay, purpose, bytes| {
+            assert_eq!((overlay, purpose), (OVERLAY, Purpose::Own));
+            payload += bytes;
+        });
+    }
+    assert_eq!(payload, 20_000);
+
+    let (now, forward) = (now + Duration::from_millis(10), &mut net.nodes[1].forward);
+    for frame in outs.iter_mut().flat_map(frames) {
+        forward.on_frame(now, id(0), frame);
+    }
+    forward.handle_timeout(now + Duration::from_millis(20));
+    assert_eq!(forward.waiting(id(0)), Some(Purpose::Control));
+    let mut answers = BytesMut::new();
+    forward.poll_send(now, id(0), &mut answers, usize::MAX);
+    assert!(!answers.is_empty());
+    forward.payloads(&answers, |_, _, _| {
+        panic!("acknowledgements are no payload")
+    });
 }

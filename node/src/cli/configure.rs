@@ -67,7 +67,7 @@ fn show(
 
 /// The settings of the node that the options name. `None`: the options describe a next start.
 ///
-/// Errors: no node answers at `--socket`.
+/// Errors: the node answers, but refuses.
 fn of_running_node(global: &Global, run: &RunArgs) -> Result<Option<Vec<Setting>>, Failure> {
     let is_preview =
         global.config.is_some() || !run.node.set.is_empty() || !run_flags(run).is_empty();

@@ -43,10 +43,15 @@ pub(super) fn names_node(global: &Global) -> bool {
         || is_set("OPUS_DATA_DIR")
 }
 
-/// Whether a command may describe the node's next start, after `failure` to reach it. A socket
-/// alone does not identify a configuration.
+/// Whether a command may describe the node's next start, after `failure` to reach it. Warns if
+/// only a socket was named, since that does not identify a configuration. Scripts call these
+/// commands before they start their node, so it is no error.
 pub(super) fn is_for_next_start(global: &Global, failure: &Failure) -> bool {
-    failure.exit == Exit::NoNode && (global.socket.is_none() || global.data_dir.is_some())
+    let is_absent = failure.exit == Exit::NoNode;
+    if is_absent && global.socket.is_some() && global.data_dir.is_none() {
+        super::warn("no node answers at that socket; this describes your own node's next start");
+    }
+    is_absent
 }
 
 /// The network to sign for: as `--network` names it, else that of the node which `--socket` or

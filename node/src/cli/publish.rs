@@ -117,7 +117,8 @@ async fn report_limits(client: &Client, limited_by: &mut Option<String>) -> Infa
     };
     if let Ok(mut events) = client.watch(&params).await {
         while let Some(Ok(event)) = events.next().await {
-            if let EventItem::Event(EventLine { msg: key, .. }) = event
+            if let EventItem::Event(EventLine { kind, msg: key, .. }) = event
+                && kind == SLOWED_EVENT
                 && limited_by.as_ref() != Some(&key)
             {
                 complain(&format!(

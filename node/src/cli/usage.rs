@@ -1,4 +1,4 @@
-//! `usage`: what applications used of the node's slots and were charged, and their traffic by month.
+//! `usage`: the slots that applications used and paid for, and their traffic by month.
 
 use std::io::{self, Write};
 

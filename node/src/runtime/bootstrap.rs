@@ -107,8 +107,8 @@ impl Failure {
             ),
             Self::Identity { obtained, .. } if *obtained == me => (
                 format!(
-                    "no peer is connected; the bootstrap address {at} leads to this node itself, or to \
-                     a node with a copy of its identity"
+                    "no peer is connected; the bootstrap address {at} leads to this node itself, \
+                     or to a node with a copy of its identity"
                 ),
                 "use an address at which other machines reach the bootstrap node: its first in \
                  `opus-node status --json`"

@@ -170,7 +170,9 @@ async fn commands_find_and_describe_the_named_node() {
     )
     .unwrap();
     assert_eq!(code(&bench.run("drain --data-dir copy").await), 3);
-    assert_eq!(code(&bench.run("config show --socket nowhere").await), 3);
+    let absent = bench.run("config show --socket nowhere").await;
+    assert_eq!(code(&absent), 0);
+    assert!(errors(&absent).contains("no node answers at that socket"));
     fs::set_permissions(
         bench.path("a/d/identity.key"),
         fs::Permissions::from_mode(0o644),

@@ -102,6 +102,11 @@ fn month_is_never_exceeded_and_survives_a_crash() {
     passes("month");
 }
 
+#[test]
+fn status_tells_own_bytes_from_carried_ones() {
+    passes("accounts");
+}
+
 /// Processes that have `text` in their command line.
 fn processes(text: &str) -> usize {
     let processes = fs::read_dir("/proc").unwrap();

@@ -125,6 +125,10 @@ cases! {
         "the same over QUIC";
     "month", 30, limits::month,
         "`limits.month` is never exceeded and survives a crash; the node returns when it is raised";
+    "accounts", 10, limits::accounts,
+        "`status` tells own bytes from carried ones, at source, relay and leaf";
+    "circuits", 30, limits::circuits,
+        "`status` reports the bytes of circuits, and `carry = attached` ends them";
 
     "weak-relays", 30, lending::weak_relays,
         "16 of 20 sinks may send a tenth of the stream; each receives 99 % of its frames";

@@ -7,7 +7,9 @@ use opus_ipc::message::Status;
 use tokio::time::{Instant, sleep};
 
 use super::MB;
-use crate::{Bed, Fault, Line, Start, internet::PORT, sandbox, usage::Usage};
+use crate::{
+    Bed, Fault, Home, Line, Nat, Start, files::FILES, internet::PORT, sandbox, usage::Usage,
+};
 
 /// The limit of the cases on rates, and its value in bytes per second.
 const RATE: (&str, f64) = ("8Mbit/s", 1e6);
@@ -78,6 +80,72 @@ pub(super) async fn month(bed: &mut Bed, limit: Duration) -> anyhow::Result<Dura
     let took = bed.agree(limit).await?;
     bed.send("p1", &["p2"], MB, limit).await?;
     Ok(took)
+}
+
+/// A source that can feed one child sends a file to a relay and a leaf. Returns the time of the
+/// transfer.
+pub(super) async fn accounts(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
+    bed.build(3, Line::V4, &[])?;
+    for (host, setting) in [
+        ("p1", "limits.up=20Mbit/s"),
+        ("p2", "carry=all"),
+        ("p3", "carry=nothing"),
+    ] {
+        let start = Start {
+            flags: vec![format!("--set={setting}")],
+            ..Start::default()
+        };
+        bed.start(host, start).await?;
+    }
+    bed.ready().await?;
+    bed.deploy("p1").await?;
+    let took = bed.send("p1", &["p2", "p3"], 4 * MB, limit).await?;
+    let mut rows = Vec::new();
+    for host in ["p1", "p2", "p3"] {
+        let status = bed.status(host).await.context("a node has ended")?;
+        let mut apps = status.apps.into_iter().flatten();
+        let row = apps.find(|row| row.app.starts_with(FILES));
+        let row = row.with_context(|| format!("{host} lists no application"))?;
+        let total = status.traffic.map(|traffic| traffic.carried);
+        ensure!(
+            row.why == "attached" && total == Some(row.carried),
+            "{row:?}"
+        );
+        rows.push((row.own, row.carried));
+    }
+    let [(own, 0), (0, carried), (0, 0)] = rows[..] else {
+        anyhow::bail!("own and carried bytes of source, relay and leaf: {rows:?}");
+    };
+    // Frames that were in flight when the leaf moved are sent again.
+    let copies = (own + carried) as f64 / (4 * MB) as f64;
+    ensure!((2.0..2.5).contains(&copies) && carried > 0, "{rows:?}");
+    Ok(took)
+}
+
+/// The only public nodes relay circuits between two homes, until their owners forbid it. Returns
+/// the time until the homes have lost their relays.
+pub(super) async fn circuits(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
+    let homes = ["a", "b"].map(|name| Home::new(name, Nat::RandomPort, 1));
+    bed.build(2, Line::V4, &homes)?;
+    bed.start_all().await?;
+    let is_relayed = |wanted: bool| {
+        move |host: &str, status: &Status| {
+            let is_wrong = !host.starts_with('p') && (status.reach == "relayed") != wanted;
+            is_wrong.then(|| format!("has reach {}", status.reach))
+        }
+    };
+    bed.settles(2 * limit, is_relayed(true)).await?;
+    let mut carried = 0;
+    for host in ["p1", "p2"] {
+        let apps = bed.status(host).await.and_then(|status| status.apps);
+        let rows = apps.into_iter().flatten();
+        let circuits = rows.filter(|row| row.why == "circuit" && row.app.is_empty());
+        carried += circuits.map(|row| row.carried).sum::<u64>();
+        bed.opus(host, "limit --carry attached --socket socket")
+            .await?;
+    }
+    ensure!(carried > 0, "the relays report no bytes of circuits");
+    bed.settles(limit, is_relayed(false)).await
 }
 
 async fn month_bytes(bed: &mut Bed) -> anyhow::Result<u64> {
