@@ -11,6 +11,9 @@
 //!
 //! *Room.* Children report whether their branch has a free slot. A refusal names those branches
 //! first, so that a search finds even the last slot of a tree.
+//!
+//! *Frugality.* A newcomer's early ticks cost over 20 kB/s in gossip and dials. A frugal member
+//! skips them, measures one stranger per tick, and answers gossip with its standing alone.
 
 use opus_core::{NodeId, Time};
 
@@ -30,6 +33,8 @@ pub(crate) struct Limits {
     keep: u8,
     /// See [`Capacity::leaf`].
     pub(crate) leaf: bool,
+    /// See [`Capacity::frugal`].
+    pub(crate) frugal: bool,
     /// Since when there are more children than `keep`.
     surplus_since: Option<Time>,
     /// The rate that the root announces.
@@ -45,6 +50,7 @@ impl Limits {
             cap_max,
             keep: u8::MAX,
             leaf: false,
+            frugal: false,
             surplus_since: None,
             rate: None,
             reported: (None, false),
@@ -64,6 +70,10 @@ impl Member {
         self.cap = capacity.cap.min(self.limits.cap_max);
         self.limits.keep = capacity.keep.max(self.cap);
         self.limits.leaf = capacity.leaf;
+        self.limits.frugal = capacity.frugal;
+        if capacity.frugal {
+            self.haste = 0;
+        }
         // With more capacity, an orphan may displace a member.
         if self.parent.is_none() && self.cap > 0 {
             self.search_anew(local);

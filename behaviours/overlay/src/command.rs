@@ -139,6 +139,8 @@ pub struct Capacity {
     pub keep: u8,
     /// Whether the owner's policy forbids forwarding. Other members then send no offers.
     pub leaf: bool,
+    /// Whether the protocol's own messages must be few. The member then improves its place slowly.
+    pub frugal: bool,
 }
 
 impl Capacity {
@@ -148,6 +150,7 @@ impl Capacity {
             cap,
             keep: u8::MAX,
             leaf: false,
+            frugal: false,
         }
     }
 }

@@ -28,7 +28,7 @@ impl Member {
         let config = &local.config;
         if self.haste > 0 {
             config.tick_early
-        } else if self.violates() {
+        } else if self.violates() && !self.limits.frugal {
             let strained = 1 << (self.strain / STRAIN_TICKS).min(16);
             config.tick.min(config.tick_early * strained)
         } else {

@@ -64,7 +64,7 @@ impl Member {
         } else {
             0
         };
-        let most = if early {
+        let most = if early || self.limits.frugal {
             1
         } else {
             local.config.probes_per_tick
@@ -73,7 +73,8 @@ impl Member {
         let chosen = best_unmeasured(ranked, most);
         self.tokens -= u32::try_from(chosen.len()).unwrap_or(0);
         let feasible = ranked.iter().filter(|it| it.feasible && !it.measured);
-        let beyond = if self.violates() { VIOLATOR_PROBES } else { 0 };
+        let is_urgent = self.violates() && !self.limits.frugal;
+        let beyond = if is_urgent { VIOLATOR_PROBES } else { 0 };
         let rescue = feasible.map(|it| it.id).filter(|id| !chosen.contains(id));
         for id in rescue.take(beyond).chain(chosen.iter().copied()) {
             if let Some(peer) = self.view.get(id) {
@@ -158,7 +159,10 @@ impl Member {
         }
         let partner = self.visit(local).or_else(|| {
             let capacity = self.view_capacity(local);
-            let measured = ranked.iter().filter(|ranked| ranked.measured);
+            // Members without child slots are often short of upload.
+            let seen = |id| self.view.get(id).and_then(|peer| peer.standing);
+            let is_open = |id| seen(id).is_none_or(|seen| seen.cap != Some(0));
+            let measured = ranked.iter().filter(|it| it.measured && is_open(it.id));
             let near: Vec<&Ranked> = measured.take(capacity).collect();
             let at = local.rng.random_range(0..near.len().max(1));
             near.get(at).map(|ranked| ranked.id)
@@ -203,8 +207,10 @@ impl Member {
         self.pool.insert(&mut local.rng, local.now, &contact, known);
         let ranked = self.prune(local);
         match gossip.purpose {
-            Purpose::Exchange => self.send_gossip(local, from, Purpose::Answer, &ranked),
-            Purpose::Ask => self.send_gossip(local, from, Purpose::Answer, &[]),
+            Purpose::Exchange if !self.limits.frugal => {
+                self.send_gossip(local, from, Purpose::Answer, &ranked);
+            }
+            Purpose::Exchange | Purpose::Ask => self.send_gossip(local, from, Purpose::Answer, &[]),
             Purpose::Answer => self.drift(local),
         }
     }

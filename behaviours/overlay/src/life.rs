@@ -134,7 +134,8 @@ impl Member {
     ) {
         if let Some(rtt_us) = rtt_us {
             let known = self.view.get(peer);
-            if self.parent.is_some() && known.is_some_and(|known| known.standing.is_none()) {
+            let is_new = known.is_some_and(|known| known.standing.is_none());
+            if self.parent.is_some() && is_new && !self.limits.frugal {
                 // The other end then knows the delay too, and need not measure it.
                 self.ask_standing(local, peer);
             }

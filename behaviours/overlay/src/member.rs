@@ -313,6 +313,9 @@ impl Member {
 
     /// A life sign from the parent or a new epoch: more early ticks, beginning soon.
     pub(crate) fn hurry(&mut self, local: &mut Local, ticks: u8) {
+        if self.limits.frugal {
+            return;
+        }
         self.haste = self.haste.max(ticks);
         let at = local.now + local.jittered(local.config.tick_early);
         local.timers.set_earliest(Timer::Tick(self.overlay), at);

@@ -50,6 +50,10 @@ const YIELD_FROM: u64 = 89;
 /// Time between two such children: the overlay's heartbeat interval.
 const YIELD_EVERY: Duration = Duration::from_secs(2);
 
+/// Below this limit, in bytes per second, the overlay's own messages would crowd out the
+/// acknowledgements of frames: 1 Mbit/s.
+const NARROW: u64 = 125_000;
+
 /// The upload of the whole node.
 #[derive(Debug, Default)]
 pub(crate) struct Upload {
@@ -181,6 +185,7 @@ impl Site {
                 cap,
                 keep: cap,
                 leaf,
+                frugal: true,
             };
         }
         let children = count(membership.edges.children.len());
@@ -195,10 +200,12 @@ impl Site {
         }
         let cap = cap.max(u8::from(membership.is_rooted())).min(cap_max);
         let keep = allotted.keep.saturating_add(exempt);
+        let is_narrow = self.lending.up_limit.is_some_and(|limit| limit < NARROW);
         Capacity {
             cap,
             keep: if keep >= cap_max { u8::MAX } else { keep },
             leaf: false,
+            frugal: is_narrow && self.is_metered(membership),
         }
     }
 
