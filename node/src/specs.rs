@@ -8,7 +8,7 @@
 mod file;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -16,7 +16,7 @@ use std::{
 use opus_core::OverlayId;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use self::file::{Known, SpecFile};
+use self::file::{Known, Signed, SpecFile};
 use crate::{
     runtime::{Core, Handle, Level, Stopped},
     state::StateDir,
@@ -66,8 +66,8 @@ impl Specs {
         let mut inner = Inner::default();
         match opened.expect("reading the journal does not panic") {
             Ok((file, contents)) => {
-                if let Some(damage) = contents.damage {
-                    handle.tellers().tell(Level::Warn, "state", damage);
+                for report in contents.reports {
+                    handle.tellers().tell(Level::Warn, "state", report);
                 }
                 inner.unrestored = Mutex::new(contents.specs);
                 inner.local_owners = Mutex::new(file.owners().clone());
@@ -84,7 +84,7 @@ impl Specs {
         let specs = std::mem::take(&mut *lock(&self.0.unrestored));
         for batch in specs.chunks(RESTORE_BATCH) {
             let batch = batch.to_vec();
-            // The site manager refuses specs beyond `limits.apps`, which needs no reply.
+            // The site manager refuses specs beyond `limits.apps`, and the file keeps them.
             let deploy = |core: &mut Core| {
                 for signed in batch {
                     drop(core.deploy(signed, false));
@@ -137,7 +137,7 @@ impl Specs {
         if !plan.is_empty() {
             let wanted = plan.overlays();
             let signed = handle.ask(move |core| signed(core, &wanted)).await?;
-            let written = tokio::task::spawn_blocking(move || file.write(&plan, &signed)).await;
+            let written = tokio::task::spawn_blocking(move || file.write(&plan, signed)).await;
             trouble = written.map_err(|_| Stopped)?.err().or(trouble);
         }
         let before = std::mem::replace(&mut *lock(&self.0.trouble), trouble.clone());
@@ -162,7 +162,7 @@ fn known(core: &mut Core) -> Vec<Known> {
 }
 
 /// Version and signed bytes of the specs of these overlays.
-fn signed(core: &Core, wanted: &BTreeSet<OverlayId>) -> BTreeMap<OverlayId, (u64, Vec<u8>)> {
+fn signed(core: &Core, wanted: &BTreeSet<OverlayId>) -> Signed {
     let apps = core.site().apps().map(|row| row.app);
     apps.filter(|app| wanted.contains(&app.overlay))
         .map(|app| (app.overlay, (app.spec.version, app.signed.encode())))

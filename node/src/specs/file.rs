@@ -2,6 +2,9 @@
 //!
 //! New versions are appended. When outdated records outweigh the current ones, the file is
 //! compacted: a new file with only the current records replaces it.
+//!
+//! Intact specs that this run cannot load stay in the file: those beyond `limits.apps`, of another
+//! network, or of a newer release. One start with a wrong setting therefore loses nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,8 +39,14 @@ const CURRENT_BYTES_MAX: usize = 64 << 20;
 /// the copy during a compaction take up to two more.
 const LIMIT_PARTS: u64 = 6;
 
+/// Retired specs that are kept although the directory has no room for them. Overflow: dropped.
+const UNLOADED_RETIRED_MAX: usize = 4_096;
+
 /// Outdated bytes that never cause a compaction.
 const SLACK_BYTES: usize = 8 << 10;
+
+/// Version and signed bytes of specs.
+pub(super) type Signed = BTreeMap<OverlayId, (u64, Vec<u8>)>;
 
 /// The open journal.
 #[derive(Debug)]
@@ -46,6 +55,10 @@ pub(super) struct SpecFile {
     /// Highest version of each application in the file.
     versions: BTreeMap<OverlayId, u64>,
     owners: BTreeSet<[u8; 32]>,
+    /// Specs from the file that the directory lacks, with their signed bytes.
+    unloaded: BTreeMap<OverlayId, (Known, Vec<u8>)>,
+    /// Signed specs that do not verify for this network and release.
+    foreign: BTreeSet<Vec<u8>>,
     condition: Condition,
 }
 
@@ -54,8 +67,8 @@ pub(super) struct SpecFile {
 pub(super) struct Contents {
     /// The verified specs, signed, each in its highest version. Retired ones come last.
     pub(super) specs: Vec<Vec<u8>>,
-    /// A sentence about the damage, if the file had any.
-    pub(super) damage: Option<String>,
+    /// Sentences about damaged and foreign records.
+    pub(super) reports: Vec<String>,
 }
 
 /// A spec in the site manager's directory.
@@ -63,6 +76,7 @@ pub(super) struct Contents {
 pub(super) struct Known {
     overlay: OverlayId,
     version: u64,
+    retired: bool,
     pub(super) owner: [u8; 32],
     /// Upper bound of the size of its record.
     bytes: usize,
@@ -80,6 +94,10 @@ pub(super) struct Plan {
     rewrite: bool,
     /// Number of specs that do not fit.
     left_out: usize,
+    /// Number of stored applications that the directory refused, without retired ones.
+    unloaded: usize,
+    /// Bytes that remain for foreign specs.
+    spare_bytes: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,19 +123,29 @@ impl SpecFile {
             journal: journal.reserved(),
             versions: BTreeMap::new(),
             owners: BTreeSet::new(),
+            unloaded: BTreeMap::new(),
+            foreign: BTreeSet::new(),
             condition: bytes
                 .as_ref()
                 .map_or(Condition::Absent, |_| Condition::Intact),
         };
         let (apps, flaws) = file.read(&bytes.unwrap_or_default(), network)?;
-        let damage = (flaws > 0).then(|| {
+        let mut reports = Vec::new();
+        if flaws > 0 {
             file.condition = Condition::Damaged;
-            format!(
-                "the file of specs has {flaws} records that are damaged or of another network, \
-                 and moves to corrupt/; {} specs are intact",
+            reports.push(format!(
+                "the file of specs has {flaws} damaged records, and moves to corrupt/; {} specs \
+                 are intact",
                 apps.len()
-            )
-        });
+            ));
+        }
+        if !file.foreign.is_empty() {
+            reports.push(format!(
+                "{} stored specs are not valid in the network {network}; they are kept, but not \
+                 loaded",
+                file.foreign.len()
+            ));
+        }
         let mut apps: Vec<App> = apps.into_values().collect();
         apps.sort_by_key(|app| (app.spec.retired, !file.owners.contains(app.signed.owner())));
         file.versions = apps
@@ -125,7 +153,9 @@ impl SpecFile {
             .map(|it| (it.overlay, it.spec.version))
             .collect();
         let specs = apps.iter().map(|app| app.signed.encode()).collect();
-        Ok((file, Contents { specs, damage }))
+        let unloaded = |app: &App| (app.overlay, (Known::of(app), app.signed.encode()));
+        file.unloaded = apps.iter().map(unloaded).collect();
+        Ok((file, Contents { specs, reports }))
     }
 
     /// The local owners in the file.
@@ -134,63 +164,116 @@ impl SpecFile {
     }
 
     /// Decides how to bring the file up to date with the `known` specs and the local `owners`.
-    pub(super) fn plan(&self, mut known: Vec<Known>, owners: BTreeSet<[u8; 32]>) -> Plan {
+    pub(super) fn plan(&mut self, known: Vec<Known>, owners: BTreeSet<[u8; 32]>) -> Plan {
         let budget = usize::try_from(self.journal.limit_bytes() / LIMIT_PARTS);
         let budget = budget.map_or(CURRENT_BYTES_MAX, |it| it.min(CURRENT_BYTES_MAX));
-        known.sort_by_key(|spec| {
+        let mut specs = self.with_unloaded(known);
+        specs.sort_by_key(|spec| {
             let is_stored = self.versions.contains_key(&spec.overlay);
-            (!owners.contains(&spec.owner), !is_stored)
+            (!owners.contains(&spec.owner), !is_stored, !spec.retired)
         });
         let mut bytes = owners.len() * OWNER_RECORD_BYTES;
-        let total = known.len();
-        known.retain(|spec| {
+        let (current, left_out): (Vec<_>, Vec<_>) = specs.into_iter().partition(|spec| {
             let fits = bytes + spec.bytes <= budget;
             bytes += if fits { spec.bytes } else { 0 };
             fits
         });
+        let spare_bytes = budget.saturating_sub(bytes);
+        bytes += self
+            .foreign_within(spare_bytes)
+            .map(record_bytes)
+            .sum::<usize>();
         let is_missing = |spec: &&Known| self.versions.get(&spec.overlay) < Some(&spec.version);
-        let missing = known.iter().filter(is_missing).map(|spec| spec.overlay);
-        let missing: BTreeSet<_> = missing.collect();
+        // An old version must not return at the next start, even if the new one does not fit.
+        let mut lacking = left_out.iter().filter(is_missing);
+        let has_stale = lacking.any(|spec| self.versions.contains_key(&spec.overlay));
         let has_new_owners = !owners.is_subset(&self.owners);
         let rewrite = match self.condition {
-            Condition::Intact => self.journal.len() > 2 * bytes + SLACK_BYTES,
-            Condition::Absent => has_new_owners || !known.is_empty(),
+            Condition::Intact => has_stale || self.journal.len() > 2 * bytes + SLACK_BYTES,
+            Condition::Absent => has_new_owners || !current.is_empty(),
             Condition::Damaged => true,
         };
         Plan {
-            current: known.iter().map(|spec| spec.overlay).collect(),
-            missing,
+            current: current.iter().map(|spec| spec.overlay).collect(),
+            missing: current
+                .iter()
+                .filter(is_missing)
+                .map(|it| it.overlay)
+                .collect(),
             owners,
             has_new_owners,
             rewrite,
-            left_out: total - known.len(),
+            left_out: left_out
+                .iter()
+                .filter(|spec| rewrite || is_missing(spec))
+                .count(),
+            unloaded: self.unloaded.values().filter(|it| !it.0.retired).count(),
+            spare_bytes,
         }
     }
 
-    /// Carries out `plan`. `signed`: version and bytes of the specs of [`Plan::overlays`].
+    /// Carries out `plan`. `signed`: version and bytes of the directory's specs among
+    /// [`Plan::overlays`].
     ///
     /// Errors: the disk fails or is full. The records from before stay in force.
-    pub(super) fn write(
-        &mut self,
-        plan: &Plan,
-        signed: &BTreeMap<OverlayId, (u64, Vec<u8>)>,
-    ) -> Result<(), Trouble> {
+    pub(super) fn write(&mut self, plan: &Plan, mut signed: Signed) -> Result<(), Trouble> {
         if !self.journal.is_whole() {
             self.condition = Condition::Absent;
         }
+        for (overlay, (spec, bytes)) in &self.unloaded {
+            if plan.current.contains(overlay) {
+                signed.insert(*overlay, (spec.version, bytes.clone()));
+            }
+        }
         let written = match (plan.rewrite, self.condition) {
-            // The next plan includes all specs.
-            (false, Condition::Absent) => Ok(()),
-            (false, _) => self.append(plan, signed),
-            (true, Condition::Absent) => self.rewrite(plan, signed),
+            (_, Condition::Absent) => self.rewrite(plan, &signed),
             // A full disk may have room for the difference, but not for a second copy.
             (true, _) => self
-                .rewrite(plan, signed)
-                .or_else(|_| self.append(plan, signed)),
+                .rewrite(plan, &signed)
+                .or_else(|_| self.append(plan, &signed)),
+            // At the limit, dropping outdated records makes room.
+            (false, _) => self
+                .append(plan, &signed)
+                .or_else(|_| self.rewrite(plan, &signed)),
         };
-        written.map_err(|error| Trouble {
-            cause: format!("new specs are not stored: {error}"),
-            fix: "free some disk space, or: opus-node limit --disk SIZE",
+        written.map_err(|error| {
+            // New versions of stored specs take almost no more room than the old ones.
+            signed.retain(|overlay, _| self.versions.contains_key(overlay));
+            if plan.missing.iter().any(|it| signed.contains_key(it)) {
+                drop(self.rewrite(plan, &signed));
+            }
+            Trouble {
+                cause: format!("new specs are not stored: {error}"),
+                fix: "free some disk space, or: opus-node limit --disk SIZE",
+            }
+        })
+    }
+
+    /// The `known` specs, and the stored specs that the directory lacks or has in an older version.
+    fn with_unloaded(&mut self, mut known: Vec<Known>) -> Vec<Known> {
+        known.retain(|spec| {
+            let stored = self.unloaded.get(&spec.overlay);
+            let is_newest = stored.is_none_or(|(stored, _)| stored.version <= spec.version);
+            if is_newest {
+                self.unloaded.remove(&spec.overlay);
+            }
+            is_newest
+        });
+        let mut retired = 0;
+        self.unloaded.retain(|_, (spec, _)| {
+            retired += usize::from(spec.retired);
+            !spec.retired || retired <= UNLOADED_RETIRED_MAX
+        });
+        known.extend(self.unloaded.values().map(|(spec, _)| *spec));
+        known
+    }
+
+    /// The foreign specs that fit into `bytes`.
+    fn foreign_within(&self, mut bytes: usize) -> impl Iterator<Item = &Vec<u8>> {
+        self.foreign.iter().take_while(move |signed| {
+            let left = bytes.checked_sub(record_bytes(signed));
+            bytes = left.unwrap_or(0);
+            left.is_some()
         })
     }
 
@@ -239,7 +322,10 @@ impl SpecFile {
     ) -> Option<()> {
         match record.split_first()? {
             (&SPEC, signed) => {
-                let app = SignedApp::decode(signed).ok()?.verify(network).ok()?;
+                let Ok(app) = SignedApp::decode(signed).ok()?.verify(network) else {
+                    self.foreign.insert(signed.to_vec());
+                    return Some(());
+                };
                 let stored = apps.get(&app.overlay);
                 if stored.is_none_or(|stored| stored.spec.version < app.spec.version) {
                     apps.insert(app.overlay, app);
@@ -253,11 +339,7 @@ impl SpecFile {
         Some(())
     }
 
-    fn append(
-        &mut self,
-        plan: &Plan,
-        signed: &BTreeMap<OverlayId, (u64, Vec<u8>)>,
-    ) -> Result<(), StateError> {
+    fn append(&mut self, plan: &Plan, signed: &Signed) -> Result<(), StateError> {
         let missing = signed.iter().filter(|(id, _)| plan.missing.contains(id));
         let specs = missing.clone().map(|(_, (_, bytes))| bytes);
         let frames = records(plan.owners.difference(&self.owners), specs);
@@ -270,12 +352,10 @@ impl SpecFile {
         Ok(())
     }
 
-    fn rewrite(
-        &mut self,
-        plan: &Plan,
-        signed: &BTreeMap<OverlayId, (u64, Vec<u8>)>,
-    ) -> Result<(), StateError> {
-        let frames = records(plan.owners.iter(), signed.values().map(|(_, bytes)| bytes));
+    fn rewrite(&mut self, plan: &Plan, signed: &Signed) -> Result<(), StateError> {
+        let specs = signed.values().map(|(_, bytes)| bytes);
+        let specs = specs.chain(self.foreign_within(plan.spare_bytes));
+        let frames = records(plan.owners.iter(), specs);
         if self.condition == Condition::Damaged {
             self.journal.mend(&frames)?;
         } else {
@@ -293,6 +373,7 @@ impl Known {
         Self {
             overlay: app.overlay,
             version: app.spec.version,
+            retired: app.spec.retired,
             owner: *app.signed.owner(),
             bytes: app.signed.spec_bytes().len() + SPEC_OVERHEAD_BYTES,
         }
@@ -305,17 +386,22 @@ impl Plan {
         !self.rewrite && !self.has_new_owners && self.missing.is_empty()
     }
 
-    /// The overlays whose signed specs the write needs.
+    /// The overlays whose signed specs the write may need.
     pub(super) fn overlays(&self) -> BTreeSet<OverlayId> {
-        if self.rewrite {
-            self.current.clone()
-        } else {
-            self.missing.clone()
-        }
+        self.current.clone()
     }
 
-    /// The report about specs that do not fit, if there are any.
+    /// The report about specs that are not stored or not loaded, if there are any.
     pub(super) fn trouble(&self) -> Option<Trouble> {
+        if self.unloaded > 0 {
+            return Some(Trouble {
+                cause: format!(
+                    "{} stored applications exceed limits.apps, and are not loaded",
+                    self.unloaded
+                ),
+                fix: "raise limits.apps in the configuration, and restart the node",
+            });
+        }
         (self.left_out > 0).then(|| Trouble {
             cause: format!(
                 "{} specs are not stored: specs may take a sixth of limits.disk",
@@ -324,6 +410,11 @@ impl Plan {
             fix: "opus-node limit --disk SIZE",
         })
     }
+}
+
+/// Upper bound of the size of a signed spec's record.
+fn record_bytes(signed: impl AsRef<[u8]>) -> usize {
+    signed.as_ref().len() + OWNER_RECORD_BYTES
 }
 
 fn records<'a>(

@@ -10,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{Damage, Kind, Priority, StateDir, StateError, failed, read};
+use super::{BLOCK_BYTES, Damage, Kind, Priority, StateDir, StateError, failed, read};
 
 /// See the module.
 #[derive(Debug)]
@@ -134,14 +134,24 @@ impl Journal {
     ///
     /// Errors: [`StateError`]; the file from before is in force.
     pub fn renew(&mut self, frames: &[u8]) -> Result<(), StateError> {
-        self.install(frames, Some(&self.previous_path()))
+        self.install(frames, &self.previous_path())
     }
 
     /// Begins a new file with these frames, and deletes the old one.
     ///
     /// Errors: [`StateError`]; the old file is in force.
     pub fn replace(&mut self, frames: &[u8]) -> Result<(), StateError> {
-        self.install(frames, None)
+        // Without room for a second copy, outdated records would stay for ever.
+        let with_copy = self.dir.used_bytes() + frames.len() as u64 + 8 * BLOCK_BYTES;
+        let grows = frames.len() as u64 > self.bytes as u64 + BLOCK_BYTES;
+        let priority = if with_copy > self.dir.limit_bytes() && !grows {
+            Priority::Vital
+        } else {
+            self.priority
+        };
+        self.dir.install(self.kind.name, frames, None, priority)?;
+        self.bytes = frames.len();
+        Ok(())
     }
 
     /// Begins a new file with these frames; the damaged one from before goes to `corrupt/`, under
@@ -150,11 +160,11 @@ impl Journal {
     /// Errors: [`StateError`]; nothing was moved.
     pub fn mend(&mut self, frames: &[u8]) -> Result<PathBuf, StateError> {
         let aside = self.dir.aside(&self.kind)?;
-        self.install(frames, Some(&aside))?;
+        self.install(frames, &aside)?;
         Ok(aside)
     }
 
-    fn install(&mut self, frames: &[u8], old: Option<&Path>) -> Result<(), StateError> {
+    fn install(&mut self, frames: &[u8], old: &Path) -> Result<(), StateError> {
         // Above a lowered limit, only a shorter file leads back below it.
         let is_over = self.dir.used_bytes() > self.dir.limit_bytes();
         let priority = if is_over && frames.len() < self.bytes {
@@ -162,7 +172,8 @@ impl Journal {
         } else {
             self.priority
         };
-        self.dir.install(self.kind.name, frames, old, priority)?;
+        self.dir
+            .install(self.kind.name, frames, Some(old), priority)?;
         self.bytes = frames.len();
         Ok(())
     }

@@ -26,7 +26,7 @@ fn store(file: &mut SpecFile, apps: &[App]) -> Option<Trouble> {
     let wanted = plan.overlays();
     let signed = apps.iter().filter(|app| wanted.contains(&app.overlay));
     let signed = signed.map(|app| (app.overlay, (app.spec.version, app.signed.encode())));
-    file.write(&plan, &signed.collect()).unwrap();
+    file.write(&plan, signed.collect()).unwrap();
     plan.trouble()
 }
 
@@ -63,7 +63,7 @@ fn torn_tail_is_overwritten_without_a_report() {
     for end in (first..whole.len()).step_by(13) {
         fs::write(&path, &whole[..end]).unwrap();
         let (mut file, contents) = SpecFile::open(&dir, "main").unwrap();
-        assert_eq!((contents.specs.len(), contents.damage), (1, None));
+        assert_eq!((contents.specs.len(), contents.reports.len()), (1, 0));
         store(&mut file, &apps);
         assert_eq!(fs::read(&path).unwrap(), whole);
     }
@@ -79,22 +79,61 @@ fn damaged_and_forged_records_cost_only_themselves() {
     fs::write(dir.path().join(KIND.name), &bytes).unwrap();
     let (mut file, contents) = SpecFile::open(&dir, "main").unwrap();
     assert_eq!(contents.specs, [c]);
-    assert!(contents.damage.unwrap().contains("2 records"));
+    assert!(contents.reports[0].contains("1 damaged") && contents.reports[1].contains("1 stored"));
     store(&mut file, &[app("c", 1, 1)]);
     assert_eq!(fs::read(dir.path().join("corrupt/specs.1")).unwrap(), bytes);
-    assert_eq!(SpecFile::open(&dir, "main").unwrap().1.damage, None);
+    assert_eq!(SpecFile::open(&dir, "main").unwrap().1.reports.len(), 1);
 }
 
 #[test]
 fn lowered_limit_keeps_specs_of_local_owners_first() {
     let (_temp, dir, mut file) = open();
-    let mut apps: Vec<_> = (0..150).map(|n| app(&format!("x{n}-"), 1, 2)).collect();
+    let mut apps: Vec<_> = (0..150).map(|n| app(&format!("x{n}"), 1, 2)).collect();
     assert_eq!(store(&mut file, &apps), None);
     dir.enforce(64 << 10);
     apps.push(app("own", 1, 1));
     assert!(store(&mut file, &apps).is_some());
     assert!(file.journal.len() < (64 << 10) / 6);
     assert!(names(&SpecFile::open(&dir, "main").unwrap().1).contains("own1"));
+}
+
+#[test]
+fn compaction_keeps_specs_that_this_run_cannot_load() {
+    let (_temp, dir, mut file) = open();
+    store(&mut file, &[app("a", 1, 1), app("b", 1, 1)]);
+    for network in ["main", "mian"] {
+        let (mut file, _) = SpecFile::open(&dir, network).unwrap();
+        for version in 1..=60 {
+            let trouble = store(&mut file, &[app(network, version, 1)]);
+            assert_eq!(
+                trouble.is_some_and(|it| it.cause.contains("limits.apps")),
+                network == "main"
+            );
+        }
+    }
+    let names = names(&SpecFile::open(&dir, "main").unwrap().1);
+    assert_eq!(
+        names,
+        ["a1", "b1", "main60", "mian60"].map(String::from).into()
+    );
+}
+
+#[test]
+fn old_versions_never_return_under_a_tight_limit() {
+    let (_temp, dir, mut file) = open();
+    let mut apps: Vec<_> = (0..40).map(|n| app(&format!("x{n}"), 1, 1)).collect();
+    store(&mut file, &apps);
+    fs::write(dir.path().join("other"), vec![1; 40 << 10]).unwrap();
+    for n in 0..apps.len() {
+        dir.enforce(64 << 10);
+        apps[n] = app(&format!("x{n}"), 2, 1);
+        store(&mut file, &apps);
+    }
+    let stored = names(&SpecFile::open(&dir, "main").unwrap().1);
+    assert!(
+        stored.len() > 10 && stored.iter().all(|name| name.ends_with('2')),
+        "{stored:?}"
+    );
 }
 
 #[test]
