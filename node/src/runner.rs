@@ -28,6 +28,7 @@ mod place;
 mod ports;
 mod process;
 mod supervise;
+mod usage;
 mod wanted;
 
 use std::{
@@ -62,9 +63,8 @@ pub const MEMORY_PER_SLOT: u64 = 128 << 20;
 pub const DISK_PER_SLOT: u64 = 16 << 20;
 /// Its threads, in addition to the main thread.
 pub const THREADS_PER_SLOT: u64 = 64;
-/// Default stack of a native component's threads, bytes. Stacks count as memory, so those of all
-/// threads take half of it. The usual 8 MiB would permit 15 threads.
-pub const STACK_BYTES: u64 = MEMORY_PER_SLOT / THREADS_PER_SLOT / 2;
+/// The usual size of a stack, bytes. Only the pages that a thread touches count as memory.
+pub const STACK_BYTES: u64 = 8 << 20;
 
 /// A component that failed this many times in a row keeps failing.
 const FAILURES_REPORTED: u64 = 2;

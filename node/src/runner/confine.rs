@@ -28,7 +28,7 @@ use rustix::{
     },
 };
 
-pub(super) use self::limits::{adjust, threads};
+pub(super) use self::limits::{adjust, memory_bytes, threads};
 use super::launch::Launch;
 
 /// After all others: where no group limits the processor, a component gets what they leave.

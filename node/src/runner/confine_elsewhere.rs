@@ -20,6 +20,10 @@ pub(super) fn adjust(_: i32, _: u32, _: u32, _: u64) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
+pub(super) fn memory_bytes(_: i32) -> Option<u64> {
+    None
+}
+
 pub(super) fn threads(_: i32) -> Option<u64> {
     None
 }

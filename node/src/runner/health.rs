@@ -63,6 +63,11 @@ pub(super) struct Backoff {
 }
 
 impl Backoff {
+    /// Makes the next pause the longest one.
+    pub(super) fn escalate(&mut self) {
+        self.last = PAUSES[1];
+    }
+
     /// The pause after a life of so long.
     pub(super) fn next(&mut self, lived: Duration) -> Duration {
         let [first, longest] = PAUSES;

@@ -18,13 +18,14 @@ use tokio::{
 };
 
 use super::{
-    Runner, STACK_BYTES, THREADS_PER_SLOT, confine,
+    Runner, THREADS_PER_SLOT, confine,
     group::Group,
     health::Backoff,
     logs::Log,
     paced::Paced,
     place::{self, ENTRIES_MAX, Place},
     ports, process,
+    usage::{self, Excess},
     wanted::{Grant, Wanted},
 };
 use crate::{
@@ -97,6 +98,10 @@ impl Life {
                 continue;
             };
             self.runner.fail(self.app.overlay, &why);
+            if why == Excess::Files.cause() {
+                // Each attempt exceeds the owner's disk limit for a moment.
+                backoff.escalate();
+            }
             let pause = backoff.next(self.runner.now() - started);
             self.say(&format!("{why}; it starts again in {} s", pause.as_secs()));
             let port = ground.as_ref().and_then(|ground| ground.port.as_ref());
@@ -215,6 +220,7 @@ impl Life {
         let last = grants.borrow().clone();
         if over.is_err() && !self.fits(last.as_ref().unwrap_or(grant), place).await {
             place.clear()?;
+            return Err(Failed(Excess::Files.cause().to_owned()));
         }
         over
     }
@@ -292,11 +298,6 @@ impl Life {
             .env("OPUS_APP", &self.app.app)
             .env("OPUS_LEASE", HEXLOWER.encode(&grant.lease.to_be_bytes()))
             .env("OPUS_SLOTS", grant.slots.to_string())
-            // Threads of Rust programs ignore the stack limit.
-            .envs(
-                wasm.is_none()
-                    .then(|| ("RUST_MIN_STACK", STACK_BYTES.to_string())),
-            )
             .current_dir(place.files())
             .stdin(match port {
                 Some(listener) => Stdio::from(OwnedFd::from(listener.try_clone()?)),
@@ -323,8 +324,16 @@ impl Life {
         let mut look = interval(LOOK_INTERVAL);
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         self.runner.begin(self.app.overlay, grant.wasm.is_some());
+        let exceeded = usage::exceeded(
+            pid,
+            ground.place.files(),
+            grants.clone(),
+            self.runner.clock(),
+        );
+        let mut exceeded = std::pin::pin!(exceeded);
         loop {
             tokio::select! {
+                excess = &mut exceeded => return Err(Failed(excess.cause().to_owned())),
                 status = child.wait() => return Err(Failed(ended(status?))),
                 changed = grants.changed() => {
                     let now = grants.borrow_and_update().clone();
@@ -338,24 +347,20 @@ impl Life {
                     ground.group.iter().try_for_each(|group| group.adjust(now.slots))?;
                     current = now;
                 }
-                _ = look.tick() => self.look(pid, (&current, slots_max), ground, server).await?,
+                _ = look.tick() => self.look(pid, &current, slots_max, server)?,
             }
         }
     }
 
     /// Errors: it uses more than it may, or does not do its work.
-    async fn look(
+    fn look(
         &self,
         pid: Option<i32>,
-        (grant, slots_max): (&Grant, u32),
-        ground: &Ground,
+        grant: &Grant,
+        slots_max: u32,
         server: &Server,
     ) -> Result<(), Failed> {
         let slots = grant.slots;
-        if !self.fits(grant, &ground.place).await {
-            let why = "its files are more than its slots allow, and are removed";
-            return Err(Failed(why.to_owned()));
-        }
         // Each time, since a process that is just starting sets its first limits itself. One that
         // has ended meanwhile needs none.
         let adjust = |pid| confine::adjust(pid, slots, slots_max, grant.disk_bytes);

@@ -114,13 +114,18 @@ fn bring(from: &Path, to: &Path) -> io::Result<()> {
 /// Whether all below `top` has at most so many bytes and entries. What cannot be looked at is too
 /// much.
 pub(super) fn fits(top: &Path, bytes_max: u64, entries_max: u64) -> bool {
+    bytes_within(top, bytes_max, entries_max).is_some()
+}
+
+/// The bytes below `top`, if they fit: see [`fits`].
+pub(super) fn bytes_within(top: &Path, bytes_max: u64, entries_max: u64) -> Option<u64> {
     let mut unseen = vec![top.to_owned()];
     let (mut bytes, mut entries) = (0_u64, 0_u64);
     while let Some(dir) = unseen.pop() {
         let listed = match fs::read_dir(&dir) {
             // It was removed meanwhile.
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            Err(_) => return false,
+            Err(_) => return None,
             Ok(listed) => listed,
         };
         for entry in listed.flatten() {
@@ -133,11 +138,11 @@ pub(super) fn fits(top: &Path, bytes_max: u64, entries_max: u64) -> bool {
                 unseen.push(entry.path());
             }
             if bytes > bytes_max || entries > entries_max {
-                return false;
+                return None;
             }
         }
     }
-    true
+    Some(bytes)
 }
 
 #[cfg(test)]

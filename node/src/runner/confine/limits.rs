@@ -14,8 +14,15 @@ const HANDLES_PER_SLOT: u64 = 128;
 /// Limits that grow with the slots: memory of its own, the largest file, open files.
 fn by(slots: u32) -> [(Resource, u64); 3] {
     let slots = u64::from(slots.max(1));
+    // The kernel counts a whole stack as data, and the C library gives each thread a stack of
+    // this limit. The node measures the memory that is really in use.
+    let stack = getrlimit(Resource::Stack).current.unwrap_or(STACK_BYTES);
+    let stacks = stack.saturating_mul(THREADS_PER_SLOT);
     [
-        (Resource::Data, MEMORY_PER_SLOT * slots),
+        (
+            Resource::Data,
+            MEMORY_PER_SLOT.saturating_add(stacks).saturating_mul(slots),
+        ),
         (Resource::Fsize, DISK_PER_SLOT * slots),
         (Resource::Nofile, HANDLES_PER_SLOT * slots),
     ]
@@ -26,14 +33,6 @@ pub(super) fn set(launch: &Launch) -> io::Result<()> {
     let slots_max = launch.slots_max;
     for (resource, limit) in limits(launch.slots, slots_max, launch.disk_bytes) {
         setrlimit(resource, limit)?;
-    }
-    // The C library gives each thread a stack of this limit. The host of WebAssembly has few
-    // threads, and its compiler needs the usual stack.
-    if launch.read.is_none() {
-        setrlimit(
-            Resource::Stack,
-            within(Resource::Stack, STACK_BYTES, STACK_BYTES),
-        )?;
     }
     for resource in [Resource::Core, Resource::Memlock, Resource::Msgqueue] {
         setrlimit(resource, within(resource, 0, 0))?;
@@ -82,6 +81,13 @@ pub(crate) fn threads(pid: i32) -> Option<u64> {
     number(&status, "Threads:")
 }
 
+/// Private memory that the process `pid` has touched, bytes; `None` if it has ended.
+pub(crate) fn memory_bytes(pid: i32) -> Option<u64> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let swapped = number(&status, "VmSwap:").unwrap_or(0);
+    Some((number(&status, "RssAnon:")? + swapped) << 10)
+}
+
 fn tasks_of_user() -> u64 {
     let own = u64::from(rustix::process::getuid().as_raw());
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
@@ -116,7 +122,9 @@ mod tests {
                 .find(|line| line.starts_with("Max data size"));
             allowed.push(number(size.unwrap(), "Max data size").unwrap());
         }
-        assert_eq!(allowed, [3, 1, 4].map(|slots| slots * MEMORY_PER_SLOT));
+        assert_eq!(allowed, [3, 1, 4].map(|slots| slots * allowed[1]));
+        assert!(allowed[1] > MEMORY_PER_SLOT);
+        assert!(memory_bytes(pid).is_some_and(|bytes| bytes < MEMORY_PER_SLOT));
         assert_eq!(threads(pid), Some(1));
         drop(child.stdin.take());
         child.wait().unwrap();

@@ -22,7 +22,7 @@ fn has_python() -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn documented_threads_start_and_files_can_be_renamed() {
+async fn documented_threads_fit_and_further_memory_does_not() {
     if !has_python() {
         return;
     }
@@ -32,7 +32,10 @@ async fn documented_threads_start_and_files_can_be_renamed() {
                    heap = bytearray(32 << 20)\n\
                    open('a', 'w').close(); os.rename('a', 'b')\n\
                    here = os.open('.', 0); os.rename('b', 'c', src_dir_fd=here, dst_dir_fd=here)\n\
-                   print('threads', threading.active_count(), os.listdir())\n";
+                   print('threads', threading.active_count(), os.listdir())\n\
+                   import resource, time\n\
+                   print('stack', resource.getrlimit(resource.RLIMIT_STACK)[0])\n\
+                   more = b'x' * (150 << 20); time.sleep(99)\n";
     let bench = Bench::new();
     let mut approved = Approved::new(&bench);
     let script = format!("exec {PYTHON} -u -c \"{program}\"");
@@ -40,6 +43,10 @@ async fn documented_threads_start_and_files_can_be_renamed() {
     let node = approved.node_with("market.slots = 1").await;
     let app = deploy(&node, "many", 1, &digest).await;
     says(&node, &app.name, "threads 65 ['c']").await;
+    let stack = rustix::process::getrlimit(rustix::process::Resource::Stack).current;
+    let stack = stack.map_or_else(|| "-1".to_owned(), |bytes| bytes.to_string());
+    says(&node, &app.name, &format!("stack {stack}")).await;
+    says(&node, &app.name, "more memory than its slots allow").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -93,7 +100,19 @@ async fn component_gets_at_most_half_of_the_disk_limit() {
         lines.into_iter().find(|line| line.contains("starts again"))
     })
     .await;
-    assert!(bytes_below(&node.dir.join("d/apps")) >= 1 << 20);
+    assert!(bytes_below(&node.dir.join("d")) <= 2 << 20);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn component_with_too_many_bytes_gets_the_longest_pause() {
+    let bench = Bench::new();
+    let mut approved = Approved::new(&bench);
+    let script = "for i in 1 2 3 4 5 6; do printf %300000s >$i; done; exec sleep 99";
+    let digest = approved.script("hog", 1, script).await;
+    let node = approved.node_with("limits.disk = \"2 MiB\"").await;
+    let app = deploy(&node, "hog", 1, &digest).await;
+    says(&node, &app.name, "are removed; it starts again in 60 s").await;
+    assert!(bytes_below(&node.dir.join("d/apps")) < 100_000);
 }
 
 #[tokio::test(flavor = "multi_thread")]
