@@ -103,7 +103,15 @@ impl StateDir {
     ///
     /// Errors: [`StateError`].
     pub fn open(path: &Path) -> Result<Self, StateError> {
-        create_dir(path).map_err(failed("create", path))?;
+        if path.ancestors().any(Path::is_file) {
+            let why = "a file is in the way; choose a directory with --data-dir";
+            let error = io::Error::new(io::ErrorKind::NotADirectory, why);
+            return Err(failed("create the data directory", path)(error));
+        }
+        create_dir(path).map_err(|error| {
+            let why = format!("{error}; choose another one with --data-dir");
+            failed("create the data directory", path)(io::Error::new(error.kind(), why))
+        })?;
         let shared = Shared {
             space: Space::new(path),
             probes_running: AtomicU32::new(0),

@@ -21,7 +21,7 @@ use rustix::{
     process::{getegid, geteuid},
 };
 
-use crate::serve::Roles;
+use crate::{endpoint::PATH_MAX, serve::Roles};
 
 /// For whom the socket is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -158,8 +158,17 @@ impl Drop for Bound {
 
 /// Locks `<data_dir>/lock` and `<socket>.lock`, then binds `socket`.
 ///
-/// `socket` is at most [`crate::endpoint::PATH_MAX`] bytes. Errors: [`BindError`].
+/// `socket` is at most [`PATH_MAX`] bytes. Errors: [`BindError`].
 pub fn bind(data_dir: &Path, socket: &Path, audience: Audience) -> Result<Bound, BindError> {
+    let bytes = socket.as_os_str().len();
+    if bytes > PATH_MAX {
+        let why = format!(
+            "the path has {bytes} bytes, and a socket's may have {PATH_MAX}; choose a shorter one \
+             with --socket"
+        );
+        let error = io::Error::new(io::ErrorKind::InvalidInput, why);
+        return Err(failed("cannot bind", socket)(error));
+    }
     directory(data_dir, 0o700, None)?;
     let data_lock = lock(&data_dir.join("lock"))?;
     prepare(socket, audience)?;

@@ -28,8 +28,8 @@ use super::{
 };
 use crate::{
     config::{Config, JOINED_FILE, Places, SYSTEM_CONFIG_DIR, Sources},
-    invite::Invite,
-    systemd::{self, Scope, Unit},
+    invite::{Access, Invite},
+    systemd::{self, Scope, Unit, UnitError},
 };
 
 /// The system service's data directory, `StateDirectory` in its unit.
@@ -78,9 +78,17 @@ pub(super) fn service(
     args: &ServiceArgs,
     output: &mut Output,
 ) -> Result<Exit, Failure> {
-    if global.network.is_some() {
-        let message = "--network: the service takes its network from a code or from opus.toml";
-        return Err(Failure::usage(message).help("opus-node service install CODE"));
+    let given = [
+        ("--network", global.network.is_some()),
+        ("--socket", global.socket.is_some()),
+        ("--data-dir", global.data_dir.is_some()),
+        ("--config", global.config.is_some()),
+    ];
+    if let Some((flag, _)) = given.iter().find(|(_, is_given)| *is_given) {
+        return Err(Failure::usage(format!(
+            "{flag} does not apply to the service, which takes its settings from a code and from \
+             {SYSTEM_CONFIG_DIR}/opus.toml (with --user also ~/.config/opus/opus.toml)"
+        )));
     }
     match &args.action {
         Action::Install(args) => install(args, output),
@@ -98,9 +106,16 @@ fn install(args: &InstallArgs, output: &mut Output) -> Result<Exit, Failure> {
     let accept = |code| super::invite::accept(code, args.yes);
     let invite = args.code.as_deref().map(accept).transpose()?;
     let config = config(places, invite.as_ref(), &config_dir)?;
-    let program = std::env::current_exe().map_err(failed("find", "this program".as_ref()))?;
-    let unit = Unit::new(scope, &program, systemd::memory_bytes(&config));
-    let unit = unit.map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
+    let needs_key = invite
+        .as_ref()
+        .is_some_and(|it| it.access == Access::Private);
+    if needs_key && config.psk_file.is_none() {
+        super::warn(
+            "the network is private, and the code has no key, so the node cannot connect; set \
+             psk_file, or ask for a code from `opus-node invite --with-key`",
+        );
+    }
+    let unit = unit(scope, &config)?;
     let text = unit.text();
     let print = |output: &mut Output, file: Option<&Path>| {
         let document = json!({"name": systemd::UNIT, "unit": text, "file": file});
@@ -154,6 +169,20 @@ fn uninstall(scope: Scope, output: &mut Output) -> Result<Exit, Failure> {
         dirs.try_for_each(|dir| writeln!(to, "the identity stays in {}", dir.display()))
     })?;
     Ok(Exit::Done)
+}
+
+fn unit(scope: Scope, config: &Config) -> Result<Unit, Failure> {
+    let refused = |error: UnitError| Failure::new(Exit::Failed, error.to_string());
+    let program = std::env::current_exe().map_err(failed("find", "this program".as_ref()))?;
+    let mut unit = Unit::new(scope, &program, systemd::memory_bytes(config)).map_err(refused)?;
+    // The user's instance of systemd lacks the shell's variables, and would find another identity.
+    for variable in ["XDG_CONFIG_HOME", "XDG_DATA_HOME"] {
+        let dir = std::env::var_os(variable).map(PathBuf::from);
+        if let Some(dir) = dir.filter(|dir| scope == Scope::User && dir.is_absolute()) {
+            unit.set_directory(variable, &dir).map_err(refused)?;
+        }
+    }
+    Ok(unit)
 }
 
 const fn scope(user: bool) -> Scope {

@@ -31,13 +31,15 @@ pub struct Unit {
     program: String,
     /// `None`: no ceiling.
     memory_max_mib: Option<u64>,
+    /// Lines that set variables.
+    environment: String,
 }
 
-/// The program's path cannot appear in a unit.
+/// A path cannot appear in a unit.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "systemd cannot run {}: the path must be absolute, and without quotes, backslashes, $ and :; \
-     copy the program to /usr/local/bin, and run it from there", .0.display()
+    "a unit cannot contain {}: the path must be absolute, and without quotes, backslashes, $ and \
+     :; use another directory, such as /usr/local/bin for the program", .0.display()
 )]
 pub struct UnitError(PathBuf);
 
@@ -46,17 +48,22 @@ impl Unit {
     ///
     /// Errors: [`UnitError`].
     pub fn new(scope: Scope, program: &Path, memory_bytes: u64) -> Result<Self, UnitError> {
-        let is_special = |c: char| c.is_control() || "\"'\\$:".contains(c);
-        let text = program.to_str().filter(|text| !text.contains(is_special));
-        let text = text.filter(|_| program.is_absolute());
         let max = memory_bytes.checked_add(memory_bytes / 4);
         Ok(Self {
             scope,
-            program: text
-                .ok_or_else(|| UnitError(program.to_owned()))?
-                .to_owned(),
+            program: checked(program)?.to_owned(),
+            environment: String::new(),
             memory_max_mib: max.map(|bytes| bytes.div_ceil(1 << 20)),
         })
+    }
+
+    /// Sets a variable of a user's service to a directory.
+    ///
+    /// Errors: [`UnitError`].
+    pub fn set_directory(&mut self, variable: &str, dir: &Path) -> Result<(), UnitError> {
+        let assignment = quoted(&format!("{variable}={}", checked(dir)?));
+        self.environment.extend(["Environment=", &assignment, "\n"]);
+        Ok(())
     }
 
     /// The complete unit.
@@ -71,7 +78,8 @@ impl Unit {
                 let (common, _) = text.split_once(SYSTEM_ONLY).expect("the template has it");
                 let lines = common.split_inclusive('\n');
                 let common: String = lines.filter(|it| !it.contains("network-online")).collect();
-                format!("{common}[Install]\nWantedBy=default.target\n")
+                let (common, environment) = (common.trim_end(), &self.environment);
+                format!("{common}\n{environment}\n[Install]\nWantedBy=default.target\n")
             }
         }
     }
@@ -110,6 +118,14 @@ impl Unit {
         }
         lines
     }
+}
+
+fn checked(path: &Path) -> Result<&str, UnitError> {
+    let is_special = |c: char| c.is_control() || "\"'\\$:".contains(c);
+    let text = path
+        .to_str()
+        .filter(|text| path.is_absolute() && !text.contains(is_special));
+    text.ok_or_else(|| UnitError(path.to_owned()))
 }
 
 /// A path as one word of a unit.

@@ -238,6 +238,35 @@ async fn memory_ceiling_follows_the_code_and_the_components() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn users_unit_keeps_the_shells_directories_and_rejects_flags() {
+    let bench = Bench::new();
+    let mut install = bench.command("service install --user --dry-run");
+    let printed = install.env("XDG_DATA_HOME", "/srv/my data").output().await;
+    let printed = String::from_utf8(printed.unwrap().stdout).unwrap();
+    assert!(
+        printed.contains("\nEnvironment=\"XDG_DATA_HOME=/srv/my data\"\n"),
+        "{printed}"
+    );
+    for flag in ["--data-dir", "--socket", "--config", "--network"] {
+        let refused = bench
+            .run(&format!("service install --dry-run {flag} x"))
+            .await;
+        assert!(code(&refused) == 2 && errors(&refused).contains(flag));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unusable_paths_name_their_remedy() {
+    let bench = Bench::new();
+    fs::write(bench.path("file"), "").unwrap();
+    let long = format!("--data-dir d --socket {}", "s".repeat(120));
+    for (flags, remedy) in [("--data-dir file", "--data-dir"), (&long, "--socket")] {
+        let refused = bench.run(&format!("run {flags} --listen {TCP}")).await;
+        assert!(errors(&refused).contains(remedy), "{}", errors(&refused));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn installation_without_systemd_names_the_alternative() {
     let name = "system::installation_without_systemd_names_the_alternative";
     if !runs_with_own_mounts(name, false).await {

@@ -40,7 +40,14 @@ impl Manager {
         let dir = match scope {
             Scope::System => PathBuf::from(SYSTEM_UNITS),
             Scope::User => {
-                let config_home = Places::of_process().config_home.ok_or_else(no_home)?;
+                // The instance searches by its own variables, which may differ from the shell's.
+                let shown = run(Command::new("systemctl").args(["--user", "show-environment"]));
+                let shown = shown.unwrap_or_default();
+                let mut lines = shown.lines();
+                let own = lines.find_map(|line| line.strip_prefix("XDG_CONFIG_HOME=/"));
+                let own = own.map(|dir| Path::new("/").join(dir));
+                let usual = Places::of_process().home.map(|home| home.join(".config"));
+                let config_home = own.or(usual).ok_or_else(no_home)?;
                 config_home.join("systemd/user")
             }
         };
