@@ -45,10 +45,17 @@ use self::{
     exit::{Exit, Failure},
     output::Output,
 };
-use crate::daemon::write_stderr;
+use crate::{
+    daemon::{flush_log, write_stderr},
+    settings::catch_hangups,
+};
 
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
+    // Even parsing takes milliseconds, in which a supervisor may already send SIGHUP.
+    if std::env::args_os().nth(1).is_some_and(|verb| verb == "run") {
+        catch_hangups();
+    }
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
         Err(error) => return refuse(&error),
@@ -58,14 +65,16 @@ pub fn main() -> ExitCode {
         output.flush()?;
         Ok(exit)
     });
-    match done {
+    let code = match done {
         Ok(exit) => exit.into(),
         Err(failure) => {
             let fields = json!({"message": failure.message, "help": failure.help});
             write_stderr(Level::ERROR, &format!("opus-node: {failure}"), &fields);
             failure.exit.into()
         }
-    }
+    };
+    flush_log();
+    code
 }
 
 fn dispatch(cli: &Cli, output: &mut Output) -> Result<Exit, Failure> {

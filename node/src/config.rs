@@ -284,12 +284,15 @@ impl Config {
         if let Some(error) = reader.errors.into_iter().next() {
             return Err(error);
         }
+        layers.unknown = reader.unknown;
         let (config, mut settled) = Self::of_layers(layers, &sources.places)?;
         settled.warnings.splice(..0, reader.warnings);
-        match settled.warnings.first() {
-            Some(first) if sources.strict => Err(ConfigError::Strict(first.clone())),
-            _ => Ok((config, settled)),
+        if let Some(first) = settled.warnings.first().filter(|_| sources.strict) {
+            return Err(ConfigError::Strict(first.clone()));
         }
+        // No error even under `--strict`: a program may be installed after the start.
+        settled.warnings.extend(config.apps.missing_programs());
+        Ok((config, settled))
     }
 
     /// Merges settings that were read before. Errors: values contradict each other.

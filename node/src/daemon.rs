@@ -47,7 +47,7 @@ use crate::{
 
 pub use self::{
     listen::ListenError,
-    log::{FilterHandle, set_log_format, start_log, write_stderr},
+    log::{FilterHandle, flush_log, set_log_format, start_log, write_stderr},
 };
 
 /// The node does not run.

@@ -5,14 +5,14 @@
 
 use std::{
     fs, io,
-    net::TcpListener,
+    net::{SocketAddr, TcpListener},
     path::{self, Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use opus_ipc::message::{LimitsSet, Reloaded};
 use tokio::{
-    signal::unix::{SignalKind, signal},
+    signal::unix::{Signal, SignalKind, signal},
     sync::watch,
     task::AbortHandle,
 };
@@ -23,11 +23,15 @@ use crate::{
         keys::{KEYS, Key},
         owner::{self, Change},
     },
+    gateway::Gate,
     state::{StateDir, StateError},
 };
 
 /// The file in the data directory that names the node's socket, for `--data-dir` of clients.
 const SOCKET_FILE: &str = "socket.path";
+
+/// The signals since [`catch_hangups`], until [`Settings::reload_on_hangup`] takes them.
+static EARLY_HANGUPS: Mutex<Option<Signal>> = Mutex::new(None);
 
 /// The configuration in force. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -98,6 +102,8 @@ impl Settings {
     pub fn reload(&self) -> Result<Reloaded, ConfigError> {
         let mut in_force = self.lock();
         let wanted = self.read_sources()?;
+        // A mistyped key would silently restore the default of the intended one.
+        wanted.layers.refuse_new_unknown_keys(&in_force.layers)?;
         let is_live = |name: &str| Key::find(name).is_some_and(|key| key.is_live);
         let layers = in_force.layers.updated(&wanted.layers, is_live);
         let (config, settled) = Config::of_layers(layers, &self.0.sources.places)?;
@@ -108,6 +114,7 @@ impl Settings {
                 && settled.layers.value(name) != wanted.layers.value(name)
         });
         let changed = self.publish(&mut in_force, config, settled);
+        drop(in_force);
         for warning in &wanted.warnings {
             tracing::warn!("{warning}");
         }
@@ -140,6 +147,7 @@ impl Settings {
             changes.iter().any(differs)
         });
         let in_effect = self.publish(&mut in_force, config, settled);
+        drop(in_force);
         tracing::info!(changed = ?in_effect, "the owner set limits");
         Ok(LimitsSet {
             changed: in_effect,
@@ -147,9 +155,10 @@ impl Settings {
         })
     }
 
-    /// Reloads the configuration on each SIGHUP. Install it first: by default, the signal kills.
+    /// Reloads the configuration on each SIGHUP, including one since [`catch_hangups`].
     pub fn reload_on_hangup(&self) -> io::Result<AbortHandle> {
-        let mut hangups = signal(SignalKind::hangup())?;
+        let early = EARLY_HANGUPS.lock().ok().and_then(|mut it| it.take());
+        let mut hangups = early.map_or_else(|| signal(SignalKind::hangup()), Ok)?;
         let settings = self.clone();
         let task = tokio::spawn(async move {
             while hangups.recv().await.is_some() {
@@ -202,6 +211,21 @@ impl Settings {
     }
 }
 
+/// Keeps SIGHUP from killing the process, before it has a configuration or a runtime.
+///
+/// If this fails, [`Settings::reload_on_hangup`] tries again and reports the error.
+pub fn catch_hangups() {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    if let Ok(mut early) = EARLY_HANGUPS.lock()
+        && early.is_none()
+        && let Ok(runtime) = builder.enable_io().build()
+    {
+        // The handler belongs to the process, and outlives this runtime.
+        let _context = runtime.enter();
+        *early = signal(SignalKind::hangup()).ok();
+    }
+}
+
 /// The socket of the last node that ran in `data_dir`. Another node may have that socket now.
 pub fn recorded_socket(data_dir: &Path) -> Option<PathBuf> {
     fs::read_to_string(data_dir.join(SOCKET_FILE))
@@ -214,19 +238,30 @@ fn keys(select: impl Fn(&str) -> bool) -> Vec<String> {
     selected.map(|key| key.name.to_owned()).collect()
 }
 
-/// Checks that the ports of new gateways are free.
+/// Checks that the new gateways can listen, once the removed ones have closed.
 fn probe_gateways(old: &Config, new: &Config, settled: &Settled) -> Result<(), ConfigError> {
-    let is_ours = |port| old.gateway.iter().any(|gate| gate.listen.port() == port);
     let mut probes = Vec::new();
-    for gate in new.gateway.iter().filter(|it| !is_ours(it.listen.port())) {
-        let probe = TcpListener::bind(gate.listen).map_err(|error| {
-            settled.invalid(
-                "gateway",
-                format!("cannot listen on {}: {error}", gate.listen),
-            )
-        });
-        probes.push(probe?);
+    for gate in new.gateway.iter().filter(|it| !old.gateway.contains(it)) {
+        let is_in_the_way = |other: &Gate| other != gate && overlap(other.listen, gate.listen);
+        let is_vacated =
+            old.gateway.iter().any(is_in_the_way) && !new.gateway.iter().any(is_in_the_way);
+        // The port is still ours, but the machine may lack the address.
+        let port = if is_vacated { 0 } else { gate.listen.port() };
+        let mut address = gate.listen;
+        address.set_port(port);
+        probes.push(TcpListener::bind(address).map_err(|error| {
+            let problem = format!("cannot listen on {}: {error}", gate.listen);
+            settled.invalid("gateway", problem)
+        })?);
     }
     drop(probes);
     Ok(())
+}
+
+/// Whether two listeners exclude each other. `[::]` also covers IPv4.
+fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
+    let covers = |wide: SocketAddr, other: SocketAddr| {
+        wide.ip().is_unspecified() && (wide.is_ipv6() || other.is_ipv4())
+    };
+    a.port() == b.port() && (a.ip() == b.ip() || covers(a, b) || covers(b, a))
 }

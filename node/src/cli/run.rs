@@ -11,11 +11,12 @@ use super::{
 use crate::{
     config::{self, LogFormat, Sources},
     daemon,
-    settings::Settings,
+    settings::{Settings, catch_hangups},
 };
 
 /// Runs a node until it is told to stop.
 pub(super) fn run(global: &Global, args: &RunArgs) -> Result<Exit, Failure> {
+    catch_hangups();
     let settings = Settings::load(prepare(global, args)?)?;
     for warning in &settings.settled().warnings {
         warn(warning);

@@ -30,7 +30,7 @@ pub(super) fn build(settled: &mut Settled, places: &Places) -> Result<Config, Co
     settle_ping(settled);
     settle_slots(settled);
     settle_carry(settled);
-    warn_of_closed_metrics(settled);
+    warn_of_metrics(settled);
     place(settled, places)?;
     let read = Reader(settled);
     let listen = read.list("listen");
@@ -147,16 +147,21 @@ fn settle_carry(settled: &mut Settled) {
     }
 }
 
-fn warn_of_closed_metrics(settled: &mut Settled) {
+/// A listener on a network address and `metrics_allow` each have no effect without the other.
+fn warn_of_metrics(settled: &mut Settled) {
     let read = Reader(settled);
-    if let Ok(address) = read.text("metrics").parse::<SocketAddr>()
-        && !address.ip().is_loopback()
-        && read.list::<String>("metrics_allow").is_empty()
-    {
-        settled.warnings.push(format!(
+    let address = read.text("metrics").parse::<SocketAddr>().ok();
+    let public = address.filter(|address| !address.ip().is_loopback());
+    let warning = match (public, read.list::<String>("metrics_allow").is_empty()) {
+        (Some(address), true) => format!(
             "no other machine may read the metrics at {address}; add its address to metrics_allow"
-        ));
-    }
+        ),
+        (None, false) => "metrics_allow has no effect, because the metrics are not served at a \
+                          network address; set metrics = \"0.0.0.0:4880\""
+            .to_owned(),
+        (Some(_), false) | (None, true) => return,
+    };
+    settled.warnings.push(warning);
 }
 
 fn is_on_any_port(address: &libp2p::Multiaddr) -> bool {

@@ -122,6 +122,15 @@ fn flatten(
 fn explain(message: &str, line: &str) -> String {
     let shown = line.chars().take(QUOTE_CHARS_MAX);
     let shown: String = shown.filter(|letter| !letter.is_control()).collect();
+    let is_bare = line
+        .split_once('=')
+        .is_some_and(|(_, value)| is_bare_text(value.trim()));
+    // The parser takes `nothing` for a mistyped `nan`, and `trace` for `true`.
+    let message = if is_bare && message.starts_with("invalid ") {
+        "the value is neither a number nor quoted text"
+    } else {
+        message
+    };
     let remedy = match line.split_once('=') {
         _ if line.contains('\0') => "; save the file as UTF-8".to_owned(),
         _ if line.starts_with("```") => "; remove this line of Markdown".to_owned(),
@@ -129,9 +138,7 @@ fn explain(message: &str, line: &str) -> String {
         None if !line.is_empty() && !line.starts_with(['[', ']', '"', '\'']) => {
             "; a setting has the form key = value".to_owned()
         }
-        Some((_, value)) if is_bare_text(value.trim()) => {
-            "; put text in quotes, and use a point for decimals".to_owned()
-        }
+        Some(_) if is_bare => "; put text in quotes, and use a point for decimals".to_owned(),
         None | Some(_) => String::new(),
     };
     let message = message.trim().replace('\n', "; ");

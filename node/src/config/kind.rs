@@ -104,11 +104,7 @@ impl Kind {
             Self::PublicKey => public_key(&lower).map(|_| lower.into()),
             Self::Path => value.as_str().filter(|it| !it.is_empty()).map(Into::into),
             Self::Flag => boolean(&lower).map(Into::into),
-            Self::Count(min, max) => {
-                let digits = lower.strip_suffix(".0").unwrap_or(&lower).replace('_', "");
-                let count = digits.parse().ok().filter(|n| (min..=max).contains(n));
-                count.and_then(|n| i64::try_from(n).ok()).map(Into::into)
-            }
+            Self::Count(min, max) => count(&lower, min, max),
             Self::Number(min, max) => {
                 let number = number(value).or_else(|| lower.parse().ok());
                 number.filter(|n| (min..=max).contains(n)).map(Into::into)
@@ -120,14 +116,18 @@ impl Kind {
                 let size = quantity(units::size(&written), min, units::show_size);
                 Some(size.map_err(|cause| misfit(&cause))?)
             }
+            Self::Rate(min) if matches!(units::rate(&written), Ok(0)) => {
+                return Err(format!(
+                    "0 is below the minimum of {}; write \"none\" for no limit, or set carry to \
+                     \"nothing\" to forward for no other node",
+                    units::show_rate(min)
+                ));
+            }
             Self::Rate(min) => {
                 let rate = quantity(units::rate(&written), min, units::show_rate);
                 Some(rate.map_err(|cause| misfit(&cause))?)
             }
-            Self::Listener => match boolean(&lower) {
-                Some(is_on) => Some(if is_on { "on" } else { "off" }.into()),
-                None => socket(&lower),
-            },
+            Self::Listener => listener(&lower),
             Self::Socket => socket(&lower),
             Self::Domain => (value.is_str() && domain(&lower).is_some()).then(|| lower.into()),
             Self::Choice(words) => {
@@ -322,6 +322,19 @@ fn table(item: Value) -> Result<Value, String> {
         }
     }
     Ok(table.into())
+}
+
+fn count(text: &str, min: u64, max: u64) -> Option<Value> {
+    let digits = text.strip_suffix(".0").unwrap_or(text).replace('_', "");
+    let count = digits.parse().ok().filter(|n| (min..=max).contains(n));
+    count.and_then(|n| i64::try_from(n).ok()).map(Into::into)
+}
+
+fn listener(text: &str) -> Option<Value> {
+    match boolean(text) {
+        Some(is_on) => Some(if is_on { "on" } else { "off" }.into()),
+        None => socket(text),
+    }
 }
 
 fn socket(text: &str) -> Option<Value> {

@@ -80,6 +80,17 @@ pub struct Layers {
     pub(super) owner: Layer,
     /// From variables and flags; overrides `owner`.
     process: Layer,
+    /// The keys in the files that this version does not know.
+    pub(super) unknown: Vec<UnknownKey>,
+}
+
+/// A key of a file that this version does not know.
+#[derive(Clone, Debug)]
+pub(super) struct UnknownKey {
+    /// With control characters escaped.
+    name: String,
+    path: PathBuf,
+    line: usize,
 }
 
 pub(super) type Layer = BTreeMap<&'static str, Entry>;
@@ -99,6 +110,7 @@ pub(super) struct Reader {
     home: Option<PathBuf>,
     pub(super) warnings: Vec<String>,
     pub(super) errors: Vec<ConfigError>,
+    pub(super) unknown: Vec<UnknownKey>,
 }
 
 impl Sources {
@@ -117,10 +129,11 @@ impl Sources {
         } else {
             places.config_files()
         };
+        let named = std::env::var_os("OPUS_CONFIG").filter(|path| !path.is_empty());
         Self {
             files,
             places,
-            file: file.or_else(|| std::env::var_os("OPUS_CONFIG").map(PathBuf::from)),
+            file: file.or(named.map(PathBuf::from)),
             variables: variables.collect(),
             flags,
             strict,
@@ -203,7 +216,21 @@ impl Layers {
             files: mix(&self.files, &newer.files),
             owner: mix(&self.owner, &newer.owner),
             process: mix(&self.process, &newer.process),
+            unknown: newer.unknown.clone(),
         }
+    }
+
+    /// Errors: the first unknown key that `older` does not have.
+    pub fn refuse_new_unknown_keys(&self, older: &Self) -> Result<(), ConfigError> {
+        let is_new = |key: &&UnknownKey| older.unknown.iter().all(|old| old.name != key.name);
+        self.unknown.iter().find(is_new).map_or(Ok(()), |key| {
+            Err(ConfigError::Value {
+                key: key.name.clone(),
+                origin: Origin::File(key.path.clone()),
+                line: Some(key.line),
+                problem: format!("unknown key{}", key_hint(&fold(&key.name))),
+            })
+        })
     }
 
     /// Merges the layers over the built-in values.
@@ -304,12 +331,12 @@ impl Reader {
         self.errors.extend(document.error);
         for setting in &document.settings {
             let Some(key) = Key::find(&setting.name) else {
-                let (path, Setting { name, line, .. }) = (path.display(), setting);
-                let hint = key_hint(&fold(name));
-                self.warnings
-                    .push(format!("{path}, line {line}: unknown key {name}{hint}"));
+                self.note_unknown(path, setting);
                 continue;
             };
+            if is_unset(key, &setting.value) {
+                continue;
+            }
             let origin = Origin::File(path.to_owned());
             let accepted = match layer.get(key.name).and_then(|first| first.line) {
                 Some(first) => Err(format!(
@@ -340,6 +367,15 @@ impl Reader {
         layer
     }
 
+    fn note_unknown(&mut self, path: &Path, setting: &Setting) {
+        let (name, line) = (setting.name.escape_debug().to_string(), setting.line);
+        let (file, hint) = (path.display(), key_hint(&fold(&setting.name)));
+        self.warnings
+            .push(format!("{file}, line {line}: unknown key {name}{hint}"));
+        let path = path.to_owned();
+        self.unknown.push(UnknownKey { name, path, line });
+    }
+
     fn key_of_variable(&mut self, name: &str) -> Option<&'static Key> {
         let upper = name.to_uppercase();
         let key = KEYS.iter().find(|key| key.variable() == upper);
@@ -349,6 +385,7 @@ impl Reader {
         if key.is_some() || (name.starts_with("OPUS_") && !OTHER_VARIABLES.contains(&name)) {
             let names: Vec<String> = KEYS.iter().map(Key::variable).collect();
             let hint = hint(nearest(&upper, names.iter().map(String::as_str)));
+            let name = name.escape_debug();
             self.warnings.push(format!("unknown variable {name}{hint}"));
         }
         None
@@ -375,6 +412,9 @@ impl Reader {
     }
 
     fn put(&mut self, layer: &mut Layer, key: &Key, value: &toml::Value, origin: Origin) {
+        if is_unset(key, value) {
+            return;
+        }
         let line = None;
         match self.accept(key, value) {
             Ok(value) => drop(layer.insert(
@@ -428,6 +468,11 @@ fn built_in(text: &str, origin: &Origin) -> Layer {
     let is_valid = document.error.is_none() && reader.errors.is_empty();
     assert!(is_valid, "built-in values are valid");
     layer
+}
+
+/// Scripts and templates pass an empty log filter when they have none.
+fn is_unset(key: &Key, value: &toml::Value) -> bool {
+    key.kind == Kind::Filter && value.as_str().is_some_and(|text| text.trim().is_empty())
 }
 
 /// The line of the first invalid item of a list, or else the line of the key.

@@ -27,7 +27,18 @@ pub(super) fn resolve(text: &str, home: Option<&Path>) -> Result<String, String>
     };
     let missing = Path::new(&path).ancestors().take_while(|it| !it.exists());
     let mut names = missing.filter_map(|ancestor| ancestor.file_name()?.to_str());
-    match names.find_map(mistake) {
+    let has_drive = matches!(
+        text.as_bytes(),
+        [b'A'..=b'Z' | b'a'..=b'z', b':', b'\\' | b'/', ..]
+    );
+    let cause = names.find_map(mistake);
+    match cause.map(|cause| {
+        if has_drive {
+            "is a Windows path"
+        } else {
+            cause
+        }
+    }) {
         Some(cause) => Err(format!(
             "{text:?} {cause}; correct the path, or create it first if this name is intended"
         )),
@@ -51,9 +62,16 @@ fn mistake(name: &str) -> Option<&'static str> {
         Some("contains a comment")
     } else if name.contains('$') || name.starts_with('%') || name == "~" {
         Some("contains a variable, which no shell has expanded")
-    } else if name.contains(':') || name.ends_with([',', ';']) {
+    } else if has_separator(name) || name.ends_with([',', ';']) {
         Some("looks like a list of paths")
     } else {
         None
     }
+}
+
+/// Whether a name has a colon, other than between digits as in a time of day.
+fn has_separator(name: &str) -> bool {
+    let is_digit = |letter: char| letter.is_ascii_digit();
+    name.match_indices(':')
+        .any(|(at, _)| !(name[..at].ends_with(is_digit) && name[at + 1..].starts_with(is_digit)))
 }

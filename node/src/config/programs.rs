@@ -105,6 +105,17 @@ pub struct Apps {
 }
 
 impl Apps {
+    /// A warning for each approved program that may run but does not exist. Blocks.
+    pub(super) fn missing_programs(&self) -> impl Iterator<Item = String> {
+        let paths = self.approved.iter().map(|program| &program.path);
+        paths
+            .filter(|path| self.run == Run::Approved && matches!(path.try_exists(), Ok(false)))
+            .map(|path| {
+                let path = path.display();
+                format!("apps.approved: {path} does not exist; install it, or correct the path")
+            })
+    }
+
     /// The program of this digest, if the operator approved it for an application of `owner`.
     pub fn native(&self, owner: &[u8; 32], digest: &[u8; 32]) -> Option<&Program> {
         let mut approved = self.approved.iter();
@@ -180,6 +191,7 @@ fn program(entry: &toml::Value) -> Result<Program, String> {
     const KEYS: [&str; 4] = ["path", "digest", "owners", "args"];
     let table = entry.as_table().ok_or(WANTED)?;
     if let Some(other) = table.keys().find(|key| !KEYS.contains(&key.as_str())) {
+        let other = other.escape_debug();
         return Err(format!("has an unknown key {other}, {WANTED}"));
     }
     let text = |key| table.get(key).and_then(toml::Value::as_str).ok_or(WANTED);

@@ -1,9 +1,9 @@
 //! What clients of services see of a node: names, gateways, and the tunnels to its replicas.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use tokio::{
-    sync::Semaphore,
+    sync::{Semaphore, watch},
     task::{JoinHandle, JoinSet},
 };
 
@@ -15,6 +15,9 @@ use crate::{
     settings::Settings,
     tunnel::{self, Tunnels},
 };
+
+/// Time between two attempts to open a gateway.
+const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Answers clients until it is dropped.
 #[derive(Debug)]
@@ -57,18 +60,34 @@ pub(super) async fn open(settings: &Settings, handle: &Handle) -> Result<Fronts,
     };
     gateways.set(&config.gateway).await?;
     tasks.spawn(async move {
-        while changes.changed().await.is_ok() {
+        let mut failure = None;
+        while is_due(&mut changes, failure.is_some()).await {
             let config = changes.borrow_and_update().clone();
-            if let Err(error) = gateways.set(&config.gateway).await {
+            let result = gateways.set(&config.gateway).await;
+            let latest = result.err().map(|error| error.to_string());
+            if let Some(error) = latest.as_ref().filter(|_| latest != failure) {
                 let tellers = gateways.tunnels.handle().tellers();
-                tellers.tell(Level::Warn, "life", error.to_string());
+                tellers.tell(
+                    Level::Warn,
+                    "life",
+                    format!("{error}; the node keeps retrying"),
+                );
             }
+            failure = latest;
         }
     });
     Ok(Fronts {
         _names: names,
         _tasks: tasks,
     })
+}
+
+/// Waits for a change, or for the next attempt after a failure. `false`: the node has ended.
+async fn is_due<T>(changes: &mut watch::Receiver<T>, has_failed: bool) -> bool {
+    tokio::select! {
+        result = changes.changed() => result.is_ok(),
+        () = tokio::time::sleep(RETRY_INTERVAL), if has_failed => true,
+    }
 }
 
 impl Gateways {
@@ -111,6 +130,20 @@ impl Drop for Gateways {
     fn drop(&mut self) {
         for (.., task) in &self.open {
             task.abort();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_failure_is_retried_without_a_change() {
+        let (_sender, mut changes) = watch::channel(());
+        for has_failed in [true, false] {
+            let due = tokio::time::timeout(2 * RETRY_INTERVAL, is_due(&mut changes, has_failed));
+            assert_eq!(due.await.ok(), has_failed.then_some(true));
         }
     }
 }

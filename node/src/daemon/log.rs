@@ -2,26 +2,31 @@
 //!
 //! In the format `json`, every line is a JSON document: also the first lines, errors before the
 //! log starts, and panics. Failed writes are ignored, since a closed terminal must not stop a node.
+//! Once the log has started, all lines pass through [`queue`], so an unread log blocks nothing.
+
+mod queue;
 
 use std::{
+    backtrace::{Backtrace, BacktraceStatus},
     io::{self, IsTerminal, Write},
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
 };
 
 use serde_json::{Value, json};
 use tokio::sync::watch;
-use tracing::Level;
+use tracing::{Level, Metadata};
 use tracing_subscriber::{
     EnvFilter, Registry,
-    fmt::{self, format::Writer, time::FormatTime, writer::MakeWriterExt},
+    fmt::{self, MakeWriter, format::Writer, time::FormatTime, writer::MakeWriterExt},
     layer::SubscriberExt,
     reload,
     util::SubscriberInitExt,
 };
 
+use self::queue::{Queue, Urgency};
 use crate::{
     config::{Config, Log, LogFormat, filter},
     service::LogControl,
@@ -33,6 +38,43 @@ const QUIET: &str = "libp2p_kad::behaviour=error";
 
 /// The format of standard error, which belongs to the whole process.
 static IS_JSON: AtomicBool = AtomicBool::new(false);
+
+/// Set when the log starts.
+static QUEUE: OnceLock<Arc<Queue>> = OnceLock::new();
+
+/// Standard error. Each write is one whole line.
+#[derive(Clone, Copy, Debug)]
+struct Stderr(Urgency);
+
+impl Write for Stderr {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        match QUEUE.get() {
+            Some(queue) => queue.push(line, self.0),
+            None => io::stderr().write_all(line)?,
+        }
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl MakeWriter<'_> for Stderr {
+    type Writer = Self;
+
+    fn make_writer(&self) -> Self {
+        *self
+    }
+
+    fn make_writer_for(&self, event: &Metadata<'_>) -> Self {
+        if *event.level() > Level::INFO {
+            Self(Urgency::Detail)
+        } else {
+            *self
+        }
+    }
+}
 
 /// Changes the filter of the running process.
 #[derive(Clone, Debug)]
@@ -75,26 +117,36 @@ pub fn start_log(log: &Log) -> Result<FilterHandle, String> {
     // Both layers format each event, and one writes it. Per-layer filters would hide the maximum
     // level, which keeps disabled events cheap on the data path.
     let text = fmt::layer()
-        .with_writer(io::stderr.with_filter(|_| !is_json()))
+        .with_writer(Stderr(Urgency::Normal).with_filter(|_| !is_json()))
         .log_internal_errors(false)
         .with_ansi(has_colours())
         .with_target(false);
     let json = fmt::layer()
-        .with_writer(io::stderr.with_filter(|_| is_json()))
+        .with_writer(Stderr(Urgency::Normal).with_filter(|_| is_json()))
         .log_internal_errors(false)
         .json();
     let registry = tracing_subscriber::registry().with(filter);
     let started = registry.with(text).with(json).try_init();
     started.map_err(|error| error.to_string())?;
-    let report_as_text = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |panic| {
-        if is_json() {
-            write_stderr(Level::ERROR, "", &json!({"message": panic.to_string()}));
-        } else {
-            report_as_text(panic);
+    let queue = Queue::start(io::stderr(), notice_of_loss);
+    let queue = queue.map_err(|error| format!("cannot start the log's thread: {error}"))?;
+    QUEUE.get_or_init(|| queue);
+    std::panic::set_hook(Box::new(|panic| {
+        let (thread, trace) = (std::thread::current(), Backtrace::capture());
+        let mut text = format!("thread '{}' {panic}", thread.name().unwrap_or_default());
+        if trace.status() == BacktraceStatus::Captured {
+            text = format!("{text}\n{trace}");
         }
+        write_stderr(Level::ERROR, &text, &json!({"message": text}));
     }));
     Ok(FilterHandle(handle))
+}
+
+/// Writes the waiting lines; call it before the process ends. Gives up if nobody reads them.
+pub fn flush_log() {
+    if let Some(queue) = QUEUE.get() {
+        queue.flush();
+    }
 }
 
 /// Sets the format of standard error, even before the log starts.
@@ -104,7 +156,21 @@ pub fn set_log_format(format: LogFormat) {
 
 /// Writes to standard error regardless of the filter: `text`, or a JSON line with `fields`.
 pub fn write_stderr(level: Level, text: &str, fields: &Value) {
-    let line = if is_json() {
+    drop(Stderr(Urgency::Vital).write_all(line(level, text, fields).as_bytes()));
+}
+
+fn notice_of_loss(count: u64) -> String {
+    let message = format!("dropped {count} log lines, because standard error was not read in time");
+    let fields = json!({"message": message, "dropped": count});
+    line(
+        Level::WARN,
+        &format!("opus-node: warning: {message}"),
+        &fields,
+    )
+}
+
+fn line(level: Level, text: &str, fields: &Value) -> String {
+    if is_json() {
         let mut timestamp = String::new();
         let formatted = fmt::time::SystemTime.format_time(&mut Writer::new(&mut timestamp));
         let document = json!({
@@ -116,8 +182,7 @@ pub fn write_stderr(level: Level, text: &str, fields: &Value) {
         format!("{document}\n")
     } else {
         format!("{text}\n")
-    };
-    drop(io::stderr().write_all(line.as_bytes()));
+    }
 }
 
 fn is_json() -> bool {

@@ -1,11 +1,17 @@
 //! `reload`, SIGHUP, `limit`, the log, and how commands find their node.
 
-use std::{fs, os::unix::fs::PermissionsExt, process::Stdio};
+use std::{
+    fs,
+    io::{BufRead, BufReader, Write},
+    net::{TcpListener, TcpStream},
+    os::unix::fs::PermissionsExt,
+    process::Stdio,
+};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use super::bench::{Bench, Node, TCP, code, errors, eventually};
+use super::bench::{Bench, Node, TCP, code, ends, errors, eventually};
 
 /// Writes the user's configuration file.
 pub(crate) fn configure(bench: &Bench, text: &str) {
@@ -71,7 +77,7 @@ async fn reload_applies_live_keys_and_lists_the_others() {
 async fn invalid_configuration_changes_nothing_and_blocks_no_client() {
     let bench = Bench::new();
     let node = start(&bench, "").await;
-    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let gateway = format!("gateway = [\"kv={}\"]", taken.local_addr().unwrap());
     for line in [gateway.as_str(), "limits.up = \"fast\"", "profile = home"] {
         configure(&bench, &format!("carry = \"nothing\"\n{line}"));
@@ -99,7 +105,7 @@ async fn hangup_reloads_after_standard_error_has_closed() {
     let pid = bench.unstarted("a", "").answers_elsewhere().await.pid;
     let pid = Pid::from_raw(i32::try_from(pid).unwrap()).unwrap();
     for slots in [1, 2] {
-        configure(&bench, &format!("market.slots = {slots}\ncolour = 1"));
+        configure(&bench, &format!("market.slots = {slots}"));
         kill_process(pid, Signal::HUP).unwrap();
         eventually("the new slots", async || {
             (setting(&bench, "market.slots").await == slots).then_some(())
@@ -243,4 +249,93 @@ async fn log_changes_live_and_rejects_invalid_levels() {
         node.said().contains("\"message\":\"reloaded").then_some(())
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_reload_leaves_a_gateway_open() {
+    let bench = Bench::new();
+    let free = TcpListener::bind("127.0.0.1:0")
+        .unwrap()
+        .local_addr()
+        .unwrap();
+    configure(&bench, &format!("gateway = 'kv={free}'"));
+    let _node = start(&bench, "").await;
+    let absent = format!("kv=192.0.2.9:{}", free.port());
+    for gateways in [absent, format!("kv={free},other={free}")] {
+        configure(&bench, &format!("gateway = '{gateways}'"));
+        assert_eq!(
+            code(&bench.run("--socket a/s reload").await),
+            1,
+            "{gateways}"
+        );
+        TcpStream::connect(free).unwrap();
+    }
+    configure(&bench, &format!("gateway = 'other={free}'"));
+    let reloaded = bench.json("--socket a/s reload").await;
+    assert_eq!(reloaded["changed"], json!(["gateway"]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reload_refuses_only_new_unknown_keys() {
+    let bench = Bench::new();
+    configure(&bench, "colour = 1\n[limits]\nup = '1 Mbit/s'");
+    let _node = start(&bench, "").await;
+    bench.json("--socket a/s reload").await;
+    configure(&bench, "colour = 1\n[limit]\nup = '1 Mbit/s'");
+    let refused = bench.run("--socket a/s reload").await;
+    assert_eq!(code(&refused), 1);
+    assert!(errors(&refused).contains("did you mean limits.up?"));
+    assert_eq!(setting(&bench, "limits.up").await, "1 Mbit/s");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unread_log_blocks_neither_the_node_nor_its_exit() {
+    let bench = Bench::new();
+    // Each reload logs this key, and a few of them fill the pipe and the queue.
+    configure(&bench, &format!("{} = 1", "x".repeat(30_000)));
+    let (reader, writer) = std::io::pipe().unwrap();
+    let mut command = bench.command(&format!("run --data-dir a/d --socket a/s --listen {TCP}"));
+    let mut process = command
+        .env("OPUS_CONFIG", "")
+        .stderr(writer)
+        .spawn()
+        .unwrap();
+    drop(command);
+    bench.unstarted("a", "").answers_elsewhere().await;
+    for _ in 0..45 {
+        bench.json("--socket a/s reload").await;
+    }
+    let reading = tokio::task::spawn_blocking(move || {
+        let mut lines = BufReader::new(reader);
+        let is_notice = |line: String| line.contains("log lines, because");
+        (
+            (&mut lines).lines().map(Result::unwrap).any(is_notice),
+            lines,
+        )
+    });
+    let (has_notice, _unread) = ends("the notice", reading).await.unwrap();
+    assert!(has_notice);
+    for _ in 0..5 {
+        bench.json("--socket a/s reload").await;
+    }
+    bench.run("--socket a/s drain").await;
+    assert!(ends("the node", process.wait()).await.unwrap().success());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hangup_during_the_start_does_not_kill() {
+    let bench = Bench::new();
+    let path = bench.path("pipe");
+    let made = std::process::Command::new("mkfifo").arg(&path).status();
+    assert!(made.unwrap().success());
+    let mut node = bench.unstarted("a", &format!("--listen {TCP} --config pipe"));
+    node.spawn();
+    // This returns when the node begins to read its configuration.
+    let opening = tokio::task::spawn_blocking(|| fs::File::create(path));
+    let mut pipe = ends("the pipe opens", opening).await.unwrap().unwrap();
+    node.signal(Signal::HUP);
+    pipe.write_all(b"site = 'lab'").unwrap();
+    drop(pipe);
+    node.answers().await;
+    logs(&node, "failed to reload").await;
 }

@@ -85,6 +85,10 @@ fn errors_name_file_line_and_cause() {
         ("deny = [\n\"11.0.0.1\",\n\"bob\",\n]", 3, "\"bob\""),
         ("[limits]\ncarry = \"own\"", 2, "move the line above"),
         ("up = \"1 Mbit/s\"", 1, "did you mean limits.up?"),
+        ("carry = nothing", 1, "line 1: the value is neither"),
+        ("limits.up = 0", 1, "\"none\" for no limit, or set carry"),
+        ("data_dir = 'C:\\Users\\x'", 1, "is a Windows path"),
+        ("\"x\\u001b[31m\" = 1", 1, "unknown key x\\u{1b}[31m"),
         ("mdns: true", 1, "key = value"),
         ("\n\nlisten = []", 3, "at least one address"),
         ("log.filter = \"inof\"", 1, "not a log level"),
@@ -129,10 +133,28 @@ fn unexpanded_paths_are_expanded_or_rejected() {
 #[test]
 fn existing_directory_may_have_any_name() {
     let temp = tempfile::tempdir().unwrap();
-    let dir = temp.path().join("10:00");
+    let dir = temp.path().join("one:two");
     fs::create_dir(&dir).unwrap();
     let config = of_variables(&[("OPUS_DATA_DIR", dir.to_str().unwrap())]).unwrap();
     assert_eq!(config.socket, dir.join("run/main.sock"));
+}
+
+#[test]
+fn new_path_may_contain_a_time_of_day() {
+    for name in ["OPUS_DATA_DIR", "OPUS_SOCKET"] {
+        assert!(of_variables(&[(name, "run-12:00")]).is_ok());
+        assert!(of_variables(&[(name, "run1:run2")]).is_err());
+    }
+}
+
+#[test]
+fn settings_without_effect_cause_a_warning() {
+    let digest = "0".repeat(64);
+    let text = format!("[apps]\nrun = 'approved'\napproved = '/no/such/program={digest}'");
+    let warnings = load(text).unwrap().1.warnings;
+    assert!(warnings[0].contains("/no/such/program does not exist"));
+    let error = load("metrics_allow = ['10.0.0.1']").unwrap_err();
+    assert!(error.contains("metrics_allow has no effect"), "{error}");
 }
 
 #[test]
@@ -174,6 +196,10 @@ fn rust_log_is_the_weakest_filter() {
     let filter = |values| of_variables(values).unwrap().log.filter;
     assert_eq!(filter(&[("RUST_LOG", "other=debug")]), "info,other=debug");
     assert_eq!(filter(&[("RUST_LOG", "inof")]), "info");
+    assert_eq!(
+        filter(&[("RUST_LOG", "warn"), ("OPUS_LOG_FILTER", "")]),
+        "warn"
+    );
     assert_eq!(
         filter(&[("RUST_LOG", "debug"), ("OPUS_LOG_FILTER", "WARN")]),
         "warn"
