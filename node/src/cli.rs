@@ -17,6 +17,7 @@ mod exit;
 mod find;
 mod identify;
 mod invite;
+mod join;
 mod keys;
 mod limit;
 mod look;

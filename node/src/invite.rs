@@ -63,6 +63,8 @@ pub struct Stored {
     pub config: PathBuf,
     /// [`KEY_FILE`], mode 0600, if the invitation has a key.
     pub key: Option<PathBuf>,
+    /// [`KEY_FILE`], if it held the key of an earlier invitation and the new network is open.
+    pub removed_key: Option<PathBuf>,
 }
 
 /// A file of an invitation cannot be written. That file is unchanged.
@@ -126,7 +128,17 @@ impl Invite {
             Access::Open | Access::Private => None,
         };
         let config = replace(dir, JOINED_FILE, &self.to_toml(dir), 0o644)?;
-        Ok(Stored { config, key })
+        // A private network keeps the file: the invitation may be a second one, without the key.
+        let path = dir.join(KEY_FILE);
+        let removed_key = (self.access == Access::Open && path.exists()).then_some(path);
+        if let Some(path) = removed_key.clone() {
+            fs::remove_file(&path).map_err(|error| StoreError { path, error })?;
+        }
+        Ok(Stored {
+            config,
+            key,
+            removed_key,
+        })
     }
 }
 

@@ -17,7 +17,7 @@ use super::{
     args::{Global, RunArgs},
     connect::connect,
     exit::{Exit, Failure},
-    note,
+    join, note,
     output::Output,
     run, warn,
 };
@@ -111,12 +111,8 @@ pub(super) fn join(global: &Global, args: &JoinArgs) -> Result<Exit, Failure> {
     })?;
     // An error in the other settings must not leave a stored invitation behind.
     let (_, own) = Config::load(&without_invitations(sources.clone()))?;
-    confirm(&mut invite, args.yes, sources);
-    let stored = invite.store(&dir)?;
-    let (network, file) = (&invite.network, stored.config.display());
-    note(&format!(
-        "joining {network}; `opus-node run` finds these settings in {file}"
-    ));
+    confirm(&mut invite, args.yes, sources.clone());
+    let file = join::store(&invite, &dir, &sources)?;
     if invite.access == Access::Private && own.value("psk_file").is_none() {
         warn(
             "the network is private, and the code has no key, so the node cannot connect; \
@@ -124,7 +120,15 @@ pub(super) fn join(global: &Global, args: &JoinArgs) -> Result<Exit, Failure> {
         );
     }
     warn_of_overrides(&invite, &dir, run::prepare(global, &args.run)?);
-    run::run(global, &args.run)
+    run::run(global, &args.run).map_err(|mut failure| {
+        failure.message = format!(
+            "{}\n  the invitation stays in {}: remove the cause and start the node with \
+             `opus-node run`, or delete that file",
+            failure.message,
+            file.display()
+        );
+        failure
+    })
 }
 
 /// Parses `code`, shows its proposals, and keeps only the accepted ones.
@@ -245,7 +249,8 @@ fn parse(code: &str) -> Result<Invite, Failure> {
     Ok(parsed?)
 }
 
-fn without_invitations(mut sources: Sources) -> Sources {
+/// The sources without any stored invitation, and without a pipe.
+pub(super) fn without_invitations(mut sources: Sources) -> Sources {
     sources.files.retain(|path| !path.ends_with(JOINED_FILE));
     sources.without_pipe()
 }
@@ -268,8 +273,10 @@ fn confirm(invite: &mut Invite, yes: bool, sources: Sources) {
         let lends_more = proposal.lends_more_than(&defaults);
         let default = defaults.value(proposal.key()).filter(|_| lends_more);
         let remark = default.map(|it| format!(", which lends more than your default of {it}"));
-        let remark = remark.unwrap_or_default();
-        let is_kept = yes || can_ask || !lends_more;
+        let need = proposal.unmet_need();
+        let need = need.map(|it| format!(", which is below the {it} that a member needs"));
+        let is_kept = yes || can_ask || !(lends_more || need.is_some());
+        let remark = remark.or(need).unwrap_or_default();
         if is_kept {
             note(&format!("the invitation proposes {proposal}{remark}"));
         } else {

@@ -7,11 +7,14 @@
 //! | 32, 32 | authority and key, if flagged |
 //! | 1 + n (+ 32) | each address. Bit 7 of the length: a node id follows, else the last one holds |
 //! | 1 | number of proposals |
-//! | 2 + n | each proposal: key, length, value |
+//! | 1 + n | each proposal: four bits each of key and length (15: the length follows), value |
 //! | any | padding, up to the shortest length |
-//! | 5 | checksum: BLAKE3 of the bytes before it |
+//! | 4 | checksum: BLAKE3 of the bytes before it |
+//!
+//! An address is a binary multiaddress. The lengths 120 to 127 mean a short form instead: an IP
+//! address, then a port. Their lowest bits are 1 QUIC rather than TCP, 2 IPv6, 4 no port (4801).
 
-use std::str::FromStr;
+use std::{net::IpAddr, str::FromStr};
 
 use data_encoding::BASE32_NOPAD;
 use libp2p::{Multiaddr, multiaddr::Protocol};
@@ -28,7 +31,7 @@ use crate::{
 
 const PREFIX: &str = "opus1";
 const CHECKSUM_CONTEXT: &str = "opus invitation 1";
-const CHECKSUM_BYTES: usize = 5;
+const CHECKSUM_BYTES: usize = 4;
 /// Shortest content: 101 characters.
 const BYTES_MIN: usize = 60;
 /// Longest content with more than one address: 199 characters.
@@ -39,6 +42,15 @@ const AUTHORITY: u8 = 1;
 const PRIVATE: u8 = 2;
 const KEY: u8 = 4;
 const NEW_NODE: u8 = 0x80;
+
+const SHORT_FORM: u8 = 120;
+const QUIC: u8 = 1;
+const IPV6: u8 = 2;
+const USUAL_PORT: u8 = 4;
+const PORT: u16 = 4801;
+
+/// In place of a proposal's length: the length is in the next byte.
+const LONG_VALUE: u8 = 15;
 
 /// Why a text is not a code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -94,20 +106,18 @@ impl Invite {
         for address in &self.addresses[..count] {
             let node = peer_of(address).as_ref().and_then(opus_swarm::node_id);
             let node = node.ok_or_else(|| format!("{address} does not end in a node's peer id"))?;
-            let location = without_peer(address.clone()).to_vec();
-            if location.is_empty() || location.len() >= usize::from(NEW_NODE) {
-                return Err(format!(
-                    "{address} must have 1 to 127 bytes before its peer id"
-                ));
-            }
+            let (head, location) = pack(&without_peer(address.clone()))
+                .ok_or_else(|| format!("{address} must have 1 to 119 bytes before its peer id"))?;
             let is_new = last.replace(node) != Some(node);
-            bytes.push(length(location.len()) | if is_new { NEW_NODE } else { 0 });
+            bytes.push(head | if is_new { NEW_NODE } else { 0 });
             bytes.extend(location);
             bytes.extend(is_new.then_some(node.0).iter().flatten());
         }
         bytes.push(length(self.proposals.len()));
         for (key, value) in self.proposals.iter().map(Proposal::encode) {
-            bytes.extend([key, length(value.len())]);
+            let size = length(value.len());
+            bytes.push(key << 4 | size.min(LONG_VALUE));
+            bytes.extend((size >= LONG_VALUE).then_some(size));
             bytes.extend(value);
         }
         Ok(bytes)
@@ -138,6 +148,35 @@ impl FromStr for Invite {
     }
 }
 
+/// The length or the short form of an address, and its bytes. `None`: it is empty or too long.
+fn pack(location: &Multiaddr) -> Option<(u8, Vec<u8>)> {
+    let parts: Vec<Protocol<'_>> = location.iter().collect();
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "all other protocols have no short form"
+    )]
+    let host = match parts.first()? {
+        Protocol::Ip4(ip) => Some((0, ip.octets().to_vec())),
+        Protocol::Ip6(ip) => Some((IPV6, ip.octets().to_vec())),
+        _ => None,
+    };
+    let transport = match parts[1..] {
+        [Protocol::Tcp(port)] => Some((0, port)),
+        [Protocol::Udp(port), Protocol::QuicV1] => Some((QUIC, port)),
+        _ => None,
+    };
+    let Some(((family, mut bytes), (transport, port))) = host.zip(transport) else {
+        let length = u8::try_from(location.len()).ok()?;
+        return (length < SHORT_FORM).then(|| (length, location.to_vec()));
+    };
+    let head = SHORT_FORM | family | transport;
+    if port == PORT {
+        return Some((head | USUAL_PORT, bytes));
+    }
+    bytes.extend(port.to_be_bytes());
+    Some((head, bytes))
+}
+
 /// Pads `content`, and adds the checksum and the prefix.
 pub(super) fn seal(mut content: Vec<u8>) -> String {
     // Zeros would become a run of equal letters, which people miscount.
@@ -162,20 +201,20 @@ fn decode(mut fields: Fields<'_>) -> Option<Invite> {
     let authority = if flags & AUTHORITY == 0 {
         None
     } else {
-        Some(fields.key()?)
+        Some(fields.array()?)
     };
     let access = match flags & 0x0f & !AUTHORITY {
         0 => Access::Open,
         PRIVATE => Access::Private,
-        both if both == PRIVATE | KEY => Access::Key(fields.key()?),
+        both if both == PRIVATE | KEY => Access::Key(fields.array()?),
         _ => return None,
     };
     let (mut addresses, mut peer) = (Vec::new(), None);
     for _ in 0..flags >> 4 {
         let head = fields.byte()?;
-        let location = Multiaddr::try_from(fields.take(head & !NEW_NODE)?.to_vec()).ok()?;
+        let location = fields.location(head & !NEW_NODE)?;
         if head & NEW_NODE != 0 {
-            peer = Some(opus_swarm::peer_id(&NodeId(fields.key()?)));
+            peer = Some(opus_swarm::peer_id(&NodeId(fields.array()?)));
         }
         let address = location.with(Protocol::P2p(peer?));
         // Names in an address are free text. They must survive the terminal and the file.
@@ -185,7 +224,12 @@ fn decode(mut fields: Fields<'_>) -> Option<Invite> {
     }
     let mut proposals: Vec<Proposal> = Vec::new();
     for _ in 0..fields.byte()? {
-        let proposal = Proposal::decode(fields.byte()?, fields.counted()?)?;
+        let head = fields.byte()?;
+        let value = match head & LONG_VALUE {
+            LONG_VALUE => fields.counted()?,
+            size => fields.take(size)?,
+        };
+        let proposal = Proposal::decode(head >> 4, value)?;
         if proposals.iter().any(|other| other.key() == proposal.key()) {
             return None;
         }
@@ -218,7 +262,27 @@ impl<'a> Fields<'a> {
         self.take(count)
     }
 
-    fn key(&mut self) -> Option<[u8; 32]> {
-        self.take(32)?.try_into().ok()
+    fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
+        self.0.split_off(..N)?.try_into().ok()
+    }
+
+    /// Reverses [`pack`].
+    fn location(&mut self, head: u8) -> Option<Multiaddr> {
+        if head < SHORT_FORM {
+            let location = Multiaddr::try_from(self.take(head)?.to_vec()).ok();
+            return location.filter(|it| !it.is_empty());
+        }
+        let host = Multiaddr::from(match head & IPV6 {
+            0 => IpAddr::from(self.array::<4>()?),
+            _ => IpAddr::from(self.array::<16>()?),
+        });
+        let port = match head & USUAL_PORT {
+            0 => u16::from_be_bytes(self.array()?),
+            _ => PORT,
+        };
+        Some(match head & QUIC {
+            0 => host.with(Protocol::Tcp(port)),
+            _ => host.with(Protocol::Udp(port)).with(Protocol::QuicV1),
+        })
     }
 }

@@ -10,7 +10,7 @@ use crate::config::{
     units,
 };
 
-/// The keys that may be proposed. Codes hold their indices, so new keys go at the end.
+/// The keys that may be proposed. Codes hold their indices in four bits; new keys go at the end.
 const KEYS: [&str; 12] = [
     "site",
     "carry",
@@ -25,6 +25,22 @@ const KEYS: [&str; 12] = [
     "limits.per_block",
     "limits.apps",
 ];
+
+/// The lowest limits with which a node is still a working member of a network.
+const NEEDS: [(&str, &str); 9] = [
+    ("limits.up", "64 kbit/s"),
+    ("limits.down", "64 kbit/s"),
+    ("limits.month", "100 MB"),
+    ("limits.memory", "64 MB"),
+    ("limits.disk", "1 MB"),
+    ("limits.connections", "8"),
+    ("limits.per_address", "2"),
+    ("limits.per_block", "2"),
+    ("limits.apps", "8"),
+];
+
+/// In the exponent of a packed number: the base is 2 rather than 10.
+const BINARY: u8 = 0x80;
 
 /// Longest proposed text, bytes.
 const TEXT_BYTES_MAX: usize = 48;
@@ -54,16 +70,19 @@ impl Proposal {
         default.is_some_and(|default| self.generosity(&self.value) > self.generosity(default))
     }
 
-    /// The key's index and the value's bytes: a number in big-endian order, or else a text.
+    /// The lowest limit that a member needs, if this one is below it.
+    pub fn unmet_need(&self) -> Option<&'static str> {
+        let (_, need) = NEEDS.iter().find(|(name, _)| *name == self.key.name)?;
+        let least = self.key.accept(&self.key.read(need)).ok()?;
+        (self.generosity(&self.value) < self.generosity(&least)).then_some(need)
+    }
+
+    /// The key's index and the value's bytes: a packed number, or else a text.
     /// No bytes are no limit.
     pub(super) fn encode(&self) -> (u8, Vec<u8>) {
         let index = (0..).zip(KEYS).find(|(_, name)| *name == self.key.name);
         let bytes = match (self.number(&self.value), self.value.as_str()) {
-            (Some(number), _) => number
-                .to_be_bytes()
-                .into_iter()
-                .skip_while(|&it| it == 0)
-                .collect(),
+            (Some(number), _) => pack(number),
             (None, Some(NONE)) if self.key.name != "site" => Vec::new(),
             (None, text) => text.unwrap_or_default().into(),
         };
@@ -76,13 +95,7 @@ impl Proposal {
         let text = match (name.starts_with("limits."), bytes.len()) {
             (false, _) => String::from_utf8(bytes.to_vec()).ok()?,
             (true, 0) => NONE.to_owned(),
-            (true, 1..=8) => {
-                let number = bytes
-                    .iter()
-                    .fold(0, |sum, &byte| sum << 8 | u64::from(byte));
-                number.to_string()
-            }
-            (true, _) => return None,
+            (true, _) => unpack(bytes)?.to_string(),
         };
         Self::new(Key::find(name)?, &text.into()).ok()
     }
@@ -154,3 +167,26 @@ impl PartialEq for Proposal {
 }
 
 impl Eq for Proposal {}
+
+/// An exponent, then a factor in big-endian order. Limits are round, so two bytes are usual.
+fn pack(number: u64) -> Vec<u8> {
+    let split = |base: u64, mut exponent: u8| {
+        let mut factor = number;
+        while factor > 0 && factor.is_multiple_of(base) {
+            (factor, exponent) = (factor / base, exponent + 1);
+        }
+        (factor, exponent)
+    };
+    let (factor, exponent) = split(10, 0).min(split(2, BINARY));
+    let digits = factor.to_be_bytes().into_iter().skip_while(|&it| it == 0);
+    std::iter::once(exponent).chain(digits).collect()
+}
+
+/// Reverses [`pack`]. `None`: the number is too large.
+fn unpack(bytes: &[u8]) -> Option<u64> {
+    let (exponent, digits) = bytes.split_first()?;
+    let base: u64 = if exponent & BINARY == 0 { 10 } else { 2 };
+    let append = |sum: u64, &digit| Some(sum.checked_mul(256)? | u64::from(digit));
+    let factor = digits.iter().try_fold(0, append)?;
+    factor.checked_mul(base.checked_pow(u32::from(exponent & !BINARY))?)
+}

@@ -60,7 +60,29 @@ fn codes_round_trip_within_100_to_200_characters() {
         "limits.month=20TB",
         "limits.connections=500",
     ]);
-    for invite in [small(), three, secret, proposals] {
+    let named_secret = Invite {
+        network: "conference".to_owned(),
+        addresses: at(1, &["/ip4/11.0.0.1/udp/5000/quic-v1"]),
+        ..secret.clone()
+    };
+    let limits = ["limits.up=200Mbit/s", "limits.month=500GiB", "site=hall"];
+    let proposing_secret = Invite {
+        proposals: with_proposals(&limits).proposals,
+        ..secret.clone()
+    };
+    let unusual = Invite {
+        addresses: at(1, &["/ip6/2a00::1/udp/4801/quic-v1", "/ip6/2a00::1/tcp/1"]),
+        ..with_proposals(&["site=fifteen letters", "limits.disk=123456789"])
+    };
+    for invite in [
+        small(),
+        three,
+        secret,
+        proposals,
+        named_secret,
+        proposing_secret,
+        unusual,
+    ] {
         let code = invite.to_code().unwrap();
         assert!((100..=200).contains(&code.len()), "{code}");
         assert_eq!(code.parse(), Ok(invite));
@@ -141,6 +163,25 @@ fn proposals_are_compared_with_the_defaults() {
     ] {
         let proposal: Proposal = text.parse().unwrap();
         assert_eq!(proposal.lends_more_than(&home), lends_more, "{text}");
+    }
+}
+
+#[test]
+fn limits_below_the_needs_of_a_member_are_recognized() {
+    for (text, need) in [
+        ("limits.memory=1MB", Some("64 MB")),
+        ("limits.month=10kB", Some("100 MB")),
+        ("limits.apps=1", Some("8")),
+        ("limits.up=8kbit/s", Some("64 kbit/s")),
+        ("limits.memory=64MB", None),
+        ("limits.month=none", None),
+        ("carry=nothing", None),
+    ] {
+        assert_eq!(
+            text.parse::<Proposal>().unwrap().unmet_need(),
+            need,
+            "{text}"
+        );
     }
 }
 

@@ -105,3 +105,43 @@ async fn invalid_code_or_proposal_changes_nothing() {
         assert_eq!((code(&refused), refused.stdout.len()), (2, 0), "{flags}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn join_keeps_the_limits_and_reports_its_failures() {
+    let (host, guest) = (Bench::new(), Bench::new());
+    let member = host
+        .node("a", &format!("--listen {TCP} --network lab"))
+        .await;
+    let (line, _) = invite(&host, "--propose limits.memory=1MB").await;
+    let mut command = guest.command(&format!("run --socket g/s --listen {TCP}"));
+    let mut earlier = command.stderr(Stdio::null()).spawn().unwrap();
+    guest.unstarted("g", "").answers_elsewhere().await;
+    guest.json("--socket g/s limit --up 1Mbit/s").await;
+
+    let refused = guest.run(&format!("join {line} --socket g/s")).await;
+    assert_eq!(code(&refused), 1);
+    assert!(errors(&refused).contains("nothing has changed"));
+    assert!(!guest.path(".config").exists());
+    earlier.kill().await.unwrap();
+
+    configure(&guest, "");
+    let key = guest.path(".config/opus/joined.psk");
+    fs::write(&key, "of an earlier network").unwrap();
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let listen = format!("/ip4/127.0.0.1/tcp/{}", taken.local_addr().unwrap().port());
+    let failed = errors(&guest.run(&format!("join {line} --listen {listen}")).await);
+    for text in [
+        "ignoring the proposal limits.memory",
+        "keeping your limits",
+        "the key of the previous network",
+        "the invitation stays in",
+    ] {
+        assert!(failed.contains(text), "{text}: {failed}");
+    }
+    assert!(!key.exists());
+
+    let _node = join(&guest, &line, "", &member).await;
+    let limits = guest.json("limit").await;
+    assert_eq!(limits["up"]["limit"], 1_000_000);
+    assert_eq!(limits["memory"]["limit"], 512 << 20);
+}

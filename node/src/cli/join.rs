@@ -1,0 +1,122 @@
+//! What `join` changes on this machine: the stored invitation, and the owner's limits.
+
+use std::{
+    fs::{self, File},
+    path::{Path, PathBuf},
+};
+
+use rustix::fs::{FlockOperation, flock};
+
+use super::{
+    exit::{Exit, Failure},
+    note,
+};
+use crate::{
+    config::{self, Sources, owner},
+    invite::Invite,
+    state::StateDir,
+};
+
+/// Where a node keeps its files.
+struct Place {
+    data_dir: PathBuf,
+    socket: PathBuf,
+}
+
+/// Stores `invite` in `dir` for the node of `sources`, and reports each change. Returns the file.
+///
+/// Errors: that node runs already, and nothing has changed; or a file cannot be written.
+pub(super) fn store(invite: &Invite, dir: &Path, sources: &Sources) -> Result<PathBuf, Failure> {
+    let (old, new) = (Place::of(sources, None), Place::of(sources, Some(invite)));
+    // A pipe may name another place, but it can be read only once.
+    if !sources.has_pipe() && new.is_in_use() {
+        let message = format!(
+            "cannot join: a node already runs in {} or at {}; nothing has changed",
+            new.data_dir.display(),
+            new.socket.display()
+        );
+        let help = "stop that node (Ctrl-C or opus-node drain), then repeat this command";
+        return Err(Failure::new(Exit::Failed, message).help(help));
+    }
+    keep_limits(&old.data_dir, &new.data_dir)?;
+    let stored = invite.store(dir)?;
+    note(&format!(
+        "joining {}; `opus-node run` finds these settings in {}",
+        invite.network,
+        stored.config.display()
+    ));
+    if let Some(key) = stored.removed_key {
+        let key = key.display();
+        note(&format!("removed {key}, the key of the previous network"));
+    }
+    if old.data_dir != new.data_dir && old.is_in_use() {
+        note(&format!(
+            "your node of the previous network still runs; to stop it: opus-node --socket {} drain",
+            old.socket.display()
+        ));
+    }
+    Ok(stored.config)
+}
+
+/// Copies the settings of `limit` to the data directory of a new network, unless it has its own.
+///
+/// Errors: the copy fails. A node must not start without the limits of its owner.
+pub(super) fn keep_limits(old_dir: &Path, new_dir: &Path) -> Result<(), Failure> {
+    let (old, new) = (old_dir.join(owner::FILE), new_dir.join(owner::FILE));
+    if old == new || !old.exists() {
+        return Ok(());
+    }
+    let (from, to) = (old.display(), new.display());
+    if new.exists() {
+        note(&format!(
+            "this network has its own limits in {to}; those in {from} do not apply"
+        ));
+        return Ok(());
+    }
+    let copy = || -> anyhow::Result<()> {
+        let limits = fs::read(&old)?;
+        Ok(StateDir::open(new_dir)?.replace(owner::FILE, &limits)?)
+    };
+    copy().map_err(|error| {
+        let message = format!("cannot copy your limits from {from}: {error}; nothing has changed");
+        Failure::new(Exit::Failed, message)
+    })?;
+    note(&format!("keeping your limits: copied {from} to {to}"));
+    Ok(())
+}
+
+impl Place {
+    /// The place of the node of `sources`: now, or once `invite` has replaced the stored one.
+    fn of(sources: &Sources, invite: Option<&Invite>) -> Self {
+        let mut sources = sources.clone().without_pipe();
+        if let Some(invite) = invite {
+            sources = super::invite::without_invitations(sources);
+            // Only the network's name affects the place, and the owner's sources override it.
+            let (own, _) = config::load_leniently(&sources);
+            if own.layers.value("network").is_none() {
+                let network = invite.network.as_str();
+                sources.flags.insert("network", network.into());
+            }
+        }
+        let (settled, _) = config::load_leniently(&sources);
+        let path = |key| {
+            let text = settled.value(key).and_then(toml::Value::as_str);
+            PathBuf::from(text.unwrap_or_default())
+        };
+        Self {
+            data_dir: path("data_dir"),
+            socket: path("socket"),
+        }
+    }
+
+    /// Whether a node holds the lock of the data directory or of the socket.
+    fn is_in_use(&self) -> bool {
+        let mut socket_lock = self.socket.clone().into_os_string();
+        socket_lock.push(".lock");
+        let locks = [self.data_dir.join("lock"), socket_lock.into()];
+        let mut files = locks.iter().filter_map(|path| File::open(path).ok());
+        files.any(|file| {
+            flock(file, FlockOperation::NonBlockingLockShared) == Err(rustix::io::Errno::WOULDBLOCK)
+        })
+    }
+}
