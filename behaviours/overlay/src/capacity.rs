@@ -11,14 +11,11 @@
 //!
 //! *Room.* Children report whether their branch has a free slot. A refusal names those branches
 //! first, so that a search finds even the last slot of a tree.
-//!
-//! *Frugality.* A newcomer's early ticks cost over 20 kB/s in gossip and dials. A frugal member
-//! skips them, measures one stranger per tick, and answers gossip with its standing alone.
 
 use opus_core::{NodeId, Time};
 
 use crate::{
-    Capacity, Event,
+    Capacity, Event, Exploration,
     local::Local,
     member::{Child, Member},
     wire::{Offer, OfferKind, Parting, Pressure, Rate},
@@ -33,8 +30,8 @@ pub(crate) struct Limits {
     keep: u8,
     /// See [`Capacity::leaf`].
     pub(crate) leaf: bool,
-    /// See [`Capacity::frugal`].
-    pub(crate) frugal: bool,
+    /// See [`Capacity::exploration`].
+    pub(crate) exploration: Exploration,
     /// Since when there are more children than `keep`.
     surplus_since: Option<Time>,
     /// The rate that the root announces.
@@ -50,7 +47,7 @@ impl Limits {
             cap_max,
             keep: u8::MAX,
             leaf: false,
-            frugal: false,
+            exploration: Exploration::Full,
             surplus_since: None,
             rate: None,
             reported: (None, false),
@@ -70,8 +67,8 @@ impl Member {
         self.cap = capacity.cap.min(self.limits.cap_max);
         self.limits.keep = capacity.keep.max(self.cap);
         self.limits.leaf = capacity.leaf;
-        self.limits.frugal = capacity.frugal;
-        if capacity.frugal {
+        self.limits.exploration = capacity.exploration;
+        if self.is_frugal() {
             self.haste = 0;
         }
         // With more capacity, an orphan may displace a member.
@@ -148,6 +145,18 @@ impl Member {
     /// Most children, if the owner's limits or policy reduce that number.
     pub(crate) fn limited_cap(&self) -> Option<u8> {
         (self.cap < self.limits.cap_max).then_some(self.cap)
+    }
+
+    /// Whether this member saves messages.
+    pub(crate) fn is_frugal(&self) -> bool {
+        self.limits.exploration != Exploration::Full
+    }
+
+    /// Whether `id` is known to have no child slot. Others would measure and dial it in vain.
+    pub(crate) fn is_closed(&self, id: NodeId) -> bool {
+        let seen = self.view.get(id).and_then(|peer| peer.standing);
+        let of_child = self.children.get(&id).map(|child| child.cap);
+        of_child.or(seen.map(|seen| seen.cap)) == Some(Some(0))
     }
 
     /// Whether this member or a descendant has a free slot.

@@ -139,8 +139,20 @@ pub struct Capacity {
     pub keep: u8,
     /// Whether the owner's policy forbids forwarding. Other members then send no offers.
     pub leaf: bool,
-    /// Whether the protocol's own messages must be few. The member then improves its place slowly.
-    pub frugal: bool,
+    /// How much upload the search for a better parent may cost.
+    pub exploration: Exploration,
+}
+
+/// How a member that has a parent looks for a better one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exploration {
+    /// As fast as the protocol can. A newcomer sends over 20 kB/s at first.
+    Full,
+    /// Without early ticks, one measurement per tick, and no view entries in answers.
+    Slow,
+    /// Not at all: each new connection would delay the acknowledgements of its frames. The member
+    /// moves only when it loses its parent or is evicted.
+    Off,
 }
 
 impl Capacity {
@@ -150,7 +162,7 @@ impl Capacity {
             cap,
             keep: u8::MAX,
             leaf: false,
-            frugal: false,
+            exploration: Exploration::Full,
         }
     }
 }

@@ -139,8 +139,11 @@ impl Member {
             id: from,
             hint: offer.hint.clone(),
         };
-        self.pool
-            .insert(&mut local.rng, local.now, &contact, (None, None));
+        // The pool supplies landmarks and strangers to measure. A leaf is of no use as either.
+        if offer.cap != Some(0) {
+            self.pool
+                .insert(&mut local.rng, local.now, &contact, (None, None));
+        }
         if let Err(reason) = self.judge(local, from, offer) {
             if reason == Reason::Full && offer.kind == OfferKind::Violator {
                 self.on_violator_refused(local, from, offer);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use opus_core::NodeId;
 
 use crate::{
-    Event,
+    Event, Exploration,
     local::{Local, Timer},
     member::Member,
     rtt::APART,
@@ -28,7 +28,7 @@ impl Member {
         let config = &local.config;
         if self.haste > 0 {
             config.tick_early
-        } else if self.violates() && !self.limits.frugal {
+        } else if self.violates() && !self.is_frugal() {
             let strained = 1 << (self.strain / STRAIN_TICKS).min(16);
             config.tick.min(config.tick_early * strained)
         } else {
@@ -72,6 +72,9 @@ impl Member {
     /// Rule 4: moves to a better parent, or asks how one stands.
     pub(crate) fn drift(&mut self, local: &mut Local) {
         if self.pending.is_some() || self.search.is_some() || !self.rooted(local) {
+            return;
+        }
+        if self.limits.exploration == Exploration::Off {
             return;
         }
         let (Some(parent), Some(direct_us)) = (&self.parent, self.direct_us) else {

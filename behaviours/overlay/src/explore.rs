@@ -12,6 +12,7 @@ use opus_model::Bearings;
 use rand::RngExt;
 
 use crate::{
+    Exploration,
     clip::Interval,
     landmarks::MEMBERS_MANY,
     local::Local,
@@ -49,6 +50,9 @@ const CHOSEN_TOLD: usize = 8;
 impl Member {
     /// Rule 3: has the best unmeasured entries of both views measured, and now and then anybody.
     pub(crate) fn explore(&mut self, local: &mut Local, ranked: &[Ranked], early: bool) {
+        if self.limits.exploration == Exploration::Off {
+            return;
+        }
         self.measure_kin(local);
         let busy = local.rtts.open_len() >= local.config.probes_open_max;
         if self.parent.is_none() || busy {
@@ -64,7 +68,7 @@ impl Member {
         } else {
             0
         };
-        let most = if early || self.limits.frugal {
+        let most = if early || self.is_frugal() {
             1
         } else {
             local.config.probes_per_tick
@@ -73,7 +77,7 @@ impl Member {
         let chosen = best_unmeasured(ranked, most);
         self.tokens -= u32::try_from(chosen.len()).unwrap_or(0);
         let feasible = ranked.iter().filter(|it| it.feasible && !it.measured);
-        let is_urgent = self.violates() && !self.limits.frugal;
+        let is_urgent = self.violates() && !self.is_frugal();
         let beyond = if is_urgent { VIOLATOR_PROBES } else { 0 };
         let rescue = feasible.map(|it| it.id).filter(|id| !chosen.contains(id));
         for id in rescue.take(beyond).chain(chosen.iter().copied()) {
@@ -154,15 +158,15 @@ impl Member {
 
     /// Rule 1: exchanges views with a member of the near view, or with the nearest landmark.
     pub(crate) fn gossip(&mut self, local: &mut Local, ranked: &[Ranked]) {
-        if !self.ticks.is_multiple_of(self.gossip_each()) {
+        let is_off = self.limits.exploration == Exploration::Off;
+        if is_off || !self.ticks.is_multiple_of(self.gossip_each()) {
             return;
         }
         let partner = self.visit(local).or_else(|| {
             let capacity = self.view_capacity(local);
-            // Members without child slots are often short of upload.
-            let seen = |id| self.view.get(id).and_then(|peer| peer.standing);
-            let is_open = |id| seen(id).is_none_or(|seen| seen.cap != Some(0));
-            let measured = ranked.iter().filter(|it| it.measured && is_open(it.id));
+            let measured = ranked
+                .iter()
+                .filter(|it| it.measured && !self.is_closed(it.id));
             let near: Vec<&Ranked> = measured.take(capacity).collect();
             let at = local.rng.random_range(0..near.len().max(1));
             near.get(at).map(|ranked| ranked.id)
@@ -207,7 +211,7 @@ impl Member {
         self.pool.insert(&mut local.rng, local.now, &contact, known);
         let ranked = self.prune(local);
         match gossip.purpose {
-            Purpose::Exchange if !self.limits.frugal => {
+            Purpose::Exchange if !self.is_frugal() => {
                 self.send_gossip(local, from, Purpose::Answer, &ranked);
             }
             Purpose::Exchange | Purpose::Ask => self.send_gossip(local, from, Purpose::Answer, &[]),
@@ -304,6 +308,8 @@ impl Member {
                 list.push(self.entry(local, &peer.contact, None));
             }
         }
+        list.entries
+            .retain(|entry| !self.is_closed(entry.contact.id));
         list.entries
     }
 

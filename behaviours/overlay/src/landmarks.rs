@@ -183,6 +183,9 @@ impl Member {
 
     /// Has those measured whose delay is not known, or old.
     pub(crate) fn measure_landmarks(&self, local: &mut Local) {
+        if self.limits.exploration == crate::Exploration::Off {
+            return;
+        }
         for landmark in &self.landmarks.contacts {
             if local.rtt(landmark.id).is_none() {
                 local.measure(self.overlay, landmark);

@@ -103,7 +103,7 @@ mod view;
 pub mod wire;
 
 pub use crate::{
-    command::{Capacity, Command, Event, Inside, Kind, Mesh, Refusal, Status, Sums},
+    command::{Capacity, Command, Event, Exploration, Inside, Kind, Mesh, Refusal, Status, Sums},
     config::Config,
     machine::Overlay,
     spanner::MeshSums,

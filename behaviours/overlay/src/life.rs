@@ -135,7 +135,7 @@ impl Member {
         if let Some(rtt_us) = rtt_us {
             let known = self.view.get(peer);
             let is_new = known.is_some_and(|known| known.standing.is_none());
-            if self.parent.is_some() && is_new && !self.limits.frugal {
+            if self.parent.is_some() && is_new && !self.is_frugal() {
                 // The other end then knows the delay too, and need not measure it.
                 self.ask_standing(local, peer);
             }

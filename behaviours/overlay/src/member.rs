@@ -313,7 +313,7 @@ impl Member {
 
     /// A life sign from the parent or a new epoch: more early ticks, beginning soon.
     pub(crate) fn hurry(&mut self, local: &mut Local, ticks: u8) {
-        if self.limits.frugal {
+        if self.is_frugal() {
             return;
         }
         self.haste = self.haste.max(ticks);

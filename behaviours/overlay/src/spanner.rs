@@ -413,7 +413,7 @@ impl Member {
     /// Beside each tick of the tree.
     pub(crate) fn mesh_tick(&mut self, local: &mut Local) {
         let voice = self.voice();
-        if self.mesh.is_some() {
+        if self.mesh.is_some() && self.limited_cap().is_none() {
             self.mesh_probe(local);
         }
         let Some(mesh) = &mut self.mesh else {

@@ -219,7 +219,7 @@ impl Site {
     fn carried(&self) -> BTreeSet<OverlayId> {
         let carried = self.memberships.iter();
         carried
-            .filter(|(_, membership)| membership.told_root.is_some())
+            .filter(|(_, membership)| membership.told_root.is_some() && !membership.share.hides())
             .map(|(&overlay, _)| overlay)
             .take(CARRIED_MAX)
             .collect()

@@ -222,13 +222,19 @@ impl Site {
         // Also one who was joining already may have begun or ceased to send.
         self.list_senders(overlay);
         self.on_member_uplink(now, overlay);
+        let membership = self.membership(overlay);
+        let rate = membership.share.rate;
+        if let Some(rate) = rate {
+            // The newcomer would dial these in vain.
+            members.retain(|it| !membership.roster.is_leaf(it.id, rate.bytes_per_s.into()));
+        }
         Ok(Message::Welcome {
             overlay,
             generation,
             epoch,
             key: key.into(),
             members,
-            rate: self.membership(overlay).share.rate,
+            rate,
         })
     }
 

@@ -16,7 +16,7 @@ use std::{
 };
 
 use opus_core::{NodeId, OverlayId, Time};
-use opus_overlay::{Capacity, Rate};
+use opus_overlay::{Capacity, Exploration, Rate};
 use opus_relay::Class;
 
 use crate::{
@@ -95,6 +95,11 @@ impl Share {
     /// Most children that the overlay machine accepts; `cap_max` without restrictions.
     pub(crate) fn cap(&self, cap_max: u8) -> u8 {
         self.capacity.map_or(cap_max, |capacity| capacity.cap)
+    }
+
+    /// Whether other members should not learn of this one, since they would dial it.
+    pub(crate) fn hides(&self) -> bool {
+        (self.capacity).is_some_and(|capacity| capacity.exploration == Exploration::Off)
     }
 }
 
@@ -177,6 +182,11 @@ impl Site {
             return Capacity::unlimited(cap_max);
         };
         let feeds = self.feeds_own_tree(overlay);
+        let limit = self
+            .lending
+            .up_limit
+            .filter(|_| self.is_metered(membership));
+        let is_narrow = limit.is_some_and(|limit| limit < NARROW);
         if !feeds && !self.forwards(overlay) {
             // Where many send, the root's only neighbour is a child.
             let cap = u8::from(membership.is_rooted());
@@ -185,7 +195,7 @@ impl Site {
                 cap,
                 keep: cap,
                 leaf,
-                frugal: true,
+                exploration: exploration(is_narrow, cap, Exploration::Slow),
             };
         }
         let children = count(membership.edges.children.len());
@@ -200,12 +210,11 @@ impl Site {
         }
         let cap = cap.max(u8::from(membership.is_rooted())).min(cap_max);
         let keep = allotted.keep.saturating_add(exempt);
-        let is_narrow = self.lending.up_limit.is_some_and(|limit| limit < NARROW);
         Capacity {
             cap,
             keep: if keep >= cap_max { u8::MAX } else { keep },
             leaf: false,
-            frugal: is_narrow && self.is_metered(membership),
+            exploration: exploration(is_narrow, cap, Exploration::Full),
         }
     }
 
@@ -344,6 +353,15 @@ impl Site {
             let ceiling = &mut membership.share.ceiling;
             *ceiling = Some(ceiling.map_or(most, |before| before.min(most)));
         }
+    }
+}
+
+/// How a member of capacity `cap` explores; `otherwise` if its uplink is not narrow.
+const fn exploration(is_narrow: bool, cap: u8, otherwise: Exploration) -> Exploration {
+    match (is_narrow, cap) {
+        (true, 0) => Exploration::Off,
+        (true, _) => Exploration::Slow,
+        (false, _) => otherwise,
     }
 }
 
