@@ -35,6 +35,8 @@ async fn documented_threads_fit_and_further_memory_does_not() {
                    print('threads', threading.active_count(), os.listdir())\n\
                    import resource, time\n\
                    print('stack', resource.getrlimit(resource.RLIMIT_STACK)[0])\n\
+                   done.set()\n\
+                   for it in threading.enumerate()[1:]: it.join()\n\
                    more = b'x' * (150 << 20); time.sleep(99)\n";
     let bench = Bench::new();
     let mut approved = Approved::new(&bench);
