@@ -292,7 +292,7 @@ async fn reload_refuses_only_new_unknown_keys() {
 async fn unread_log_blocks_neither_the_node_nor_its_exit() {
     let bench = Bench::new();
     // Each reload logs this key, and a few of them fill the pipe and the queue.
-    configure(&bench, &format!("{} = 1", "x".repeat(30_000)));
+    configure(&bench, &format!("{}.carry = 1", "x".repeat(30_000)));
     let (reader, writer) = std::io::pipe().unwrap();
     let mut command = bench.command(&format!("run --data-dir a/d --socket a/s --listen {TCP}"));
     let mut process = command
