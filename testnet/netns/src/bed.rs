@@ -39,6 +39,8 @@ pub struct Start {
     pub bootstrap: Vec<String>,
     /// Further arguments of `opus-node run`.
     pub flags: Vec<String>,
+    /// Another profile than that of the host: `server` if it is public, else `home`.
+    pub profile: Option<&'static str>,
     /// Another program than the tested one.
     pub program: Option<PathBuf>,
 }
@@ -56,6 +58,7 @@ impl Start {
         Self {
             bootstrap: bootstrap.iter().map(|&host| host.to_owned()).collect(),
             flags: Vec::new(),
+            profile: None,
             program: None,
         }
     }
@@ -166,6 +169,7 @@ impl Bed {
         } else {
             "home"
         };
+        let profile = start.profile.unwrap_or(profile);
         let program = start.program.as_ref().unwrap_or(&self.program);
         let mut command = self.program(host, program)?;
         command

@@ -23,13 +23,19 @@ const IDLE_BYTES_PER_S: u64 = 20_000;
 
 /// The source has a limit too, so that sinks with capacity must displace weak ones below it.
 /// Returns the time until all have joined.
+///
+/// The nodes are `isolated`: a server's work for the network alone exceeds the weak limit.
 pub(super) async fn weak_relays(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
     let settings = |number| match number {
         1 => setting("limits.up=12 Mbit/s"),
         2..=17 => setting(WEAK),
         _ => Start::default(),
     };
-    start(bed, 21, settings).await?;
+    let isolated = |number| Start {
+        profile: Some("isolated"),
+        ..settings(number)
+    };
+    start(bed, 21, isolated).await?;
     let begun = Instant::now();
     let mut stream = bed.open_stream(LIVE, "p1", &hosts(2..=21), limit).await?;
     let took = begun.elapsed();
