@@ -10,6 +10,7 @@ use std::{io, net::SocketAddr, str::FromStr, sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream::FuturesUnordered};
 use opus_site::spec::AppRef;
+use socket2::SockRef;
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::Semaphore,
@@ -19,7 +20,7 @@ use tokio_util::compat::FuturesAsyncReadCompatExt;
 
 use crate::{
     runtime::{Followed, Handle},
-    traffic::{Counted, Payload, Why, metered_socket},
+    traffic::{Admission, Counted, Payload, Why, metered_socket},
     tunnel::{Reached, Tunnels, pass_on, places_of_files},
 };
 
@@ -73,21 +74,76 @@ pub(crate) fn places_for_clients() -> Arc<Semaphore> {
     places_of_files(4, CLIENTS_MAX)
 }
 
-/// Passes clients on until it is dropped.
+/// Passes clients on until it is dropped. Outside loopback, the port is closed while the month has
+/// no budget for clients.
 pub(crate) async fn run(
     listener: TcpListener,
     app: AppRef,
     tunnels: Tunnels,
     clients: Arc<Semaphore>,
 ) {
-    loop {
-        let Ok(place) = Arc::clone(&clients).acquire_owned().await else {
-            return;
+    let mut admission = tunnels.handle().traffic().admission();
+    let Ok(address) = listener.local_addr() else {
+        return;
+    };
+    // The kernel accepts connections and their first bytes by itself, with the listener's buffer.
+    let terms_of = |it: &Admission| {
+        let terms = (it.is_open, it.receive_buffer);
+        if address.ip().is_loopback() {
+            (true, None)
+        } else {
+            terms
+        }
+    };
+    let mut first = Some(listener);
+    while !clients.is_closed() {
+        let terms @ (is_open, buffer) = terms_of(&admission.borrow());
+        let bound = first.take();
+        let serve = async {
+            let Some(listener) = listen(bound, address, is_open).await else {
+                return;
+            };
+            if let Some(bytes) = buffer {
+                drop(SockRef::from(&listener).set_recv_buffer_size(bytes));
+            }
+            accept(&listener, &app, &tunnels, &clients).await;
         };
+        tokio::select! {
+            () = serve => sleep(PAUSE).await,
+            _ = async { admission.wait_for(|it| terms_of(it) != terms).await.is_ok() } => {}
+        }
+    }
+}
+
+/// The listener that is bound already, or a new one. `None` while the gateway is closed.
+async fn listen(
+    bound: Option<TcpListener>,
+    address: SocketAddr,
+    is_open: bool,
+) -> Option<TcpListener> {
+    if bound.is_some() || !is_open {
+        return bound.filter(|_| is_open);
+    }
+    let failed = |error: &io::Error| tracing::debug!(%address, %error, "failed to reopen gateway");
+    TcpListener::bind(address).await.inspect_err(failed).ok()
+}
+
+async fn accept(listener: &TcpListener, app: &AppRef, tunnels: &Tunnels, clients: &Arc<Semaphore>) {
+    let (admission, places) = (tunnels.handle().traffic().admission(), places_for_clients());
+    while let Ok(place) = Arc::clone(clients).acquire_owned().await {
         let Ok((client, _)) = listener.accept().await else {
             sleep(PAUSE).await;
             continue;
         };
+        // Each gateway holds a place while it waits, so the count may be a few too high.
+        let others = || {
+            places
+                .available_permits()
+                .saturating_sub(clients.available_permits() + 1)
+        };
+        while others() >= admission.borrow().clients_max {
+            sleep(PAUSE).await;
+        }
         let (app, tunnels) = (app.clone(), tunnels.clone());
         tokio::spawn(async move {
             if let Err(error) = serve(client, &app, &tunnels).await {
@@ -99,16 +155,24 @@ pub(crate) async fn run(
 }
 
 async fn serve(client: TcpStream, app: &AppRef, tunnels: &Tunnels) -> io::Result<()> {
-    let service = follow(app, tunnels.handle()).await?;
-    let replica = connect(&service, tunnels).await?;
     client.set_nodelay(true)?;
     let traffic = tunnels.handle().traffic();
     let (client, is_remote) = metered_socket(client, traffic)?;
-    let payload = is_remote.then(|| Payload::own(service.overlay, Why::Gateway, None));
-    let client = Counted::new(client, traffic, payload).compat();
-    match replica {
-        Reached::Here(program) => pass_on(client, program).await,
-        Reached::There(tunnel, _place) => pass_on(client, tunnel).await,
+    let passed = async {
+        let service = follow(app, tunnels.handle()).await?;
+        let replica = connect(&service, tunnels).await?;
+        let payload = is_remote.then(|| Payload::own(service.overlay, Why::Gateway, None));
+        let client = Counted::new(client, traffic, payload).compat();
+        match replica {
+            Reached::Here(program) => pass_on(client, program).await,
+            Reached::There(tunnel, _place) => pass_on(client, tunnel).await,
+        }
+    };
+    let mut admission = traffic.admission();
+    let is_closed = async { admission.wait_for(|it| !it.is_open).await.is_ok() };
+    tokio::select! {
+        passed = passed => passed,
+        true = is_closed, if is_remote => Err(io::Error::other("limits.month is used up")),
     }
 }
 

@@ -28,10 +28,13 @@ use crate::{
     settings::Settings,
     specs::Specs,
     state::StateDir,
+    traffic::Admission,
 };
 
 /// Interval at which the loop learns the state of the limits.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// Memory of a stalled client of a gateway: the window of its tunnel, and two buffers.
+const CLIENT_BYTES: u64 = (256 + 32) << 10;
 
 /// See the module. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -190,6 +193,7 @@ impl Limiter {
         self.0.record.limit(limits);
         let (stage, memory) = self.report(limits);
         traffic.set_offline(stage == Stage::Offline);
+        traffic.set_admission(admission(limits, stage, memory));
         let permits = permits(&config, specs, stage, memory);
         self.0.handle.order(move |core| core.obey(permits));
     }
@@ -269,6 +273,23 @@ fn set_rates(meter: &Meter, limits: &Limits) {
     let down = rate(limits.down_bits_per_s, limits.from_profile.down);
     meter.set_rate(Direction::Up, up);
     meter.set_rate(Direction::Down, down);
+}
+
+fn admission(limits: &Limits, stage: Stage, memory: Restraint) -> Admission {
+    let size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
+    // Many clients may send at once, so each gets a small part of the window.
+    let buffer = || receive_window(limits).map_or(u64::MAX, |bytes| bytes / 16);
+    Admission {
+        is_open: stage < Stage::Membership,
+        clients_max: if memory == Restraint::None {
+            size(limits.memory_bytes / 3 / CLIENT_BYTES).max(1)
+        } else {
+            0
+        },
+        window_growth: share_for_buffers(limits.memory_bytes),
+        receive_buffer: (limits.owner_limits_traffic())
+            .then(|| size(buffer().clamp(8 << 10, 1 << 20))),
+    }
 }
 
 fn permits(config: &Config, specs: &Specs, stage: Stage, memory: Restraint) -> Permits {

@@ -5,6 +5,7 @@
 //! node's loop folds these notes into the [`Activity`] that `status` reports.
 
 mod activity;
+mod clients;
 mod stream;
 mod tally;
 mod transport;
@@ -20,16 +21,15 @@ use std::{
 
 use libp2p::{Multiaddr, multiaddr::Protocol};
 use opus_swarm::meter::{Meter, Route, Transport, Zone};
+use tokio::sync::watch;
 
 use self::zones::Zones;
 pub use self::{
     activity::{Activity, AppBytes, AppTable},
+    clients::Admission,
     tally::{Payload, Tally, Why},
 };
-pub(crate) use self::{
-    stream::{Counted, metered_socket},
-    transport::metered,
-};
+pub(crate) use self::{clients::metered_socket, stream::Counted, transport::metered};
 use crate::net::addr::ip_of;
 
 /// The meter and the accounts of one node. Cheap to clone.
@@ -44,6 +44,7 @@ struct Shared {
     tally: Mutex<Tally>,
     refuses_circuits: AtomicBool,
     is_offline: AtomicBool,
+    admission: watch::Sender<Admission>,
 }
 
 impl Traffic {
@@ -108,6 +109,17 @@ impl Traffic {
     /// See [`Traffic::set_offline`].
     pub fn is_offline(&self) -> bool {
         self.0.is_offline.load(Relaxed)
+    }
+
+    /// Sets the terms for clients.
+    pub fn set_admission(&self, admission: Admission) {
+        let change = |old: &mut Admission| std::mem::replace(old, admission) != admission;
+        self.0.admission.send_if_modified(change);
+    }
+
+    /// The terms for clients, and their changes.
+    pub fn admission(&self) -> watch::Receiver<Admission> {
+        self.0.admission.subscribe()
     }
 
     fn refuses_circuits(&self) -> bool {

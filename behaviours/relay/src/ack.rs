@@ -43,6 +43,9 @@ pub(crate) struct Digest {
     pub(crate) hop_seen: Option<u32>,
     /// Whether the sender has sinks of its own.
     pub(crate) has_sink: bool,
+    /// Frames from `position` on for which the sender has room, at most 254; `None`: a whole
+    /// window. Released nodes neither send nor read it.
+    pub(crate) credit: Option<u8>,
     /// Bit i: sequence `position + 1 + i` is here.
     pub(crate) words: Vec<u64>,
     /// Last 8 bytes of the ids of the nodes below, nearest first.
@@ -96,7 +99,8 @@ impl Digest {
         bytes.extend_from_slice(&self.stable.to_le_bytes());
         bytes.extend_from_slice(&self.hop_seen.unwrap_or(0).to_le_bytes());
         let count = |n: usize| u8::try_from(n).expect("at most 64");
-        bytes.extend_from_slice(&[flags, count(words), count(branches), 0]);
+        let credit = self.credit.map_or(0, |frames| frames.saturating_add(1));
+        bytes.extend_from_slice(&[flags, count(words), count(branches), credit]);
         for word in self
             .words
             .iter()
@@ -134,6 +138,7 @@ impl Digest {
             stable: u64_at(bytes, 16),
             hop_seen: (flags & HOP != 0).then(|| u32_at(bytes, 24)),
             has_sink: flags & SINK != 0,
+            credit: bytes[31].checked_sub(1),
             words: read(DIGEST_FIXED, words),
             branches: read(DIGEST_FIXED + 8 * words, branches),
         })
@@ -214,6 +219,7 @@ mod tests {
 
     fn digest() -> Digest {
         Digest {
+            credit: Some(7),
             position: Some(100),
             wish: None,
             ack: 90,

@@ -139,7 +139,7 @@ impl Complete {
             self.schedule_gap(ctx);
             return Verdict::Dropped;
         }
-        if !self.has_space(ctx, entry.frame.len()) {
+        if entry.frame.len() > self.space(ctx) && !self.is_needed_first(header.seq) {
             self.schedule_gap(ctx);
             return Verdict::Dropped;
         }
@@ -223,14 +223,40 @@ impl Complete {
         }
     }
 
-    /// Whether the rings have room for `len` bytes more: this one, and all together.
-    fn has_space(&self, ctx: &Ctx<'_>, len: usize) -> bool {
-        let own = self.ring.bytes() + len;
-        let all = *ctx.ring_bytes + len;
+    /// Bytes for which the rings have room: this one, and all together.
+    fn space(&self, ctx: &Ctx<'_>) -> usize {
         // Twice the window: the stable position known here lags behind the source's.
-        own <= ctx.config.ring_share_bytes
-            || (own <= 2 * ctx.config.window_bytes + ctx.config.ring_tail_bytes
-                && all <= ctx.config.ring_bytes)
+        let own_max = 2 * ctx.config.window_bytes + ctx.config.ring_tail_bytes;
+        let own = own_max.max(ctx.config.ring_share_bytes);
+        own.saturating_sub(self.ring.bytes())
+            .min(self.shared_space(ctx))
+    }
+
+    /// Bytes that this flow may add, as far as the limit of all rings together is concerned.
+    pub(crate) fn shared_space(&self, ctx: &Ctx<'_>) -> usize {
+        let share = ctx
+            .config
+            .ring_share_bytes
+            .saturating_sub(self.ring.bytes());
+        share.max(ctx.config.ring_bytes.saturating_sub(*ctx.ring_bytes))
+    }
+
+    /// Whether nothing can leave the ring before `seq` has arrived. Such a frame is taken even
+    /// without room, or the frames behind a hole would hold the ring for ever.
+    fn is_needed_first(&self, seq: u64) -> bool {
+        let first_unstable = self.stable.saturating_add(1);
+        let first_unstable = first_unstable.max(self.ring.first().unwrap_or(0));
+        self.ring.position() == Some(seq) && seq <= first_unstable
+    }
+
+    /// Frames that the parent may send while the rings are short of room; `None` while they are
+    /// not. Without this limit it would repeat a whole window at line rate.
+    pub(crate) fn credit(&self, ctx: &Ctx<'_>) -> Option<u8> {
+        let (position, space) = (self.ring.position()?, self.shared_space(ctx));
+        let frame_bytes = self.ring.bytes().checked_div(self.ring.frames())?.max(1);
+        let frames = (space / frame_bytes).max(self.is_needed_first(position).into());
+        let is_short = space < ctx.config.window_bytes && frames < ctx.config.window_frames;
+        is_short.then(|| u8::try_from(frames).unwrap_or(u8::MAX).min(254))
     }
 
     /// A frame of another life of the source, or too far ahead: if the parent has nothing between

@@ -18,7 +18,8 @@ pub struct Config {
     /// Complete class: payload bytes that the source may be ahead of the slowest sink.
     pub window_bytes: usize,
     /// Bytes in all backup rings together; beyond, a flow holds `ring_share_bytes` at most.
-    /// Overflow: an arriving frame is not taken and is fetched again later.
+    /// Overflow: a local source waits, and digests tell the parent how many frames still fit; one
+    /// that arrives nevertheless is not taken, and is fetched again later.
     pub ring_bytes: usize,
     /// Bytes that each flow may hold whatever the others do: a stuck one starves nobody.
     pub ring_share_bytes: usize,

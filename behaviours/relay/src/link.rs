@@ -65,6 +65,8 @@ pub(crate) struct Link {
     pub(crate) position: Option<u64>,
     /// Where it is, or would like to begin, as far as it told.
     pub(crate) wish: Option<u64>,
+    /// The first sequence for which it has no room; `u64::MAX` if it has a whole window.
+    credit_end: u64,
     /// Its first missing sequence.
     base: u64,
     /// For each sequence from `base` on: the hop sequence it was written with, or a state.
@@ -100,6 +102,7 @@ impl Link {
             start,
             position: None,
             wish: None,
+            credit_end: u64::MAX,
             base: start.unwrap_or(0),
             sent: VecDeque::new(),
             resend: VecDeque::new(),
@@ -250,6 +253,7 @@ impl Link {
         let wants = self.wants(digest);
         self.position = digest.position;
         self.wish = digest.position.or(digest.wish);
+        self.credit_end = u64::MAX;
         if digest.position.is_none() && ring.position().is_some() {
             self.start = wants.map(|wants| ring.available_from(wants));
         }
@@ -264,6 +268,9 @@ impl Link {
         self.branches.clone_from(&digest.branches);
         let Some(wants) = wants else { return };
         let base = ring.available_from(wants);
+        if let Some(frames) = digest.credit {
+            self.credit_end = base.saturating_add(frames.into());
+        }
         let ack = match digest.position {
             Some(_) => digest.ack,
             None => base.saturating_sub(1),
@@ -329,6 +336,13 @@ impl Link {
             return None;
         }
         while let Some(&seq) = self.resend.front() {
+            if seq >= self.credit_end {
+                // Sequences that it has room for may wait behind this one.
+                let end = self.credit_end;
+                let fits = self.resend.iter().position(|seq| *seq < end)?;
+                self.resend.swap(0, fits);
+                continue;
+            }
             let held = ring.get(seq).is_some();
             match self.state_mut(seq) {
                 Some(state) if *state == PENDING && held => return Some((seq, true)),
@@ -338,7 +352,8 @@ impl Link {
             self.resend.pop_front();
         }
         let cursor = self.cursor();
-        ring.get(cursor).map(|_| (cursor, false))
+        let fits = cursor < self.credit_end && ring.get(cursor).is_some();
+        fits.then_some((cursor, false))
     }
 
     /// `seq`, as [`Self::next`] gave it, was written with hop sequence `hop`.

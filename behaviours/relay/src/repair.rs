@@ -140,6 +140,7 @@ impl Complete {
             stable: self.stable,
             hop_seen: ctx.peers.get(up).hop_settled(ctx.now, ctx.config.gap),
             has_sink: !self.cursors.is_empty(),
+            credit: self.credit(ctx),
             words,
             branches: self.branches(),
         }

@@ -7,7 +7,7 @@ use crate::{
     command::{Event, FlowId},
     complete::{Complete, Role},
     flow::{Ctx, Name},
-    header::{BODY_BYTES, FLAG_COMPLETE, FLAG_LAST, Header, Kind, LEFT_MAX, sealed},
+    header::{BODY_BYTES, FLAG_COMPLETE, FLAG_LAST, FRAME_MAX, Header, Kind, LEFT_MAX, sealed},
     ring::Entry,
     segments::epoch,
     sink::Sink,
@@ -142,10 +142,12 @@ impl Complete {
     fn fitting(&self, ctx: &Ctx<'_>, frames: &[Bytes]) -> usize {
         let ahead = self.ring.outstanding(self.stable);
         let mut bytes = self.window.bytes;
+        let bytes_max = bytes.saturating_add(self.shared_space(ctx));
+        let bytes_max = bytes_max.min(ctx.config.window_bytes);
         let mut fit = 0;
         for (count, payload) in (ahead..).zip(frames) {
             let len = payload.len() + BODY_BYTES;
-            let full = count >= ctx.config.window_frames || bytes + len > ctx.config.window_bytes;
+            let full = count >= ctx.config.window_frames || bytes + len > bytes_max;
             if full && count > 0 {
                 break;
             }
@@ -191,7 +193,9 @@ impl Complete {
             }
         }
         self.settle(ctx);
-        let open = self.ring.outstanding(self.stable) <= ctx.config.window_frames * 3 / 4
+        let outstanding = self.ring.outstanding(self.stable);
+        let open = outstanding <= ctx.config.window_frames * 3 / 4
+            && (outstanding == 0 || self.shared_space(ctx) >= FRAME_MAX)
             && self.window.bytes <= ctx.config.window_bytes * 3 / 4;
         if self.window.starved && open {
             self.window.starved = false;

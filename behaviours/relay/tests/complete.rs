@@ -552,3 +552,44 @@ fn what_is_gone_for_good_is_not_waited_for() {
         .filter(|(_, d)| d.flags & 2 != 0);
     assert_eq!(flagged.count(), 1, "and the client sees it");
 }
+
+#[test]
+fn small_rings_slow_a_stream_down_without_repeating_it() {
+    const FRAMES: usize = 600;
+    const RING_BYTES: usize = 1 << 20;
+    for limited in [0, 3] {
+        let mut net = net(CALM);
+        net.nodes[limited].forward.set_ring_bytes(RING_BYTES);
+        net.nodes[4].stuck.push(att(4));
+        let (frame, mut sent) = (Bytes::from(vec![7; 48 << 10]), 0);
+        for round in 0..1_200 {
+            if round == 200 {
+                resume(&mut net, 4);
+            }
+            while sent < FRAMES && net.send(0, std::slice::from_ref(&frame)).is_ok() {
+                sent += 1;
+            }
+            net.run_for(Duration::from_millis(25));
+            let held = net.nodes[limited].forward.ring_bytes();
+            assert!(held <= RING_BYTES + (128 << 10), "{limited}: {held}");
+        }
+        assert_eq!(net.nodes[4].got[&att(4)].len(), FRAMES, "{limited}");
+        let resent = net.stats(1, 0).resent;
+        assert!(
+            resent <= 200,
+            "{limited}: {resent}, more than the first window"
+        );
+    }
+}
+
+/// The stuck sink at `node` takes what it was given, and all that follows.
+fn resume(net: &mut Net, node: usize) {
+    net.nodes[node].stuck.clear();
+    let given = &net.nodes[node].got[&att(node)];
+    let taken = Command::Taken {
+        att: att(node),
+        frames: given.len().try_into().expect("a few frames"),
+        bytes: given.iter().map(|(_, it)| it.data.len() as u64).sum(),
+    };
+    net.command(node, taken);
+}

@@ -95,6 +95,11 @@ impl Meter {
         self.budget().rate(direction)
     }
 
+    /// Whether traffic with `zone` counts towards [`Totals::month`].
+    pub fn counts_for_month(&self, zone: Zone) -> bool {
+        zone != Zone::Loopback && self.budget().month_applies(zone)
+    }
+
     /// The counters.
     pub fn totals(&self) -> Totals {
         let budget = self.budget();

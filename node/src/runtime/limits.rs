@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use libp2p::{Multiaddr, core::transport::ListenerId};
 use opus_core::{OverlayId, Time};
 use opus_relay::FlowId;
-use opus_site::{Carry, Duty, Lending, Restraint};
+use opus_site::{Carry, Duty, Lending, Restraint, Role};
 use opus_swarm::meter::{Direction, Totals, Zone};
 
 use super::{Core, Level};
@@ -80,6 +80,9 @@ impl Core {
             self.serve_others();
         }
         self.limited.programs_may_send = permits.programs_may_send;
+        if !permits.programs_may_send {
+            self.end_metered_sinks();
+        }
         self.data.set_ring_bytes(permits.ring_bytes);
         let behaviour = self.behaviour();
         behaviour
@@ -156,6 +159,30 @@ impl Core {
         }
     }
 
+    /// Ends the attachments that receive over a connection which the month counts. They can take no
+    /// more frames, and in a complete application they would hold up all other receivers.
+    fn end_metered_sinks(&mut self) {
+        let meter = self.guard.traffic().meter();
+        let routes = self.links.routes();
+        let metered = routes.filter(|(_, route)| meter.counts_for_month(route.zone));
+        let metered: Vec<_> = metered
+            .filter_map(|(peer, _)| opus_swarm::node_id(peer))
+            .collect();
+        for row in self.site().attachments() {
+            let parent = self
+                .site()
+                .edges(row.overlay)
+                .and_then(|(parent, _)| parent);
+            if row.role != Role::Source && parent.is_some_and(|it| metered.contains(&it)) {
+                if let Some(ended) = self.ended.remove(&row.att) {
+                    // A program that has gone needs no reason.
+                    drop(ended.send("limits.month of this node is used up".to_owned()));
+                }
+                self.detach(row.att);
+            }
+        }
+    }
+
     /// Closes connections and listeners: even refusing a peer's handshake costs traffic.
     fn go_offline(&mut self) {
         for (address, id) in &mut self.limited.listeners {
@@ -193,7 +220,10 @@ impl Core {
             let duty = overlay.and_then(|overlay| self.site().duty(overlay));
             let duty = duty.filter(|_| matches!(why, Why::Attached | Why::Plan));
             let app = overlay.map(|overlay| self.app_name(overlay));
-            let (app, why) = (app.unwrap_or_default(), duty.map_or(why, why_of));
+            let app = app.unwrap_or_default();
+            // The last frames after a duty has ended belong to that duty.
+            let ended = self.limited.activity.why(&app).filter(|_| why == Why::Plan);
+            let why = duty.map(why_of).or(ended).unwrap_or(why);
             self.limited.activity.add_payload(now, &app, why, &sums);
         }
     }
@@ -206,9 +236,10 @@ impl Core {
         for (flow, stats) in self.data.inspect(opus_relay::Forward::flows) {
             let known = before.get(&flow).copied().unwrap_or(0);
             // A lower count is that of a flow which has started again.
-            let new = stats.dropped.checked_sub(known).unwrap_or(stats.dropped);
+            let dropped = stats.dropped + stats.late;
+            let new = dropped.checked_sub(known).unwrap_or(dropped);
             *duties.entry(flow.overlay).or_default() += new;
-            self.limited.dropped.insert(flow, stats.dropped);
+            self.limited.dropped.insert(flow, dropped);
         }
         for (overlay, dropped) in duties {
             if let Some(duty) = self.site().duty(overlay) {

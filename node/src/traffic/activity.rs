@@ -163,6 +163,11 @@ impl Activity {
         (sent.saturating_mul(8), received.saturating_mul(8))
     }
 
+    /// The latest reason of `app`, if it has a row.
+    pub fn why(&self, app: &str) -> Option<Why> {
+        self.apps.0.get(app).map(|row| row.why)
+    }
+
     /// Number of nodes that received payload of `app` within the last 10 s.
     pub fn receivers(&self, app: &str) -> u64 {
         self.receivers.get(app).map_or(0, BTreeMap::len) as u64

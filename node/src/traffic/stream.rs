@@ -7,9 +7,7 @@ use std::{
 };
 
 use futures::{AsyncRead, AsyncWrite};
-use opus_swarm::meter::{Direction, Gate, Priority, Route, Transport, Zone};
-use tokio::net::TcpStream;
-use tokio_util::compat::{Compat, TokioAsyncReadCompatExt};
+use opus_swarm::meter::{Direction, Gate, Priority, Route};
 
 use super::{Payload, Traffic};
 
@@ -34,20 +32,6 @@ pub(crate) struct Counted<S> {
     inner: S,
     /// Where to note it, and how. `None`: the bytes stay on this machine.
     note: Option<(Traffic, Payload)>,
-}
-
-/// Meters the socket of a client, at the priority of local programs. Also returns whether the
-/// client is on another machine.
-///
-/// Errors: the socket is not connected.
-pub(crate) fn metered_socket(
-    socket: TcpStream,
-    traffic: &Traffic,
-) -> io::Result<(Metered<Compat<TcpStream>>, bool)> {
-    let route = traffic.route_to(socket.peer_addr()?.ip(), Transport::Tcp);
-    traffic.meter().count_handshake(route);
-    let metered = Metered::new(socket.compat(), traffic, route, Priority::Local);
-    Ok((metered, route.zone != Zone::Loopback))
 }
 
 impl<S> Metered<S> {

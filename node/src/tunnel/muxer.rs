@@ -74,6 +74,7 @@ pub(super) async fn lead(
     let opening = handle
         .ask(move |core| core.open_tunnels(&to, service))
         .await;
+    let grows = TAKEN_GROWS.min(handle.traffic().admission().borrow().window_growth);
     // From here on it does not keep the node running.
     drop(handle);
     let Ok(opening) = opening else { return };
@@ -85,7 +86,7 @@ pub(super) async fn lead(
         return;
     };
     let mut lead = Lead {
-        muxer: Connection::new(socket, config(TAKEN_GROWS), Mode::Client),
+        muxer: Connection::new(socket, config(grows), Mode::Client),
         next: None,
         opened: 0,
     };

@@ -76,7 +76,12 @@ pub(crate) async fn serve(handle: Handle) {
         let known = ways.get(&peer).map(|way| way.shares.clone());
         let shares = known.unwrap_or_else(|| Shares::of(most));
         let (handle, all, own) = (handle.clone(), Arc::clone(&all), shares.clone());
+        let admission = handle.traffic().admission();
         let client = move |stream: yamux::Stream| {
+            if most - all.available_permits() >= admission.borrow().clients_max {
+                // It is dropped, and its gateway tries another replica.
+                return;
+            }
             let Ok(here) = Arc::clone(&own.here).try_acquire_owned() else {
                 // It is dropped, and its end is told.
                 return;

@@ -230,6 +230,7 @@ impl<P: Plane> Handler<P> {
             self.stop(&Stop::Broken);
         }
         self.inbound = Some(stream);
+        self.pacer.on_inbound();
     }
 
     fn on_outbound(&mut self, lane: Lane, mut stream: Stream) {
@@ -240,6 +241,7 @@ impl<P: Plane> Handler<P> {
             (Lane::First | Lane::Stripe, _) => {
                 if matches!(self.outbound, Outbound::Opening) {
                     self.outbound = Outbound::Open(stream);
+                    self.pacer.on_outbound();
                 }
             }
         }
@@ -289,7 +291,9 @@ impl<P: Plane> Handler<P> {
                 // A single control frame goes over the first substream.
                 Poll::Pending | Poll::Ready(1) => is_paced = true,
                 Poll::Ready(budget) => stripes.fill(cx, &self.counters, |outs| {
-                    self.plane.fill_stripes(self.peer, outs, budget)
+                    let more = self.plane.fill_stripes(self.peer, outs, budget);
+                    self.pacer.on_filled(outs.iter().map(BytesMut::len).sum());
+                    more
                 }),
             }
         }
@@ -325,6 +329,7 @@ impl<P: Plane> Handler<P> {
                     match self.pacer.poll_batch(cx, &*self.plane, self.peer) {
                         Poll::Ready(budget) => {
                             self.more = self.plane.fill(self.peer, &mut self.out, budget);
+                            self.pacer.on_filled(self.out.len());
                             add(&self.counters.frames_out, reader::count(&self.out));
                             add(&self.counters.bytes_out, self.out.len() as u64);
                         }
@@ -355,6 +360,7 @@ impl<P: Plane> Handler<P> {
         let Some(stream) = &mut self.inbound else {
             return Poll::Pending;
         };
+        self.pacer.announce(cx, stream);
         let to = (self.peer, &*self.plane, &*self.counters);
         read(cx, stream, &mut self.reader, &mut self.frames, to)
     }
@@ -419,6 +425,9 @@ impl<P: Plane> ConnectionHandler for Handler<P> {
             if let Some(lane) = self.poll_open(cx) {
                 let protocol = SubstreamProtocol::new(ReadyUpgrade::new(lane.protocol()), lane);
                 return Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest { protocol });
+            }
+            if let Outbound::Open(stream) = &mut self.outbound {
+                self.pacer.listen(cx, stream);
             }
             // What goes out frees memory, what comes in takes it.
             if let Poll::Ready(why) = self.poll_stripes(cx) {

@@ -1,25 +1,90 @@
-//! How the owner's limits affect one frame channel.
+//! How limits affect one frame channel: the owner's, and those that the peer announces.
+//!
+//! A receiver that merely stops reading lets the transport's window fill. The window then exceeds
+//! its limit, and timed frames expire in it. So a limited receiver announces a rate, and the frames
+//! wait in the sender's plane instead.
+//!
+//! *On the wire.* Frames use a substream in one direction. In the other, the receiver writes a u32
+//! (little endian) whenever its rate changes: bytes per second, or 0 for no limit. Released nodes
+//! neither write nor read there.
 
-use std::task::{Context, Poll, ready};
+use std::{
+    pin::Pin,
+    task::{Context, Poll, ready},
+};
 
-use libp2p::Multiaddr;
-use opus_core::NodeId;
+use futures::{AsyncRead, AsyncWrite, FutureExt};
+use futures_timer::Delay;
+use libp2p::{Multiaddr, Stream};
+use opus_core::{Bucket, NodeId};
 
 use super::Plane;
-use crate::meter::{Direction, Gate, Priority};
+use crate::{
+    Clock,
+    meter::{Direction, Gate, Priority},
+};
 
 /// Bytes asked of the plane at once: with a frame of some KiB beyond them they fit one message of
 /// Noise, which is below 64 KiB.
 const BATCH_BYTES: usize = 60 << 10;
+/// Smallest bucket for the peer's rate, bytes: its maximum debt then covers the largest frame.
+const BURST_BYTES_MIN: u32 = 9 << 10;
+/// Lowest rate of a peer that is obeyed, bytes per second.
+const RATE_MIN: u32 = 1_000;
+/// Bytes of budget that a fill waits for, under the peer's rate: about a packet.
+const FILL_BYTES_MIN: i64 = 1_200;
+/// Reads of announcements before other work of the connection gets its turn.
+const READS_MAX: usize = 4;
 
-/// The gates of one channel, for sending and receiving. `None`: no limits apply.
+/// See the module. `None`: no limits apply to this connection.
 #[derive(Debug)]
-pub(super) struct Pacer(Option<Box<(Gate, Gate)>>);
+pub(super) struct Pacer(Option<Box<Paced>>);
+
+#[derive(Debug)]
+struct Paced {
+    up: Gate,
+    down: Gate,
+    clock: Clock,
+    /// The rate that the peer has announced, and the timer that waits for its budget.
+    allowed: Option<(Bucket, Option<Delay>)>,
+    /// The peer's next announcement. `None` once the substream has ended.
+    reading: Option<Partial>,
+    /// This node's latest announcement.
+    writing: Partial,
+}
+
+/// An announcement, and how many of its bytes have passed.
+#[derive(Clone, Copy, Debug)]
+struct Partial {
+    bytes: [u8; 4],
+    done: usize,
+}
+
+impl Partial {
+    const EMPTY: Self = Self {
+        bytes: [0; 4],
+        done: 0,
+    };
+    /// The state of a new substream: the peer assumes no limit.
+    const UNLIMITED: Self = Self {
+        bytes: [0; 4],
+        done: 4,
+    };
+}
 
 impl Pacer {
     pub(super) fn new(plane: &impl Plane, remote: &Multiaddr) -> Self {
         let gate = |direction| plane.gate(remote, direction);
-        Self(gate(Direction::Up).zip(gate(Direction::Down)).map(Box::new))
+        let paced = |(up, down)| Paced {
+            up,
+            down,
+            clock: Clock::new(),
+            allowed: None,
+            reading: Some(Partial::EMPTY),
+            writing: Partial::UNLIMITED,
+        };
+        let gates = gate(Direction::Up).zip(gate(Direction::Down));
+        Self(gates.map(paced).map(Box::new))
     }
 
     /// The budget of the next fill, bytes. Pending while the frames for `peer` have to wait.
@@ -29,27 +94,111 @@ impl Pacer {
         plane: &impl Plane,
         peer: NodeId,
     ) -> Poll<usize> {
-        let Some((up, _)) = self.0.as_deref_mut() else {
+        let Some(paced) = &mut self.0 else {
             return Poll::Ready(BATCH_BYTES);
         };
-        if let Some(bytes) = up.try_grant(Priority::Others) {
-            return Poll::Ready(bytes.min(BATCH_BYTES));
+        let allowed = ready!(paced.poll_allowed(cx)).min(BATCH_BYTES);
+        if let Some(bytes) = paced.up.try_grant(Priority::Others) {
+            return Poll::Ready(bytes.min(allowed));
         }
         let priority = plane.priority(peer);
-        let bytes = ready!(up.poll_grant(cx, priority));
+        let bytes = ready!(paced.up.poll_grant(cx, priority));
         if priority == Priority::Committed {
             // One control frame: the payload behind it has a priority of its own.
             return Poll::Ready(1);
         }
-        Poll::Ready(bytes.min(BATCH_BYTES))
+        Poll::Ready(bytes.min(allowed))
+    }
+
+    /// Counts the bytes of a fill against the peer's rate.
+    pub(super) fn on_filled(&mut self, bytes: usize) {
+        if let Some(paced) = &mut self.0
+            && let Some((bucket, _)) = &mut paced.allowed
+        {
+            bucket.overdraw(paced.clock.now(), u32::try_from(bytes).unwrap_or(u32::MAX));
+        }
+    }
+
+    /// The peer has opened a substream for its frames.
+    pub(super) fn on_inbound(&mut self) {
+        if let Some(paced) = &mut self.0 {
+            paced.writing = Partial::UNLIMITED;
+        }
+    }
+
+    /// This node has opened a substream for its frames.
+    pub(super) fn on_outbound(&mut self) {
+        if let Some(paced) = &mut self.0 {
+            (paced.allowed, paced.reading) = (None, Some(Partial::EMPTY));
+        }
+    }
+
+    /// Tells the peer this node's rate if it has changed. Errors show when frames are read.
+    pub(super) fn announce(&mut self, cx: &mut Context<'_>, inbound: &mut Stream) {
+        let Some(paced) = &mut self.0 else { return };
+        let rate = paced.down.rate_for_sender().unwrap_or(0).to_le_bytes();
+        let writing = &mut paced.writing;
+        if writing.done == rate.len() && writing.bytes != rate {
+            (writing.bytes, writing.done) = (rate, 0);
+        }
+        while writing.done < rate.len() {
+            let rest = &writing.bytes[writing.done..];
+            let Poll::Ready(Ok(count @ 1..)) = Pin::new(&mut *inbound).poll_write(cx, rest) else {
+                return;
+            };
+            // yamux and QUIC send without a flush.
+            writing.done += count;
+        }
+    }
+
+    /// Reads the rates that the peer announces. Errors show when frames are written.
+    pub(super) fn listen(&mut self, cx: &mut Context<'_>, outbound: &mut Stream) {
+        let Some(paced) = &mut self.0 else { return };
+        for _ in 0..READS_MAX {
+            let Some(reading) = &mut paced.reading else {
+                return;
+            };
+            match Pin::new(&mut *outbound).poll_read(cx, &mut reading.bytes[reading.done..]) {
+                Poll::Pending => return,
+                Poll::Ready(Ok(0) | Err(_)) => paced.reading = None,
+                Poll::Ready(Ok(count)) if reading.done + count < reading.bytes.len() => {
+                    reading.done += count;
+                }
+                Poll::Ready(Ok(_)) => {
+                    let rate = u32::from_le_bytes(reading.bytes);
+                    *reading = Partial::EMPTY;
+                    let bucket = Bucket::new(rate.max(RATE_MIN), (rate / 5).max(BURST_BYTES_MIN));
+                    paced.allowed = (rate > 0).then_some((bucket, None));
+                }
+            }
+        }
+        cx.waker().wake_by_ref();
     }
 
     /// Whether the peer may send on stripes. Not under an owner's download limit: each stripe has
-    /// a window of its own, by which the peer could exceed the limit.
+    /// a window of its own, by which a released peer could exceed the limit.
     pub(super) fn accepts_stripes(&self) -> bool {
-        !self
-            .0
-            .as_ref()
-            .is_some_and(|gates| gates.1.has_owner_limit())
+        !self.0.as_ref().is_some_and(|it| it.down.has_owner_limit())
+    }
+}
+
+impl Paced {
+    /// Bytes that the peer's rate allows now.
+    fn poll_allowed(&mut self, cx: &mut Context<'_>) -> Poll<usize> {
+        let Some((bucket, timer)) = &mut self.allowed else {
+            return Poll::Ready(usize::MAX);
+        };
+        let now = self.clock.now();
+        let tokens = bucket.tokens(now);
+        if tokens >= FILL_BYTES_MIN {
+            *timer = None;
+            return Poll::Ready(usize::try_from(tokens).unwrap_or(usize::MAX));
+        }
+        let wait = || Delay::new(bucket.reaches(now, FILL_BYTES_MIN) - now);
+        if timer.get_or_insert_with(wait).poll_unpin(cx).is_ready() {
+            *timer = None;
+            cx.waker().wake_by_ref();
+        }
+        Poll::Pending
     }
 }

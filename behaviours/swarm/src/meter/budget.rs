@@ -9,6 +9,11 @@ use super::cost::{Cost, Direction, Zone};
 /// Rate of the buckets, percent of the limit. The rest covers a burst, and retransmissions beyond
 /// their allowance.
 const PACE_PERCENT: u64 = 92;
+/// Payload rate that senders are told, percent of the download limit. With its headers it stays
+/// just below [`PACE_PERCENT`], so that nothing queues in the transport.
+const SENDER_PERCENT: u64 = 80;
+/// Lowest rate that senders are told near the end of the month, bytes per second.
+const SENDER_RATE_MIN: u64 = 256 << 10;
 /// A bucket holds the budget of this fraction of a second.
 const BURSTS_PER_S: u32 = 4;
 /// Bounds of a grant that is worth waiting for, bytes.
@@ -179,7 +184,18 @@ impl Budget {
         self.month_alarm.take_if(|alarm| bytes >= *alarm).is_some()
     }
 
-    fn month_applies(&self, zone: Zone) -> bool {
+    /// See [`super::Gate::rate_for_sender`].
+    pub(super) fn rate_for_sender(&self, zone: Zone) -> Option<u32> {
+        let limit = self.rate(Direction::Down).filter(|it| it.applies(zone));
+        let down = limit.map(|it| it.bytes_per_s.saturating_mul(SENDER_PERCENT) / 100);
+        // The rest of the month in no less than half a second. Powers of two change rarely.
+        let left = self.month.programs.saturating_sub(self.month_bytes);
+        let month = self.month_applies(zone).then(|| left.max(SENDER_RATE_MIN));
+        let month = month.and_then(u64::checked_next_power_of_two);
+        u32::try_from(down.into_iter().chain(month).min()?).ok()
+    }
+
+    pub(super) fn month_applies(&self, zone: Zone) -> bool {
         zone == Zone::Remote || !self.month.exempts_local
     }
 

@@ -78,6 +78,12 @@ impl Gate {
         self.route.zone != Zone::Loopback && limit().is_some_and(|limit| !limit.exempts_local)
     }
 
+    /// The rate at which one sender on this route stays within the download limit, and does not run
+    /// into the end of the month's budget. Bytes of payload per second; `None`: any rate.
+    pub fn rate_for_sender(&self) -> Option<u32> {
+        self.meter.budget().rate_for_sender(self.route.zone)
+    }
+
     fn grant(&self, priority: Priority) -> Result<usize, std::time::Duration> {
         let mut budget = self.meter.budget();
         let now = self.meter.0.clock.now();

@@ -162,3 +162,17 @@ async fn removing_the_limit_releases_waiting_senders() {
     sleep(Duration::from_secs(1)).await;
     assert!(sent.load(Relaxed) > 50_000_000);
 }
+
+#[test]
+fn senders_are_told_the_lower_of_download_limit_and_month() {
+    let rate = |meter: &Meter, zone| meter.gate(route(zone), Direction::Down).rate_for_sender();
+    assert_eq!(rate(&Meter::default(), Zone::Remote), None);
+    let meter = limited(Direction::Down, LIMIT, true);
+    assert_eq!(rate(&meter, Zone::Remote), Some(800_000));
+    assert_eq!(rate(&meter, Zone::Local), None);
+    meter.set_month(MonthBudget {
+        programs: 400_000,
+        ..MonthBudget::default()
+    });
+    assert_eq!(rate(&meter, Zone::Remote), Some(1 << 19));
+}

@@ -73,7 +73,7 @@ pub struct AppTraffic {
     pub carried: u64,
     /// Number of nodes that currently receive the payload.
     pub to: u64,
-    /// Timed frames that this node dropped because they waited too long.
+    /// Timed frames that this node dropped because they waited too long or arrived late.
     #[serde(default)]
     pub dropped: u64,
 }
