@@ -140,38 +140,40 @@ impl Meter {
             grant.is_ok()
         };
         if allowed {
-            self.charge(route.zone, route.cost(Direction::Up, bytes, true));
+            self.charge(route.zone, route.cost(Direction::Up, bytes, true), None);
         }
         allowed
     }
 
     /// Counts a datagram of `bytes` that has arrived.
     pub fn count_received(&self, route: Route, bytes: usize) {
-        self.charge(route.zone, route.cost(Direction::Down, bytes, true));
+        self.charge(route.zone, route.cost(Direction::Down, bytes, true), None);
     }
 
     /// Counts the first packets of a dial, which may fail.
     pub fn count_dial(&self, route: Route) {
-        self.charge(route.zone, route.dial());
+        self.charge(route.zone, route.dial(), None);
     }
 
     /// Counts the handshake of a connection that was established.
     pub fn count_handshake(&self, route: Route) {
-        self.charge(route.zone, route.handshake());
+        self.charge(route.zone, route.handshake(), None);
     }
 
     /// Counts the keep-alive messages that a connection's transport exchanges within `time`.
     pub fn count_idle(&self, route: Route, time: Duration) {
-        self.charge(route.zone, Cost::idle(time));
+        self.charge(route.zone, Cost::idle(time), None);
     }
 
-    fn charge(&self, zone: Zone, cost: Cost) {
+    fn charge(&self, zone: Zone, cost: Cost, payload: Option<Direction>) {
         self.0.sent.fetch_add(cost.up.into(), Relaxed);
         self.0.received.fetch_add(cost.down.into(), Relaxed);
         if zone == Zone::Loopback {
             return;
         }
-        let is_due = self.budget().charge(|| self.0.clock.now(), zone, cost);
+        let is_due = self
+            .budget()
+            .charge(|| self.0.clock.now(), zone, cost, payload);
         if is_due {
             self.0.month_watcher.wake();
         }

@@ -56,7 +56,7 @@ fn show(to: &mut dyn Write, routes: &Routes) -> io::Result<()> {
     }
     let rows = routes.nodes.iter().map(|node| {
         let at = match node.at.as_slice() {
-            [] => "listens nowhere".to_owned(),
+            [] => "through gateways only".to_owned(),
             at => at.join(" "),
         };
         vec![

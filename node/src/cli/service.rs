@@ -135,10 +135,19 @@ fn install(args: &InstallArgs, output: &mut Output) -> Result<Exit, Failure> {
         umask(Mode::WGRP | Mode::WOTH);
     }
     manager.create_accounts()?;
-    if let Some(invite) = &invite
-        && let Some(key) = invite.store(&config_dir)?.key
-    {
-        manager.give_to_service(&key)?;
+    if let Some(invite) = &invite {
+        // A user's data directory depends on the network.
+        if let Ok(old) = self::config(places(scope), None, &config_dir) {
+            super::join::keep_limits(&old.data_dir, &config.data_dir)?;
+        }
+        let stored = invite.store(&config_dir)?;
+        if let Some(key) = stored.key {
+            manager.give_to_service(&key)?;
+        }
+        if let Some(key) = stored.removed_key {
+            let key = key.display();
+            complain(&format!("removed {key}, the key of the previous network"));
+        }
     }
     let file = manager.write_unit(&unit)?;
     print(output, Some(&file))?;

@@ -110,8 +110,7 @@ async fn what_slots_earned_is_shown_after_a_restart_and_damage_is_told() {
     bytes[last] ^= 1;
     fs::write(&path, bytes).unwrap();
     node.start().await;
-    let told = node.doctor().await.into_iter().find(|check| !check.ok);
-    let told = told.unwrap().cause.unwrap();
+    let told = node.said();
     assert!(
         told.contains("the ledger was damaged behind record 6"),
         "{told}"

@@ -18,6 +18,9 @@ const SENDER_RATE_MIN: u64 = 256 << 10;
 const BURSTS_PER_S: u32 = 4;
 /// Bounds of a grant that is worth waiting for, bytes.
 const QUANTUM_BYTES: (u32, u32) = (1 << 10, 16 << 10);
+/// Floor for the transport's acknowledgements, in the unit of [`Priority::floor`]. Below those of
+/// payload, so that a full upload does not stall the download.
+const ACKNOWLEDGEMENTS_FLOOR: i64 = -4;
 /// Longest wait before a sender asks again: its priority or the limit may have changed.
 const WAIT_MAX: Duration = Duration::from_millis(20);
 /// Wait while the next part of the month's budget is being recorded on disk.
@@ -100,6 +103,10 @@ pub(super) struct Budget {
 struct Rate {
     limit: RateLimit,
     bucket: Bucket,
+    /// Half of the rate, for the acknowledgements of payload in the other direction. They may use
+    /// it however empty `bucket` is, so that a burst of control messages or handshakes cannot stall
+    /// a stream. They count against `bucket` too, and control messages wait instead.
+    acknowledgements: Bucket,
     /// A quarter of the bucket, bytes: the unit of the floors.
     step: i64,
     /// Smallest grant, bytes.
@@ -116,16 +123,6 @@ impl Priority {
             Self::Local => 0,
             Self::Committed => -1,
             Self::Control => -16,
-        }
-    }
-
-    /// The floor in the opposite direction, which carries the transport's acknowledgements. Far
-    /// below the floors of payload, so that neither a full upload nor a handshake stalls the
-    /// download.
-    const fn floor_opposite(self) -> Option<i64> {
-        match self {
-            Self::Others | Self::Children | Self::Local | Self::Committed => Some(-12),
-            Self::Control => None,
         }
     }
 }
@@ -151,13 +148,16 @@ impl Budget {
         priority: Priority,
     ) -> Result<usize, Duration> {
         let month = self.month_left(zone, priority)?;
-        let check = |direction: Direction, floor: Option<i64>| {
+        let rate = |direction: Direction| {
             let rate = self.rates[direction as usize].as_ref();
-            let rate = rate.filter(|rate| rate.limit.applies(zone)).zip(floor);
-            rate.map_or(Ok(u64::MAX), |(rate, floor)| rate.grant(now, floor))
+            rate.filter(|rate| rate.limit.applies(zone))
         };
-        let granted = check(direction.opposite(), priority.floor_opposite())
-            .and_then(|_| check(direction, Some(priority.floor())));
+        let opposite = rate(direction.opposite()).filter(|_| priority != Priority::Control);
+        let granted = opposite
+            .map_or(Ok(()), |rate| rate.acknowledges(now))
+            .and_then(|()| {
+                rate(direction).map_or(Ok(u64::MAX), |rate| rate.grant(now, priority.floor()))
+            });
         let is_local_upload = direction == Direction::Up && priority == Priority::Local;
         self.local_waits += u64::from(is_local_upload && granted.is_err());
         let bytes = granted.map_err(|wait| self.spread(wait))?.min(month);
@@ -165,13 +165,25 @@ impl Budget {
         Ok(usize::try_from(bytes - bytes / 8).unwrap_or(usize::MAX))
     }
 
-    /// Counts bytes that have passed. Returns whether the month's alarm is due.
-    pub(super) fn charge(&mut self, now: impl Fn() -> Time, zone: Zone, cost: Cost) -> bool {
+    /// Counts bytes that have passed. `payload`: their direction, unless they are control messages.
+    /// Returns whether the month's alarm is due.
+    pub(super) fn charge(
+        &mut self,
+        now: impl Fn() -> Time,
+        zone: Zone,
+        cost: Cost,
+        payload: Option<Direction>,
+    ) -> bool {
         let mut time = None;
         for (direction, bytes) in [(Direction::Up, cost.up), (Direction::Down, cost.down)] {
             let rate = self.rates[direction as usize].as_mut();
             if let Some(rate) = rate.filter(|rate| rate.limit.applies(zone)) {
-                rate.bucket.overdraw(*time.get_or_insert_with(&now), bytes);
+                let now = *time.get_or_insert_with(&now);
+                rate.bucket.overdraw(now, bytes);
+                let is_reserved = rate.acknowledgements.tokens(now) > 0;
+                if payload == Some(direction.opposite()) && is_reserved {
+                    rate.acknowledgements.overdraw(now, bytes);
+                }
                 if direction == Direction::Up {
                     self.up_bytes += u64::from(bytes);
                 }
@@ -236,8 +248,19 @@ impl Rate {
         Self {
             limit,
             bucket: Bucket::new(per_s, burst),
+            acknowledgements: Bucket::new(per_s / 2, burst / 2),
             step: (burst / 4).into(),
             quantum: (burst / 16).clamp(QUANTUM_BYTES.0, QUANTUM_BYTES.1).into(),
+        }
+    }
+
+    /// Whether this direction has room for the acknowledgements of payload in the other.
+    fn acknowledges(&self, now: Time) -> Result<(), Duration> {
+        match self.grant(now, ACKNOWLEDGEMENTS_FLOOR) {
+            Err(wait) if self.acknowledgements.tokens(now) <= 0 => {
+                Err(wait.min(self.acknowledgements.next(now) - now))
+            }
+            Ok(_) | Err(_) => Ok(()),
         }
     }
 

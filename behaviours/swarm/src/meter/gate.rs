@@ -17,6 +17,8 @@ pub struct Gate {
     retry: Option<Box<Delay>>,
     /// Whether the next bytes continue a packet: there was no [`Gate::pause`] since the last ones.
     is_continued: bool,
+    /// Whether the last grant was for payload, and not for control messages.
+    is_payload: bool,
 }
 
 impl Gate {
@@ -27,6 +29,7 @@ impl Gate {
             direction,
             retry: None,
             is_continued: false,
+            is_payload: false,
         }
     }
 
@@ -35,6 +38,7 @@ impl Gate {
         if self.route.zone == Zone::Loopback {
             return Poll::Ready(usize::MAX);
         }
+        self.is_payload = priority != Priority::Control;
         let wait = match self.grant(priority) {
             Ok(bytes) => {
                 self.retry = None;
@@ -64,7 +68,8 @@ impl Gate {
     pub fn count(&mut self, bytes: usize) {
         let begins_packet = !std::mem::replace(&mut self.is_continued, true);
         let cost = self.route.cost(self.direction, bytes, begins_packet);
-        self.meter.charge(self.route.zone, cost);
+        let payload = self.is_payload.then_some(self.direction);
+        self.meter.charge(self.route.zone, cost, payload);
     }
 
     /// Marks the end of a packet: a writer has flushed, or a reader has found no more bytes.

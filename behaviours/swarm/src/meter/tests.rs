@@ -176,3 +176,13 @@ fn senders_are_told_the_lower_of_download_limit_and_month() {
     });
     assert_eq!(rate(&meter, Zone::Remote), Some(1 << 19));
 }
+
+#[tokio::test(start_paused = true)]
+async fn control_messages_at_the_limit_do_not_stall_a_download() {
+    let meter = limited(Direction::Up, 20_000, false);
+    let control = transfer(&meter, Direction::Up, Priority::Control, 1_000);
+    let received = transfer(&meter, Direction::Down, Priority::Local, 16_000);
+    assert!(busiest_window(&meter).await <= 215_000);
+    assert!(received.load(Relaxed) > 20 * 200_000, "ten times the limit");
+    assert!(control.load(Relaxed) > 20 * 20_000 / 3);
+}
