@@ -56,7 +56,7 @@ fn show(to: &mut dyn Write, routes: &Routes) -> io::Result<()> {
     }
     let rows = routes.nodes.iter().map(|node| {
         let at = match node.at.as_slice() {
-            [] => "through gateways only".to_owned(),
+            [] => "no public port".to_owned(),
             at => at.join(" "),
         };
         vec![

@@ -137,7 +137,7 @@ fn install(args: &InstallArgs, output: &mut Output) -> Result<Exit, Failure> {
     manager.create_accounts()?;
     if let Some(invite) = &invite {
         // A user's data directory depends on the network.
-        if let Ok(old) = self::config(places(scope), None, &config_dir) {
+        if let Ok(old) = self::config(self::places(scope), None, &config_dir) {
             super::join::keep_limits(&old.data_dir, &config.data_dir)?;
         }
         let stored = invite.store(&config_dir)?;
