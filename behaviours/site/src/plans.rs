@@ -89,7 +89,8 @@ impl Site {
             return None;
         };
         // A source whose tree takes its whole uplink has none left for a plan.
-        let is_spent = self.feeds_own_tree(overlay) && self.plan_links(overlay, self.me.id, 0) == 0;
+        let is_spent =
+            self.feeds_own_tree(overlay) && self.plan_links(overlay, self.me.id, None) == 0;
         (spec.sla.reliability > 0.0 && !is_spent).then_some((spec.sla.reliability, deadline))
     }
 
@@ -265,7 +266,7 @@ impl Site {
                 key: key.into(),
                 prior,
                 peers,
-                rate: (rate > 0).then_some(rate),
+                rate: Some(rate),
             };
             if id == me {
                 self.on_enlist(now, me, overlay, &enlistment);

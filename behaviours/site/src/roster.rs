@@ -35,6 +35,9 @@ const MISSING: Duration = Duration::from_secs(600);
 /// Time that a member has to find a parent. Released nodes do not report a failed search.
 const SEARCH: Duration = Duration::from_secs(5);
 
+/// The same for a member with a limit, which may slow its search down. It reports a failure itself.
+const SEARCH_LIMITED: Duration = Duration::from_secs(15);
+
 /// One member.
 #[derive(Clone, Debug)]
 pub(crate) struct Member {
@@ -127,6 +130,8 @@ impl Roster {
             member.uplink = uplink;
             if stranded {
                 member.overdue = now;
+            } else if uplink.is_some_and(|uplink| !uplink.is_default) {
+                member.overdue = now + SEARCH_LIMITED;
             }
         }
     }

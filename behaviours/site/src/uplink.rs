@@ -202,7 +202,10 @@ impl Site {
         let exempt = children - count(self.metered_children(membership));
         let mut cap = allotted.cap.saturating_add(exempt);
         if !self.has_firm_rate(overlay) {
-            cap = cap.max(membership.share.root.cap_min);
+            // Timed frames that already flow bound the extra children at once.
+            let peak = self.upload.rate(overlay) * u64::from(self.is_timed(overlay));
+            let fed = limit.map_or(u64::MAX, |it| divide::fed(divide::budget(it), peak, true));
+            cap = cap.max(membership.share.root.cap_min.min(divide::narrow(fed)));
         }
         cap = cap.min(membership.share.ceiling.unwrap_or(u8::MAX));
         if !feeds && self.lending.restraint == Restraint::NoNewWork {

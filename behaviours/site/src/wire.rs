@@ -220,7 +220,8 @@ pub struct Enlistment {
     pub prior: Option<[u32; 2]>,
     /// Where links are to be looked at, at most `PEERS_MAX`.
     pub peers: Vec<Contact>,
-    /// Bytes per second of one copy of the frames, if the root has measured them.
+    /// Bytes per second of one copy of the frames; 0: not measured yet. `None` from released
+    /// roots, which also know no refusal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate: Option<u32>,
 }

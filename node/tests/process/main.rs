@@ -6,7 +6,6 @@
 #![cfg(test)]
 
 mod bench;
-mod carry;
 mod components;
 mod crowd;
 mod dicast;

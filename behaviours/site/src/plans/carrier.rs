@@ -54,8 +54,9 @@ pub(crate) struct Duties {
 pub(super) struct Assignment {
     pub(super) root: NodeId,
     pub(super) until: Time,
-    /// Bytes per second of one copy of the frames, as the root reports them; 0: unknown.
-    pub(super) rate: u64,
+    /// Bytes per second of one copy of the frames, as the root reports them; see
+    /// [`Enlistment::rate`].
+    pub(super) rate: Option<u64>,
     /// Links on which this node sends first copies by its latest part.
     pub(super) hot_links: usize,
     /// Whether this node has sent a refusal, and only waits for `until`.
@@ -115,10 +116,10 @@ impl Site {
         let helped = self.duties.helped();
         let is_new = !self.duties.of.contains_key(&overlay);
         let is_full = self.duties.of.len() >= DUTIES_MAX || (helps && helped >= HELPED_MAX);
-        let rate = enlistment.rate.map_or(0, u64::from);
+        let rate = enlistment.rate.map(u64::from);
         let links = self.plan_links(overlay, from, rate);
         if (is_new && is_full) || links == 0 {
-            self.refuse_plan(now, overlay, from);
+            self.refuse_plan(now, overlay, from, rate.is_some());
             return;
         }
         if helps {

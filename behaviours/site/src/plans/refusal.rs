@@ -1,8 +1,8 @@
 //! Refusals: a node takes part in a plan only as far as its owner's policy and limits allow.
 //!
 //! A relay node reports only as many links as it can feed, so no plan gives it more. A node that
-//! can feed none replies with a refusal. Released roots read that reply as consent, but receive no
-//! links from the node, and therefore route nothing over it.
+//! can feed none replies with a refusal. A released root would read any reply as consent, and
+//! have all its relay nodes probe this one. It gets no reply, and gives up after 5 s.
 
 use std::time::Duration;
 
@@ -21,8 +21,8 @@ const NOTICE: Duration = Duration::from_secs(1);
 
 impl Site {
     /// Links on which this node may send the frames of a plan of `overlay`. `rate`: the stream's
-    /// bytes per second as the root reports them, or 0.
-    pub(super) fn plan_links(&self, overlay: OverlayId, root: NodeId, rate: u64) -> usize {
+    /// bytes per second as the root reports them.
+    pub(super) fn plan_links(&self, overlay: OverlayId, root: NodeId, rate: Option<u64>) -> usize {
         let is_new = !self.duties.has(overlay) && self.lending.restraint == Restraint::NoNewWork;
         if root != self.me.id && (is_new || !self.carries(overlay)) {
             return 0;
@@ -38,10 +38,11 @@ impl Site {
         let others = others.filter(|&(&other, duty)| {
             other != overlay && !duty.resigned && self.meters_plan(other, duty.root)
         });
-        let taken = others
-            .map(|(&other, duty)| duty.rate.max(self.upload.rate(other)) * duty.hot_links as u64);
+        let taken = others.map(|(&other, duty)| {
+            duty.rate.unwrap_or(0).max(self.upload.rate(other)) * duty.hot_links as u64
+        });
         let spare = spare.saturating_sub(taken.sum());
-        let links = spare.checked_div(rate.max(self.upload.rate(overlay)));
+        let links = spare.checked_div(rate.unwrap_or(0).max(self.upload.rate(overlay)));
         links.map_or(usize::MAX, |links| {
             usize::try_from(links).unwrap_or(usize::MAX)
         })
@@ -58,12 +59,10 @@ impl Site {
     /// Whether this node follows its part of a plan. If not, the root receives a refusal.
     pub(crate) fn accepts_part(&mut self, now: Time, part: &Install) -> bool {
         let (overlay, root) = (part.flow.overlay, part.flow.source);
-        let rate = self.duties.of.get(&overlay).map_or(0, |duty| duty.rate);
+        let rate = self.duties.of.get(&overlay).and_then(|duty| duty.rate);
         let hot_links = part.hot.0.len();
-        // A part without links to others only brings this node its own frames.
-        let forwards = !part.after.0.is_empty();
-        if forwards && self.plan_links(overlay, root, rate) < hot_links.max(1) {
-            self.refuse_plan(now, overlay, root);
+        if self.plan_links(overlay, root, rate) < hot_links.max(1) {
+            self.refuse_plan(now, overlay, root, rate.is_some());
             return false;
         }
         if let Some(duty) = self.duties.of.get_mut(&overlay) {
@@ -77,16 +76,22 @@ impl Site {
         let overlays: Vec<OverlayId> = self.duties.of.keys().copied().collect();
         for overlay in overlays {
             let duty = &self.duties.of[&overlay];
-            let root = duty.root;
-            let fits = self.plan_links(overlay, root, duty.rate) >= duty.hot_links.max(1);
+            let (root, rate) = (duty.root, duty.rate);
+            let fits = self.plan_links(overlay, root, rate) >= duty.hot_links.max(1);
             if !fits && !duty.resigned && root != self.me.id {
-                self.refuse_plan(now, overlay, root);
+                self.refuse_plan(now, overlay, root, rate.is_some());
             }
         }
     }
 
-    /// Sends a refusal to the root, and ends this node's assignment after [`NOTICE`].
-    pub(super) fn refuse_plan(&mut self, now: Time, overlay: OverlayId, root: NodeId) {
+    /// Ends this node's assignment after [`NOTICE`]. Sends a refusal if the root `understands` it.
+    pub(super) fn refuse_plan(
+        &mut self,
+        now: Time,
+        overlay: OverlayId,
+        root: NodeId,
+        understands: bool,
+    ) {
         let duty = self.duties.of.get_mut(&overlay);
         if let Some(duty) = duty.filter(|duty| duty.root == root && !duty.resigned) {
             (duty.resigned, duty.until) = (true, now + NOTICE);
@@ -98,7 +103,7 @@ impl Site {
             mates: Vec::new(),
             refused: true,
         };
-        if self.is_connected(root) {
+        if understands && self.is_connected(root) {
             self.send(root, Lane::Control, refusal);
         }
     }

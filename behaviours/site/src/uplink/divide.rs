@@ -62,7 +62,7 @@ pub(super) fn fed(bytes_per_s: u64, rate: u64, is_source: bool) -> u64 {
 /// Divides `limit` among `loads`. `background` is the upload of everything else; it keeps new
 /// children out, but evicts none. All in bytes per second.
 ///
-/// Each overlay may grow into the whole spare budget, so the caller divides again after each change.
+/// Each overlay may grow into the whole spare budget, so each change needs a new division.
 pub(super) fn divide(limit: u64, background: u64, loads: &[Load]) -> Division {
     let mut order: Vec<usize> = (0..loads.len()).collect();
     order.sort_by_key(|&index| !loads[index].is_source);
@@ -95,7 +95,7 @@ pub(super) fn divide(limit: u64, background: u64, loads: &[Load]) -> Division {
     Division { children, spare }
 }
 
-fn narrow(children: u64) -> u8 {
+pub(super) fn narrow(children: u64) -> u8 {
     u8::try_from(children).unwrap_or(u8::MAX)
 }
 

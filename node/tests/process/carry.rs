@@ -1,1 +1,0 @@
-//! The policy `carry`, between real nodes.
