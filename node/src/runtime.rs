@@ -61,7 +61,7 @@ pub use self::{
     health::Ailment,
     keys::KeyReply,
     leases::{Ends, LeaseNews, Stands},
-    limits::{Permits, SLOWED_EVENT},
+    limits::{MONTH_USED_UP, Permits, SLOWED_EVENT},
     links::PeerRow,
     prices::Prices,
     reach::Reachability,

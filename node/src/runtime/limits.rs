@@ -1,11 +1,14 @@
 //! The loop's part in the owner's limits: what is lent, which connections exist, and the accounts.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use libp2p::{Multiaddr, core::transport::ListenerId};
 use opus_core::{OverlayId, Time};
 use opus_relay::FlowId;
-use opus_site::{Carry, Duty, Lending, Restraint, Role};
+use opus_site::{Carry, Duty, Lending, Restraint, Role, spec::AppRef};
 use opus_swarm::meter::{Direction, Totals, Zone};
 
 use super::{Core, Level};
@@ -17,6 +20,8 @@ use crate::{
 /// Kind of the event that reports, once a second, that a limit slows down local programs. Its
 /// message is the limit's key.
 pub const SLOWED_EVENT: &str = "slowed";
+/// Why a program cannot receive.
+pub const MONTH_USED_UP: &str = "limits.month of this node is used up";
 /// Period over which the use of the upload limit is reported to the machines.
 const UP_PERIOD: Duration = Duration::from_millis(1_500);
 /// Waits of local programs within a second from which they count as slowed down. One lasts up to
@@ -49,6 +54,8 @@ pub(super) struct Limited {
     /// Whether the owner's policy and limits allow new circuits for others.
     pub(super) relays_circuits: bool,
     programs_may_send: bool,
+    /// Overlays whose attachments the month has ended. Bounded by those that had attachments.
+    cut_off: BTreeSet<OverlayId>,
     /// The time and the meter's totals at the last tick.
     last_tick: (Time, Totals),
     slowed_logged: Option<Time>,
@@ -62,6 +69,7 @@ impl Limited {
             listeners,
             relays_circuits: true,
             programs_may_send: true,
+            cut_off: BTreeSet::new(),
             last_tick: (Time::ZERO, Totals::default()),
             slowed_logged: None,
         }
@@ -80,7 +88,9 @@ impl Core {
             self.serve_others();
         }
         self.limited.programs_may_send = permits.programs_may_send;
-        if !permits.programs_may_send {
+        if permits.programs_may_send {
+            self.limited.cut_off.clear();
+        } else {
             self.end_metered_sinks();
         }
         self.data.set_ring_bytes(permits.ring_bytes);
@@ -99,6 +109,13 @@ impl Core {
             self.resume_listening();
         }
         self.lend(lending);
+    }
+
+    /// Whether the month has ended the attachments of `app`. A new one would only make its parent
+    /// send another window.
+    pub fn is_cut_off(&self, app: &AppRef) -> bool {
+        let cut_off = &self.limited.cut_off;
+        !cut_off.is_empty() && (self.site().overlay_of(app)).is_ok_and(|it| cut_off.contains(&it))
     }
 
     /// The accounts, up to date.
@@ -176,9 +193,10 @@ impl Core {
             if row.role != Role::Source && parent.is_some_and(|it| metered.contains(&it)) {
                 if let Some(ended) = self.ended.remove(&row.att) {
                     // A program that has gone needs no reason.
-                    drop(ended.send("limits.month of this node is used up".to_owned()));
+                    drop(ended.send(MONTH_USED_UP.to_owned()));
                 }
                 self.detach(row.att);
+                self.limited.cut_off.insert(row.overlay);
             }
         }
     }

@@ -77,8 +77,11 @@ impl Inner {
         let resume = params.resume.map(|resume| (resume.src, resume.seq));
         let answer = self
             .handle
-            .ask(move |core| core.attach(app, role, resume))
+            .ask(move |core| (!core.is_cut_off(&app)).then(|| core.attach(app, role, resume)))
             .await?;
+        let answer = answer.ok_or_else(|| {
+            Fault::new(Code::Quota, runtime::MONTH_USED_UP).help("opus-node limit --month SIZE")
+        })?;
         let attached = answer
             .await
             .map_err(|_| runtime::Stopped)?

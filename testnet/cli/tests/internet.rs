@@ -103,6 +103,11 @@ fn month_is_never_exceeded_and_survives_a_crash() {
 }
 
 #[test]
+fn receiver_stays_within_its_month() {
+    passes("month-receiver");
+}
+
+#[test]
 fn status_tells_own_bytes_from_carried_ones() {
     passes("accounts");
 }

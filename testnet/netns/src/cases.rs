@@ -125,6 +125,8 @@ cases! {
         "the same over QUIC";
     "month", 30, limits::month,
         "`limits.month` is never exceeded and survives a crash; the node returns when it is raised";
+    "month-receiver", 30, limits::month_receiver,
+        "a receiver stays within `limits.month`, and its subscriber ends with the cause";
     "accounts", 10, limits::accounts,
         "`status` tells own bytes from carried ones, at source, relay and leaf";
     "circuits", 30, limits::circuits,

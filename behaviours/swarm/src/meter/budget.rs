@@ -13,7 +13,7 @@ const PACE_PERCENT: u64 = 92;
 /// just below [`PACE_PERCENT`], so that nothing queues in the transport.
 const SENDER_PERCENT: u64 = 80;
 /// Lowest rate that senders are told near the end of the month, bytes per second.
-const SENDER_RATE_MIN: u64 = 256 << 10;
+const SENDER_RATE_MIN: u64 = 512 << 10;
 /// A bucket holds the budget of this fraction of a second.
 const BURSTS_PER_S: u32 = 4;
 /// Bounds of a grant that is worth waiting for, bytes.
@@ -200,9 +200,11 @@ impl Budget {
     pub(super) fn rate_for_sender(&self, zone: Zone) -> Option<u32> {
         let limit = self.rate(Direction::Down).filter(|it| it.applies(zone));
         let down = limit.map(|it| it.bytes_per_s.saturating_mul(SENDER_PERCENT) / 100);
-        // The rest of the month in no less than half a second. Powers of two change rarely.
+        // The rest of the month in no less than 2 s. Powers of two change rarely.
         let left = self.month.programs.saturating_sub(self.month_bytes);
-        let month = self.month_applies(zone).then(|| left.max(SENDER_RATE_MIN));
+        let month = self
+            .month_applies(zone)
+            .then(|| (left / 4).max(SENDER_RATE_MIN));
         let month = month.and_then(u64::checked_next_power_of_two);
         u32::try_from(down.into_iter().chain(month).min()?).ok()
     }

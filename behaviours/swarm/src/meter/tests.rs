@@ -171,7 +171,7 @@ fn senders_are_told_the_lower_of_download_limit_and_month() {
     assert_eq!(rate(&meter, Zone::Remote), Some(800_000));
     assert_eq!(rate(&meter, Zone::Local), None);
     meter.set_month(MonthBudget {
-        programs: 400_000,
+        programs: 2_000_000,
         ..MonthBudget::default()
     });
     assert_eq!(rate(&meter, Zone::Remote), Some(1 << 19));

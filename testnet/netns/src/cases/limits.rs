@@ -82,6 +82,28 @@ pub(super) async fn month(bed: &mut Bed, limit: Duration) -> anyhow::Result<Dura
     Ok(took)
 }
 
+/// The limit is set while the receiver runs, so QUIC's window does not fit it. Returns the time
+/// until the subscriber has ended.
+pub(super) async fn month_receiver(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
+    const MONTH: u64 = 20_000_000;
+    start(bed, Over::Quic, "limits.down=none").await?;
+    bed.opus("p1", "limit --month 20MB --socket socket").await?;
+    let begun = Instant::now();
+    let errors = bed.send("p2", &["p1"], 40 * MB, limit).await.err();
+    let (errors, took) = (errors.context("40 MB passed")?.to_string(), begun.elapsed());
+    ensure!(
+        errors.contains("subscribe at p1") && errors.contains("limits.month"),
+        "{errors}"
+    );
+    let wire = bed.usage("p1")?.bytes;
+    bed.note(format!(
+        "{:.2} of the month used",
+        wire as f64 / MONTH as f64
+    ));
+    ensure!((MONTH * 7 / 10..=MONTH).contains(&wire), "{wire} bytes");
+    Ok(took)
+}
+
 /// A source that can feed one child sends a file to a relay and a leaf. Returns the time of the
 /// transfer.
 pub(super) async fn accounts(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
