@@ -262,7 +262,8 @@ pub fn receive_window(limits: &Limits) -> Option<u64> {
         .min()
 }
 
-fn set_rates(meter: &Meter, limits: &Limits) {
+/// Puts `limits.up` and `limits.down` in force.
+pub fn set_rates(meter: &Meter, limits: &Limits) {
     let rate = |bits_per_s: Option<u64>, exempts_local| {
         bits_per_s.map(|bits_per_s| RateLimit {
             bytes_per_s: bits_per_s / 8,

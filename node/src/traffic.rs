@@ -20,7 +20,7 @@ use std::{
 };
 
 use libp2p::{Multiaddr, multiaddr::Protocol};
-use opus_swarm::meter::{Meter, Route, Transport, Zone};
+use opus_swarm::meter::{Direction, Meter, Route, Transport, Zone};
 use tokio::sync::watch;
 
 use self::zones::Zones;
@@ -31,6 +31,9 @@ pub use self::{
 };
 pub(crate) use self::{clients::metered_socket, stream::Counted, transport::metered};
 use crate::net::addr::ip_of;
+
+/// 1 Mbit/s; see [`Traffic::is_narrow`].
+const NARROW_BYTES_PER_S: u64 = 125_000;
 
 /// The meter and the accounts of one node. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -82,6 +85,13 @@ impl Traffic {
             transport,
             is_ipv6: ip.is_ipv6(),
         }
+    }
+
+    /// Whether the upload limit is so low that the handshakes of QUIC would fill it for seconds:
+    /// each sends 8 kB, against 1 kB over TCP, and a new node opens some twenty connections.
+    pub fn is_narrow(&self) -> bool {
+        let limit = self.meter().rate(Direction::Up);
+        limit.is_some_and(|limit| limit.bytes_per_s < NARROW_BYTES_PER_S)
     }
 
     /// Notes payload that was sent.

@@ -150,14 +150,15 @@ impl Meter {
         self.charge(route.zone, route.cost(Direction::Down, bytes, true), None);
     }
 
-    /// Counts the first packets of a dial, which may fail.
+    /// Counts the first packet of a dial, or one repetition of it.
     pub fn count_dial(&self, route: Route) {
         self.charge(route.zone, route.dial(), None);
     }
 
-    /// Counts the handshake of a connection that was established.
-    pub fn count_handshake(&self, route: Route) {
-        self.charge(route.zone, route.handshake(), None);
+    /// Counts the handshake of a connection that was established. `probes_mtu`: whether this node
+    /// probes the MTU of a path over QUIC.
+    pub fn count_handshake(&self, route: Route, probes_mtu: bool) {
+        self.charge(route.zone, route.handshake(probes_mtu), None);
     }
 
     /// Counts the keep-alive messages that a connection's transport exchanges within `time`.

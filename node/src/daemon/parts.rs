@@ -42,6 +42,7 @@ pub(super) fn build(
     options.listen.clone_from(&reserved.addresses);
     options.known = anchors.to_vec();
     let guard = Guard::new(policy(config), &config.bootstrap).with_lists(options.lists.clone());
+    limits::set_rates(guard.traffic().meter(), &config.limits);
     guard.limit_window(limits::receive_window(&config.limits));
     let (connections, relay_client) =
         transport::real(&keypair, psk, config.relay_client, guard.clone())?;

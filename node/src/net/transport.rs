@@ -11,6 +11,7 @@ use std::{
 };
 
 use futures::FutureExt;
+use futures_timer::Delay;
 use libp2p::{
     Multiaddr, PeerId,
     core::{
@@ -27,7 +28,7 @@ use libp2p::{
     pnet::{PnetConfig, PreSharedKey},
     quic, relay, tcp, yamux,
 };
-use opus_swarm::meter::Zone;
+use opus_swarm::meter::{Transport::Quic, Zone};
 
 use super::{
     addr::{Policy, ip_of, peer_of, without_peer},
@@ -51,6 +52,9 @@ const QUIC_WINDOW_MIN: u32 = 16 << 10;
 /// Longest time to establish a connection, with its handshake. 10 s, as in libp2p: a silent peer,
 /// or one with another private network key, would otherwise block all further dials to it.
 const CONNECT_MAX: Duration = Duration::from_secs(10);
+
+/// Under a narrow upload limit, a dial over QUIC waits this long, so that one over TCP wins.
+const QUIC_DELAY_NARROW: Duration = Duration::from_millis(1_500);
 
 /// Transport of authenticated, multiplexed connections.
 pub type Connections = Boxed<(PeerId, StreamMuxerBox)>;
@@ -218,11 +222,10 @@ pub fn real(
     guard: Guard,
 ) -> Result<(Connections, Option<relay::client::Behaviour>), TransportFailure> {
     let guarded = || {
-        let direct = direct(keypair, psk, guard.rules().window)?;
-        let inner = metered(
-            TransportTimeout::new(direct, CONNECT_MAX).boxed(),
-            guard.traffic.clone(),
-        );
+        let probes_mtu = !guard.traffic.is_narrow();
+        let direct = direct(keypair, psk, guard.rules().window, probes_mtu)?;
+        let direct = TransportTimeout::new(direct, CONNECT_MAX).boxed();
+        let inner = metered(direct, guard.traffic.clone(), probes_mtu);
         let guard = guard.clone();
         Ok::<_, TransportFailure>(Guarded { inner, guard }.boxed())
     };
@@ -253,12 +256,16 @@ fn direct(
     keypair: &identity::Keypair,
     psk: Option<PreSharedKey>,
     window: Option<u64>,
+    probes_mtu: bool,
 ) -> Result<Connections, TransportFailure> {
     let tcp = tcp::tokio::Transport::new(tcp::Config::default().nodelay(true));
     let Some(key) = psk else {
         let mut config = quic::Config::new(keypair);
         config.max_concurrent_stream_limit = QUIC_STREAMS_MAX;
         (config.max_stream_data, config.max_connection_data) = quic_windows(window);
+        if !probes_mtu {
+            config = config.disable_path_mtu_discovery();
+        }
         let quic = quic::tokio::Transport::new(config)
             .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)));
         let both = secure(tcp, keypair)?.or_transport(quic);
@@ -339,8 +346,15 @@ impl Guarded {
         let dial = self.inner.dial(address.clone(), opts)?;
         let traffic = self.guard.traffic.clone();
         let checked = async move {
-            traffic.meter().count_dial(traffic.route_of(&address));
-            let (peer, muxer) = dial.await?;
+            let route = traffic.route_of(&address);
+            let is_costly = route.transport == Quic && route.zone != Zone::Loopback;
+            if is_costly && opts.role.is_dialer() && traffic.is_narrow() {
+                Delay::new(QUIC_DELAY_NARROW).await;
+            }
+            let count = || traffic.meter().count_dial(route);
+            count();
+            // Without an answer, the first packet was repeated about three times.
+            let (peer, muxer) = dial.await.inspect_err(|_| (0..3).for_each(|_| count()))?;
             if lists.admit(peer, &address) {
                 return Ok((peer, muxer));
             }

@@ -49,7 +49,7 @@ pub(crate) fn metered_socket(
 ) -> io::Result<(Metered<Compat<TcpStream>>, bool)> {
     let route = traffic.route_to(socket.peer_addr()?.ip(), Transport::Tcp);
     let is_remote = route.zone != Zone::Loopback;
-    traffic.meter().count_handshake(route);
+    traffic.meter().count_handshake(route, false);
     let buffer = traffic.admission().borrow().receive_buffer;
     if let Some(bytes) = buffer.filter(|_| is_remote) {
         let options = SockRef::from(&socket);

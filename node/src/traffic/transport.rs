@@ -32,10 +32,11 @@ use crate::{net::Connections, tunnel};
 const FETCH_REQUEST_MAX: usize = 512;
 
 /// Meters all connections of `transport`, which must not lead through circuits.
-pub(crate) fn metered(transport: Connections, traffic: Traffic) -> Connections {
+/// `probes_mtu`: whether its QUIC probes the MTU of new paths.
+pub(crate) fn metered(transport: Connections, traffic: Traffic, probes_mtu: bool) -> Connections {
     let wrapped = transport.map(move |(peer, inner), endpoint| {
         let route = traffic.route_of(endpoint.get_remote_address());
-        traffic.meter().count_handshake(route);
+        traffic.meter().count_handshake(route, probes_mtu);
         let muxer = Muxer {
             inner,
             traffic,

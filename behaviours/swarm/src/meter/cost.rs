@@ -113,7 +113,7 @@ impl Route {
         }
     }
 
-    /// The cost of a dial without an answer: the first packet, and two repetitions.
+    /// The cost of the first packet of a dial.
     pub(super) fn dial(self) -> Cost {
         let payload = if self.transport == Transport::Quic {
             1_200
@@ -121,23 +121,28 @@ impl Route {
             8
         };
         Cost {
-            up: saturate(3 * (payload + self.header_bytes())),
+            up: saturate(payload + self.header_bytes()),
             down: 0,
         }
     }
 
     /// The cost of opening and closing a connection. QUIC pads its first packets to 1,200 bytes,
-    /// and then probes the path's MTU with four more.
-    pub(super) fn handshake(self) -> Cost {
+    /// and then probes the path's MTU with four more. `probes_mtu`: whether this end does.
+    pub(super) fn handshake(self, probes_mtu: bool) -> Cost {
         let bytes = match self.transport {
             Transport::Udp => 0,
             Transport::Tcp => 300,
             Transport::Yamux => 1_200,
-            Transport::Quic => 8_000,
+            Transport::Quic => 2_500,
+        };
+        let probes = if self.transport == Transport::Quic {
+            5_500
+        } else {
+            0
         };
         Cost {
-            up: bytes,
-            down: bytes,
+            up: bytes + if probes_mtu { probes } else { 0 },
+            down: bytes + probes,
         }
     }
 
