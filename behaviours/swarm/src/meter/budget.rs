@@ -107,7 +107,7 @@ struct Rate {
     /// it however empty `bucket` is, so that a burst of control messages or handshakes cannot stall
     /// a stream. They count against `bucket` too, and control messages wait instead.
     acknowledgements: Bucket,
-    /// A quarter of the bucket, bytes: the unit of the floors.
+    /// The unit of the floors, bytes: a quarter of a quarter of a second.
     step: i64,
     /// Smallest grant, bytes.
     quantum: i64,
@@ -115,14 +115,14 @@ struct Rate {
 
 impl Priority {
     /// Level down to which this priority may drain a bucket, in quarters of the bucket. From full
-    /// to the lowest floor is 1.25 s of budget, so 10 s see at most 1.125 times the paced rate.
+    /// to the lowest floor is 1.125 s of budget, so 10 s see at most 1.03 times the limit.
     const fn floor(self) -> i64 {
         match self {
             Self::Others => 2,
             Self::Children => 1,
             Self::Local => 0,
             Self::Committed => -1,
-            Self::Control => -16,
+            Self::Control => -14,
         }
     }
 }
@@ -251,7 +251,7 @@ impl Rate {
             limit,
             bucket: Bucket::new(per_s, burst),
             acknowledgements: Bucket::new(per_s / 2, burst / 2),
-            step: (burst / 4).into(),
+            step: (per_s / BURSTS_PER_S / 4).into(),
             quantum: (burst / 16).clamp(QUANTUM_BYTES.0, QUANTUM_BYTES.1).into(),
         }
     }
