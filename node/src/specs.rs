@@ -51,7 +51,7 @@ struct Inner {
 /// Why some specs are not on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trouble {
-    /// What happened.
+    /// The cause.
     pub cause: String,
     /// The remedy.
     pub fix: &'static str,

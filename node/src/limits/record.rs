@@ -176,7 +176,7 @@ impl Record {
         self.state().failure.clone()
     }
 
-    /// Records `ahead` more bytes than are used. After a failure the node goes on, and counts in
+    /// Records `ahead` more bytes than are used. After a failure the node continues, and counts in
     /// memory: a broken disk must not cut it off.
     async fn write(&self, ahead: u64) {
         let writing = Arc::clone(&self.writing).lock_owned().await;

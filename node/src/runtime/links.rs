@@ -20,7 +20,7 @@ use crate::net::{
 /// One connected peer, for `node.peers`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PeerRow {
-    /// Who.
+    /// The peer.
     pub peer: PeerId,
     /// The remote address of the newest connection.
     pub address: Multiaddr,
@@ -30,7 +30,7 @@ pub struct PeerRow {
     pub rtt_ms: Option<f64>,
     /// Share of probes lost, if any were sent.
     pub loss: Option<f64>,
-    /// What it says it runs.
+    /// The version that it reports.
     pub version: String,
 }
 
@@ -87,7 +87,7 @@ impl Links {
         })
     }
 
-    /// Whether a peer that is connected directly says that it does not relay.
+    /// Whether a peer that is connected directly reports that it does not relay.
     pub(super) fn ceased_to_relay(&self, peer: &PeerId) -> bool {
         let link = self.0.get(peer);
         link.is_some_and(|link| !link.is_relay && link.direct().next().is_some())
@@ -147,7 +147,7 @@ impl Links {
         unlisted.map(|(_, id, _)| id).collect()
     }
 
-    /// Peers that speak dicast.
+    /// Peers that support dicast.
     pub(super) fn speakers(&self) -> impl Iterator<Item = PeerId> {
         let speak = |(peer, link): (&PeerId, &Link)| link.in_tree.then_some(*peer);
         self.0.iter().filter_map(speak)
@@ -220,7 +220,7 @@ impl Core {
         !self.options.bootstrap.is_empty()
     }
 
-    /// Connected peers, by rising id.
+    /// Connected peers, ascending by id.
     pub fn peer_rows(&self) -> Vec<PeerRow> {
         self.links
             .0

@@ -86,7 +86,7 @@ impl Bed {
 }
 
 impl Stream {
-    /// Sends the lines of so many seconds.
+    /// Sends lines for `seconds`.
     pub(crate) async fn send(&mut self, seconds: u32) -> anyhow::Result<()> {
         let mut line = vec![b'x'; LINE_BYTES - 1];
         line.push(b'\n');

@@ -151,7 +151,7 @@ async fn ensure_received(bed: &mut Bed, stream: &Stream, fraction: f64) -> anyho
     Ok(())
 }
 
-/// Continues the stream for so many seconds, in which `host` must not forward it.
+/// Continues the stream for `seconds`, in which `host` must not forward it.
 async fn ensure_idle(
     bed: &mut Bed,
     stream: &mut Stream,
