@@ -24,6 +24,10 @@ use crate::{
     settings::Settings,
 };
 
+/// Neighbours that a node with a narrow uplink dials. Each new connection fills such an uplink for
+/// half a second; its cluster and its overlays give the node further neighbours.
+const MESH_MIN_NARROW: usize = 2;
+
 /// Builds a node that listens, but does not run yet. `anchors`: peers of the last run.
 pub(super) fn build(
     config: &Config,
@@ -43,6 +47,9 @@ pub(super) fn build(
     options.known = anchors.to_vec();
     let guard = Guard::new(policy(config), &config.bootstrap).with_lists(options.lists.clone());
     limits::set_rates(guard.traffic().meter(), &config.limits);
+    if guard.traffic().is_narrow() {
+        options.mesh.mesh_min = MESH_MIN_NARROW;
+    }
     guard.limit_window(limits::receive_window(&config.limits));
     let (connections, relay_client) =
         transport::real(&keypair, psk, config.relay_client, guard.clone())?;

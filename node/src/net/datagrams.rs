@@ -246,7 +246,7 @@ impl Carrier {
                 && self.admits(letter.to, *place)
                 && traffic
                     .meter()
-                    .try_send(route, Priority::Control, sealed.len())
+                    .try_send(route, Priority::Heartbeat, sealed.len())
             {
                 self.line.send(*place, &sealed);
             }

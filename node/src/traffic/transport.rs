@@ -16,7 +16,7 @@ use libp2p::{
         Transport,
         muxing::{StreamMuxer, StreamMuxerBox, StreamMuxerEvent, StreamMuxerExt, SubstreamBox},
     },
-    relay,
+    ping, relay,
 };
 use opus_core::{Machine, NodeId};
 use opus_fetch::Fetch;
@@ -30,6 +30,8 @@ use crate::{net::Connections, tunnel};
 
 /// Longest write of `fetch` that is a request, and not a part of a program.
 const FETCH_REQUEST_MAX: usize = 512;
+/// Longest control message that counts as a heartbeat.
+const HEARTBEAT_MAX: usize = 256;
 
 /// Meters all connections of `transport`, which must not lead through circuits.
 /// `probes_mtu`: whether its QUIC probes the MTU of new paths.
@@ -74,6 +76,7 @@ enum Kind {
     Fetch,
     /// A circuit that this node relays for two others.
     Circuit,
+    Ping,
     Control,
 }
 
@@ -105,6 +108,7 @@ impl Kind {
             Ok(tunnel::PROTOCOL) => Self::Tunnel,
             Ok(Fetch::PROTOCOL) => Self::Fetch,
             Ok(name) if name == circuit.as_ref() => Self::Circuit,
+            Ok(name) if name == ping::PROTOCOL_NAME.as_ref() => Self::Ping,
             Ok(_) | Err(_) => Self::Control,
         }
     }
@@ -113,7 +117,7 @@ impl Kind {
         match self {
             Self::Frames | Self::Tunnel | Self::Fetch => Priority::Local,
             Self::Circuit => Priority::Others,
-            Self::Negotiating { .. } | Self::Control => Priority::Control,
+            Self::Negotiating { .. } | Self::Ping | Self::Control => Priority::Control,
         }
     }
 
@@ -124,7 +128,17 @@ impl Kind {
             Self::Tunnel => Priority::Local,
             Self::Fetch if bytes <= FETCH_REQUEST_MAX => Priority::Local,
             Self::Fetch | Self::Circuit => Priority::Others,
-            Self::Negotiating { .. } | Self::Control => Priority::Control,
+            Self::Control if bytes > HEARTBEAT_MAX => Priority::Control,
+            Self::Negotiating { .. } | Self::Ping | Self::Control => Priority::Heartbeat,
+        }
+    }
+
+    /// Priority of the write that has revealed this kind. It never waits for payload, since the
+    /// timeout of the negotiation would break the protocol's channel.
+    fn negotiation_priority(self) -> Priority {
+        match self {
+            Self::Negotiating { .. } | Self::Ping | Self::Frames => Priority::Heartbeat,
+            Self::Tunnel | Self::Fetch | Self::Circuit | Self::Control => Priority::Control,
         }
     }
 }
@@ -182,14 +196,11 @@ impl AsyncWrite for Substream {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        // Negotiation never waits for payload: its timeout would break the protocol's channel.
-        let (kind, priority) = match self.kind {
-            Kind::Negotiating { is_inbound } => {
-                (Kind::negotiate(buf, is_inbound), Priority::Control)
-            }
-            kind @ (Kind::Frames | Kind::Tunnel | Kind::Fetch | Kind::Circuit | Kind::Control) => {
-                (kind, kind.write_priority(buf.len()))
-            }
+        let (kind, priority) = if let Kind::Negotiating { is_inbound } = self.kind {
+            let kind = Kind::negotiate(buf, is_inbound);
+            (kind, kind.negotiation_priority())
+        } else {
+            (self.kind, self.kind.write_priority(buf.len()))
         };
         if kind == Kind::Circuit && self.traffic.refuses_circuits() {
             return Poll::Ready(Err(io::ErrorKind::PermissionDenied.into()));

@@ -20,7 +20,7 @@ const BURSTS_PER_S: u32 = 4;
 const QUANTUM_BYTES: (u32, u32) = (1 << 10, 16 << 10);
 /// Floor for the transport's acknowledgements, in the unit of [`Priority::floor`]. Below those of
 /// payload, so that a full upload does not stall the download.
-const ACKNOWLEDGEMENTS_FLOOR: i64 = -4;
+const ACKNOWLEDGEMENTS_FLOOR: i64 = -3;
 /// Longest wait before a sender asks again: its priority or the limit may have changed.
 const WAIT_MAX: Duration = Duration::from_millis(20);
 /// Wait while the next part of the month's budget is being recorded on disk.
@@ -41,6 +41,9 @@ pub enum Priority {
     Committed,
     /// Membership and other control messages. They wait only if they alone exceed a limit.
     Control,
+    /// Heartbeats and pings. They overtake other control messages, or peers would take a node with a
+    /// full uplink for dead.
+    Heartbeat,
 }
 
 /// A limit on the rate of one direction.
@@ -64,7 +67,7 @@ impl RateLimit {
 pub struct MonthBudget {
     /// All traffic waits here until more is recorded on disk.
     pub recorded: u64,
-    /// Only [`Priority::Control`] continues from here.
+    /// Only [`Priority::Control`] and above continue from here.
     pub programs: u64,
     /// All traffic stops here.
     pub membership: u64,
@@ -122,7 +125,8 @@ impl Priority {
             Self::Children => 1,
             Self::Local => 0,
             Self::Committed => -1,
-            Self::Control => -14,
+            Self::Control => -6,
+            Self::Heartbeat => -14,
         }
     }
 }
@@ -152,7 +156,7 @@ impl Budget {
             let rate = self.rates[direction as usize].as_ref();
             rate.filter(|rate| rate.limit.applies(zone))
         };
-        let opposite = rate(direction.opposite()).filter(|_| priority != Priority::Control);
+        let opposite = rate(direction.opposite()).filter(|_| priority < Priority::Control);
         let granted = opposite
             .map_or(Ok(()), |rate| rate.acknowledges(now))
             .and_then(|()| {
@@ -217,7 +221,7 @@ impl Budget {
         if !self.month_applies(zone) {
             return Ok(u64::MAX);
         }
-        let end = if priority == Priority::Control {
+        let end = if priority >= Priority::Control {
             self.month.membership
         } else {
             self.month.programs

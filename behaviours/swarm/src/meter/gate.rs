@@ -38,7 +38,7 @@ impl Gate {
         if self.route.zone == Zone::Loopback {
             return Poll::Ready(usize::MAX);
         }
-        self.is_payload = priority != Priority::Control;
+        self.is_payload = priority < Priority::Control;
         let wait = match self.grant(priority) {
             Ok(bytes) => {
                 self.retry = None;

@@ -68,7 +68,7 @@ async fn busiest_window(meter: &Meter) -> u64 {
 #[tokio::test(start_paused = true)]
 async fn no_window_exceeds_the_tolerance_at_any_priority() {
     for limit in [12_500, LIMIT] {
-        for priority in [Priority::Others, Priority::Local, Priority::Control] {
+        for priority in [Priority::Others, Priority::Local, Priority::Heartbeat] {
             let meter = limited(Direction::Up, limit, false);
             let senders = [0; 3].map(|_| transfer(&meter, Direction::Up, priority, 60_000));
             let busiest = busiest_window(&meter).await;
