@@ -108,6 +108,7 @@ impl Core {
         } else {
             self.resume_listening();
         }
+        self.tell_tree_reach();
         self.lend(lending);
     }
 

@@ -233,10 +233,12 @@ impl Core {
     }
 
     /// Tells dicast whether strangers can dial this node: only such nodes lead clusters, if there
-    /// are any. Where nobody tests it, it counts as reachable.
+    /// are any. Where nobody tests it, it counts as reachable. A node with a narrow uplink does
+    /// not: the members of a cluster would fill that uplink with their connections.
     pub(super) fn tell_tree_reach(&mut self) {
         let is_proven = self.reach.is_public(self.now()) == Some(true);
-        let reachable = is_proven || !self.options.autonat_client;
+        let is_narrow = self.guard.traffic().is_narrow();
+        let reachable = (is_proven || !self.options.autonat_client) && !is_narrow;
         if std::mem::replace(&mut self.tree.reachable, reachable) != reachable {
             self.dicast_command(Command::Reachable(reachable));
         }
