@@ -25,6 +25,9 @@ const RATE_MIN: u64 = 1_000;
 const PRESUMED_MAX: u64 = 12_500_000;
 /// Members up to which each `Join` updates the rate at once. Larger trees wait for the next second.
 const MEMBERS_FEW: usize = 256;
+/// Members may lack a parent for this long before the presumption counts as wrong. While a tree
+/// forms, the next search finds a slot; extra children would overload the root at the first frames.
+const EXTRA_AFTER: Duration = Duration::from_secs(5);
 /// While members lack a parent, the presumed rate falls to a quarter in this time.
 const LOWER_EVERY: Duration = Duration::from_secs(2);
 /// While none does, one such step is undone in this time.
@@ -56,6 +59,8 @@ pub(super) struct Presumption {
     steady: u64,
     /// Children that the root accepts whatever the presumed rate, since they found no other parent.
     pub(super) cap_min: u8,
+    /// Since when some member has lacked a parent.
+    short_since: Option<Time>,
     /// How often the presumed rate was quartered, and when that last changed.
     steps: u32,
     stepped: Time,
@@ -158,14 +163,18 @@ impl Site {
         let orphans = roster.iter().filter(|(_, member)| waits(member)).count();
         let needed = super::count(membership.edges.children.len() + orphans);
         let waited = now.since(state.stepped);
+        state.short_since = (orphans > 0).then(|| state.short_since.unwrap_or(now));
+        let is_lasting = state
+            .short_since
+            .is_some_and(|at| now.since(at) >= EXTRA_AFTER);
         if orphans == 0 || is_firm {
             state.cap_min = state.cap_min.min(needed);
             if state.steps > 0 && waited >= RAISE_EVERY {
                 (state.steps, state.stepped) = (state.steps - 1, now);
             }
-        } else if !is_full {
+        } else if is_lasting && !is_full {
             state.cap_min = needed;
-        } else if waited >= LOWER_EVERY {
+        } else if is_lasting && waited >= LOWER_EVERY {
             (state.steps, state.stepped) = (STEPS_MAX.min(state.steps + 1), now);
         }
     }
