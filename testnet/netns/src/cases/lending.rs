@@ -36,6 +36,8 @@ pub(super) async fn weak_relays(bed: &mut Bed, limit: Duration) -> anyhow::Resul
         ..settings(number)
     };
     start(bed, 21, isolated).await?;
+    // While the network forms, its own messages fill the weak uplinks (docs/overlay.md).
+    bed.ready().await?;
     let begun = Instant::now();
     let mut stream = bed.open_stream(LIVE, "p1", &hosts(2..=21), limit).await?;
     let took = begun.elapsed();
