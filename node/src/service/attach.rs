@@ -79,9 +79,7 @@ impl Inner {
             .handle
             .ask(move |core| (!core.is_cut_off(&app)).then(|| core.attach(app, role, resume)))
             .await?;
-        let answer = answer.ok_or_else(|| {
-            Fault::new(Code::Quota, runtime::MONTH_USED_UP).help("opus-node limit --month SIZE")
-        })?;
+        let answer = answer.ok_or_else(month_used_up)?;
         let attached = answer
             .await
             .map_err(|_| runtime::Stopped)?
@@ -227,13 +225,23 @@ impl Inner {
             return Err(Fault::new(Code::NotFound, msg));
         };
         match &attachment.ended {
-            Some(why) => Err(Fault::new(
-                Code::Unavailable,
-                format!("the attachment ended: {why}"),
-            )),
+            Some(why) => Err(ended_because(why)),
             None => Ok(read(attachment)),
         }
     }
+}
+
+/// The answer to calls on an attachment that has ended. Clients retry on `unavailable`, which is
+/// useless when the month is used up.
+pub(super) fn ended_because(why: &str) -> Fault {
+    if why == runtime::MONTH_USED_UP {
+        return month_used_up();
+    }
+    Fault::new(Code::Unavailable, format!("the attachment ended: {why}"))
+}
+
+fn month_used_up() -> Fault {
+    Fault::new(Code::Quota, runtime::MONTH_USED_UP).help("opus-node limit --month SIZE")
 }
 
 /// Lets `told` tell `sink` as long as the client listens and the attachment lives, whose end

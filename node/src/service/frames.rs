@@ -17,7 +17,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::Inner;
+use super::{Inner, attach::ended_because};
 use crate::{
     data::{Data, SendError, Sending},
     runtime::Handle,
@@ -103,8 +103,7 @@ async fn ended(end: &mut watch::Receiver<Option<String>>) -> Fault {
         .await
         .ok()
         .and_then(|why| why.clone());
-    let why = why.unwrap_or_else(|| "detached".to_owned());
-    Fault::new(Code::Unavailable, format!("the attachment ended: {why}"))
+    ended_because(why.as_deref().unwrap_or("detached"))
 }
 
 impl Job {
