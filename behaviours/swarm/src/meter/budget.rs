@@ -41,8 +41,8 @@ pub enum Priority {
     Committed,
     /// Membership and other control messages. They wait only if they alone exceed a limit.
     Control,
-    /// Heartbeats and pings. They overtake other control messages, or peers would take a node with a
-    /// full uplink for dead.
+    /// Heartbeats and pings. They overtake other control messages, or peers would take a node with
+    /// a full uplink for dead.
     Heartbeat,
 }
 
