@@ -54,7 +54,8 @@ pub struct Handler<T> {
     mailbox: Arc<Mailbox>,
     counters: Arc<Counters>,
     outbound: Outbound,
-    inbound: Option<Inbound>,
+    /// Boxed, because most protocols have no substream on most connections.
+    inbound: Option<Box<Inbound>>,
     opens: Opens,
     /// At most one of each kind: a second offence of a kind before the first is told is not told.
     events: VecDeque<FromHandler<T>>,
@@ -120,7 +121,7 @@ impl<T: Wire> Handler<T> {
             self.on_offence(Offence::Flood);
             return;
         }
-        self.inbound = Some(Inbound::new(stream));
+        self.inbound = Some(Box::new(Inbound::new(stream)));
     }
 
     /// Reads until there is a message, or nothing more to read.

@@ -5,7 +5,7 @@
 //! channel, where one slow connection would hold up all others.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::VecDeque,
     sync::{Mutex, MutexGuard},
     task::{Context, Waker},
 };
@@ -35,8 +35,8 @@ struct Shared {
     bulk: Queue,
     /// Messages taken last, of which some may not be written yet.
     writing: u64,
-    /// One per connection that was polled.
-    wakers: BTreeMap<ConnectionId, Waker>,
+    /// One per connection that was polled. Mostly there is one, for which a map would be large.
+    wakers: Vec<(ConnectionId, Waker)>,
 }
 
 /// What a handler needs to know to decide about its outbound substream.
@@ -98,11 +98,12 @@ impl Mailbox {
     /// The duty of connection `id`, and the promise to wake `cx` when it changes.
     pub(crate) fn duty(&self, id: ConnectionId, cx: &Context<'_>) -> Duty {
         let mut shared = self.lock();
-        let waker = shared
-            .wakers
-            .entry(id)
-            .or_insert_with(|| cx.waker().clone());
-        waker.clone_from(cx.waker());
+        if let Some((_, waker)) = shared.wakers.iter_mut().find(|(other, _)| *other == id) {
+            waker.clone_from(cx.waker());
+        } else {
+            shared.wakers.reserve_exact(1);
+            shared.wakers.push((id, cx.waker().clone()));
+        }
         Duty {
             active: shared.active == Some(id),
             wanted: shared.wanted,
@@ -136,7 +137,7 @@ impl Mailbox {
 
     /// Forgets a connection that closed.
     pub(crate) fn forget(&self, id: ConnectionId) {
-        self.lock().wakers.remove(&id);
+        self.lock().wakers.retain(|(other, _)| *other != id);
     }
 
     fn lock(&self) -> MutexGuard<'_, Shared> {
@@ -156,14 +157,16 @@ impl Shared {
     }
 
     fn wake_active(&self) {
-        let waker = self.active.and_then(|id| self.wakers.get(&id));
-        if let Some(waker) = waker {
+        let active = self.wakers.iter().find(|(id, _)| Some(*id) == self.active);
+        if let Some((_, waker)) = active {
             waker.wake_by_ref();
         }
     }
 
     fn wake_all(&self) {
-        self.wakers.values().for_each(Waker::wake_by_ref);
+        for (_, waker) in &self.wakers {
+            waker.wake_by_ref();
+        }
     }
 }
 

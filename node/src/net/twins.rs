@@ -70,8 +70,9 @@ struct Instance {
 
 #[derive(Debug, Default)]
 struct Peer {
-    /// With the token that each has returned in the current examination.
-    connections: BTreeMap<ConnectionId, Option<Token>>,
+    /// With the token that each has returned in the current examination. Boxed, because
+    /// examinations are rare and each map has room for eleven entries.
+    connections: BTreeMap<ConnectionId, Option<Box<Token>>>,
     exam: Exam,
 }
 
@@ -130,11 +131,11 @@ impl Behaviour {
         let (Exam::Running, Some(slot)) = (peer.exam, peer.connections.get_mut(&connection)) else {
             return;
         };
-        *slot = Some(token);
+        *slot = Some(Box::new(token));
         let mut answered = peer
             .connections
             .iter()
-            .filter_map(|(at, it)| Some((*at, (*it)?)));
+            .filter_map(|(at, it)| Some((*at, *it.as_deref()?)));
         if let Some((other, theirs)) = answered.find(|(_, theirs)| theirs[..8] != token[..8]) {
             peer.exam = Exam::Notified;
             self.actions.extend([

@@ -37,8 +37,9 @@ enum State {
     /// It failed; opened again after the delay.
     Waiting(Delay),
     Opening,
-    Open(Open),
-    Closing(Stream),
+    /// Boxed, because most protocols have no substream on most connections.
+    Open(Box<Open>),
+    Closing(Box<Stream>),
 }
 
 #[derive(Debug)]
@@ -77,12 +78,12 @@ impl Outbound {
     pub(super) fn opened(&mut self, mut stream: Stream) {
         // Our own end is kept by the machine's wish; the other end sees an inbound substream.
         stream.ignore_for_keep_alive();
-        self.state = State::Open(Open {
+        self.state = State::Open(Box::new(Open {
             stream,
             buffer: Vec::new(),
             written: 0,
             closes: None,
-        });
+        }));
     }
 
     /// It broke or did not open. `None`: not to be tried again.
@@ -139,7 +140,7 @@ impl Outbound {
 
     fn close(&mut self) {
         if let State::Open(open) = std::mem::replace(&mut self.state, State::Idle) {
-            self.state = State::Closing(open.stream);
+            self.state = State::Closing(Box::new(open.stream));
         }
     }
 }
