@@ -32,7 +32,7 @@ pub(crate) struct Limits {
     pub(crate) leaf: bool,
     /// See [`Capacity::exploration`].
     pub(crate) exploration: Exploration,
-    /// Since when there are more children than `keep`.
+    /// The time at which the number of children rose above `keep`.
     surplus_since: Option<Time>,
     /// The rate that the root announces.
     pub(crate) rate: Option<Rate>,
@@ -56,7 +56,7 @@ impl Limits {
 }
 
 impl Child {
-    /// Whether a search would ask this child in vain, and learn of no other member.
+    /// Whether this child can offer a searching member neither a slot nor another candidate.
     pub(crate) fn is_dead_end(&self) -> bool {
         self.cap == Some(0) && !self.room
     }
@@ -152,7 +152,7 @@ impl Member {
         self.limits.exploration != Exploration::Full
     }
 
-    /// Whether `id` is known to have no child slot. Others would measure and dial it in vain.
+    /// Whether `id` is known to have no child slot. Probing or dialling it would be wasted.
     pub(crate) fn is_closed(&self, id: NodeId) -> bool {
         let seen = self.view.get(id).and_then(|peer| peer.standing);
         let of_child = self.children.get(&id).map(|child| child.cap);

@@ -155,7 +155,7 @@ pub enum Command {
     /// This node forwards no more frames by the plans that are installed for the overlay. It still
     /// receives by them, and follows later plans as usual.
     StopRelaying {
-        /// Which overlay.
+        /// The overlay whose frames the node stops relaying.
         overlay: OverlayId,
     },
     /// The local sink `att` has taken `frames` deliveries of `bytes` payload: room for more.

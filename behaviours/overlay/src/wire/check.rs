@@ -148,7 +148,7 @@ impl Up {
 }
 
 impl Sums {
-    /// Within what a message may say.
+    /// Clamps the values to the ranges that a message allows.
     pub(crate) fn clamp(&mut self) {
         const RDP_MILLI_MAX: u32 = 1_000_000;
         /// A hundred a second and member.
@@ -190,7 +190,7 @@ fn clamp_rtt(rtt_us: &mut Option<u32>) {
     *rtt_us = rtt_us.map(|rtt| rtt.clamp(1, RTT_US_MAX));
 }
 
-/// Of the root itself it is zero.
+/// Clamps the direct delay to the root. Zero is valid, because the root itself reports it.
 fn clamp_direct(direct_us: &mut Option<u32>) {
     *direct_us = direct_us.map(|direct| direct.min(RTT_US_MAX));
 }

@@ -1,4 +1,4 @@
-//! For whom frames are sent: what the driver needs to pace them and to account for them.
+//! The duty behind each sent frame, which the driver uses for pacing and accounting.
 
 use opus_core::{NodeId, OverlayId};
 
