@@ -76,6 +76,13 @@ impl Bench {
         self.0.path().join(name)
     }
 
+    /// Replaces a file atomically, so that a node that reloads it never reads half of it.
+    pub(crate) fn replace(&self, name: &str, text: &str) {
+        let staged = self.path(&format!("{name}.new"));
+        fs::write(&staged, text).unwrap();
+        fs::rename(staged, self.path(name)).unwrap();
+    }
+
     /// `opus-node` with the words of `line`.
     pub(crate) fn command(&self, line: &str) -> Command {
         self.command_of(Path::new(env!("CARGO_BIN_EXE_opus-node")), line)

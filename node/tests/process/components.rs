@@ -68,11 +68,8 @@ impl<'a> Approved<'a> {
 
     /// Writes the configuration, with these lines before it.
     fn configure(&self, lines: &str) {
-        fs::write(
-            self.bench.path("apps.toml"),
-            format!("{lines}\n{}", self.config),
-        )
-        .unwrap();
+        let text = format!("{lines}\n{}", self.config);
+        self.bench.replace("apps.toml", &text);
     }
 
     async fn node(&self) -> Node {

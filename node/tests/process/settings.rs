@@ -16,7 +16,7 @@ use super::bench::{Bench, Node, TCP, code, ends, errors, eventually};
 /// Writes the user's configuration file.
 pub(crate) fn configure(bench: &Bench, text: &str) {
     fs::create_dir_all(bench.path(".config/opus")).unwrap();
-    fs::write(bench.path(".config/opus/opus.toml"), text).unwrap();
+    bench.replace(".config/opus/opus.toml", text);
 }
 
 async fn start(bench: &Bench, flags: &str) -> Node {
