@@ -121,9 +121,12 @@ impl Trace {
         head[8..12].copy_from_slice(&node_index.to_le_bytes());
         head[12] = kind as u8;
         head[13..17].copy_from_slice(&peer.unwrap_or(u32::MAX).to_le_bytes());
-        head[17..25].copy_from_slice(&(bytes.len() as u64).to_le_bytes());
+        // Commands and timeouts are described by names, and renaming must not change a hash.
+        let is_text = matches!(kind, Kind::Command | Kind::Timeout);
+        let hashed = if is_text { &[] } else { bytes };
+        head[17..25].copy_from_slice(&(hashed.len() as u64).to_le_bytes());
         self.pending.extend_from_slice(&head);
-        self.pending.extend_from_slice(bytes);
+        self.pending.extend_from_slice(hashed);
         if self.pending.len() >= BATCH {
             self.hasher.update(&self.pending);
             self.pending.clear();
@@ -237,6 +240,19 @@ mod tests {
 
     fn note(trace: &mut Trace, node: usize, at: u64, bytes: &[u8]) {
         trace.note(Time(at), node, Kind::Received, Some(3), bytes);
+    }
+
+    #[test]
+    fn hash_ignores_the_text_of_commands_and_timeouts() {
+        for kind in [Kind::Command, Kind::Timeout] {
+            let hash = |at, text: &str| {
+                let mut trace = Trace::new(1, 0, false);
+                trace.note(Time(at), 0, kind, None, text.as_bytes());
+                trace.hash()
+            };
+            assert_eq!(hash(1, "Start"), hash(1, "Begin { id: 1 }"));
+            assert_ne!(hash(1, "Start"), hash(2, "Start"));
+        }
     }
 
     #[test]
