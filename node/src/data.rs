@@ -16,7 +16,8 @@ use std::{
 };
 
 use opus_core::{NodeId, OverlayId, Time};
-use opus_relay::{Class, Command, Event, Forward};
+use opus_model::Class;
+use opus_relay::{Command, Event, Forward};
 use opus_swarm::{Clock, frames::Wake};
 use tokio::sync::Notify;
 

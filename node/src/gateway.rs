@@ -9,7 +9,7 @@
 use std::{io, net::SocketAddr, str::FromStr, sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream::FuturesUnordered};
-use opus_site::spec::AppRef;
+use opus_apps::AppRef;
 use socket2::SockRef;
 use tokio::{
     net::{TcpListener, TcpStream},

@@ -21,8 +21,8 @@ use std::{
 };
 
 use hickory_proto::rr::Name;
+use opus_apps::AppRef;
 use opus_core::Time;
-use opus_site::spec::AppRef;
 
 use crate::runtime::{Followed, Handle};
 

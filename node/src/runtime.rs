@@ -40,10 +40,11 @@ use libp2p::{Multiaddr, PeerId, Swarm, identity};
 use opus_core::{Contact, Machine as _, NodeId, Seed, Time};
 use opus_dicast::Dicast;
 use opus_fetch::Fetch;
+use opus_market::cell::Trader;
 use opus_overlay::Overlay;
 use opus_probe::Probe;
 use opus_relay::Forward;
-use opus_site::{Command, Role, Site, trader::Trader};
+use opus_site::{Command, Role, Site};
 use opus_swarm::{Clock, Stats};
 use tokio::sync::{broadcast, mpsc, oneshot};
 
@@ -138,7 +139,7 @@ pub struct MachineConfigs {
     /// Public key of who grants weight to applications; `None`: all have the same.
     pub authority: Option<[u8; 32]>,
     /// Slots. The network's name and the node's secret are filled in from the other parts.
-    pub trader: opus_site::trader::Config,
+    pub trader: opus_market::cell::Config,
 }
 
 /// Why a node could not start.

@@ -9,7 +9,7 @@ use std::{
     process::{Command, Output},
 };
 
-use opus_site::spec::SignedApp;
+use opus_apps::SignedApp;
 use serde_json::Value;
 
 /// A directory of its own, and the program in it with a clean environment.

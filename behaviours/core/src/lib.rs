@@ -16,6 +16,7 @@
 
 pub mod bounded;
 pub mod bucket;
+mod cluster;
 pub mod codec;
 pub mod contact;
 pub mod datagram;
@@ -32,6 +33,7 @@ pub mod timers;
 pub use crate::{
     bounded::{BoundedMap, BoundedQueue, BoundedSet},
     bucket::Bucket,
+    cluster::{ClusterRef, LEVELS_MAX},
     codec::{Limits, Malformed, Wire},
     contact::{Contact, Hint},
     flat::FlatMap,

@@ -5,22 +5,17 @@
 
 use std::collections::BTreeSet;
 
+use opus_core::{ClusterRef, LEVELS_MAX};
 use opus_core::{
     Contact, Malformed, NodeId,
     pack::{Few, Pack, Reader, Writer},
     packed,
 };
+use opus_model::Place;
 
-mod place;
 mod seat;
 
-pub use self::{
-    place::Place,
-    seat::{Seat, Standing},
-};
-
-/// Levels of the hierarchy. 6: sixteen seats each already reach 16 million nodes.
-pub const LEVELS_MAX: u8 = 6;
+pub use self::seat::{Seat, Standing};
 
 /// Seats of one cluster, including those taken while it splits: four times the least size.
 pub const SEATS_MAX: usize = 64;
@@ -43,35 +38,6 @@ fn slots() -> impl DoubleEndedIterator<Item = u8> {
 pub(crate) fn nodes_max(level: u8) -> u32 {
     let seats = u32::try_from(SEATS_MAX).expect("seats are numbered in one byte");
     seats.saturating_pow(u32::from(level.saturating_sub(1)))
-}
-
-/// A cluster under one agent: the epoch rises with each change of the agent, and no two agents
-/// ever hold the same.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ClusterRef {
-    /// Drawn at random when the cluster was made.
-    pub id: u64,
-    /// From 1.
-    pub epoch: u32,
-}
-
-packed!(ClusterRef { id, epoch });
-
-impl ClusterRef {
-    /// 16 bits that stand for it in messages between its members, who hold few clusters each.
-    pub fn tag(self) -> u16 {
-        let mixed = (self.id ^ u64::from(self.epoch)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        u16::try_from(mixed >> 48).expect("16 bits are left")
-    }
-
-    /// The same cluster under its next agent.
-    #[must_use]
-    pub const fn next(self) -> Self {
-        Self {
-            id: self.id,
-            epoch: self.epoch.saturating_add(1),
-        }
-    }
 }
 
 /// The seats of a cluster, by number.

@@ -3,10 +3,10 @@
 use std::{cmp::Reverse, collections::BTreeMap, ops::Range, time::Duration};
 
 use opus_core::{Contact, NodeId};
-use opus_model::Position;
+use opus_model::{Place, Position};
 
 use crate::{
-    cluster::{Place, Roster, Seat},
+    cluster::{Roster, Seat},
     label::{self, Label},
 };
 

@@ -1,11 +1,10 @@
 //! What our own node asks of dicast, and what dicast tells it.
 
-use opus_core::{Contact, Hint, NodeId};
+use opus_core::{ClusterRef, Contact, Hint, NodeId};
 use opus_model::Position;
 
 use crate::{
     aggregate::{KeyError, KeyId, KeySpec, Sample},
-    cluster::ClusterRef,
     label::Label,
 };
 

@@ -10,12 +10,12 @@
 use std::{collections::BTreeMap, fmt};
 
 use opus_core::{
-    Contact, Malformed,
+    ClusterRef, Contact, Malformed,
     pack::{Pack, Reader, Writer},
     packed,
 };
 
-use crate::cluster::{ClusterRef, Roster, Seat};
+use crate::cluster::{Roster, Seat};
 
 /// What the nodes of one site have in common: 16 bytes that mean nothing to dicast, most likely of
 /// the hash of a name.
@@ -175,9 +175,10 @@ pub(crate) fn count(roster: &Roster, label: Label) -> usize {
 #[cfg(test)]
 mod tests {
     use opus_core::{Contact, NodeId, pack};
+    use opus_model::Place;
 
     use super::*;
-    use crate::cluster::{Place, Standing};
+    use crate::cluster::Standing;
 
     pub(crate) fn seat(index: u32, label: Option<u8>) -> Seat {
         let marks = Marks {

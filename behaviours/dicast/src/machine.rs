@@ -7,15 +7,16 @@ use std::{
 };
 
 use opus_core::{
-    BoundedQueue, Contact, Deadline, Draws, FlatMap, Input, Lane, Machine, NodeId, Offence, Output,
-    Rng, Time, Timers,
+    BoundedQueue, ClusterRef, Contact, Deadline, Draws, FlatMap, Input, LEVELS_MAX, Lane, Machine,
+    NodeId, Offence, Output, Rng, Time, Timers,
 };
+use opus_model::Place;
 use rand::RngExt;
 
 use crate::{
     Command, Config, Event, Message, Refusal,
     aggregate::{KeyId, Sample},
-    cluster::{Ancestor, ClusterRef, LEVELS_MAX, Place, View},
+    cluster::{Ancestor, View},
     health::Health,
     keys::Keys,
     label::Label,

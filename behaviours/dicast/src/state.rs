@@ -2,11 +2,12 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use opus_core::{Contact, NodeId, Time};
+use opus_core::{ClusterRef, Contact, NodeId, Time};
+use opus_model::Place;
 
 use crate::{
     Config,
-    cluster::{ClusterRef, DEPUTIES, Path, Place, Seat, View},
+    cluster::{DEPUTIES, Path, Seat, View},
     track::{Echo, Track, Uplink, Words},
     wire::{Leave, Merge, Office, Welcome},
 };

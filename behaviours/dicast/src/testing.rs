@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use opus_core::{NodeId, pack::Few, testing::Draw};
-use opus_model::Position;
+use opus_core::{ClusterRef, LEVELS_MAX, NodeId, pack::Few, testing::Draw};
+use opus_model::{Place, Position};
 
 use crate::{
     Definition, Dicast, Echo, Message,
     aggregate::{Change, KeyId, Report, Roll, Row},
-    cluster::{ClusterRef, LEVELS_MAX, Place, Roster, SEATS_MAX, Seat, Standing, View},
+    cluster::{Roster, SEATS_MAX, Seat, Standing, View},
     label::{Gather, Kin, Label, Marks},
     wire::{
         Accuse, Audit, Audited, Beat, Claim, Compare, Entry, Fenced, Got, Grant, Hello, Join,

@@ -6,14 +6,15 @@ use std::{
     time::Duration,
 };
 
-use opus_core::{NodeId, Time};
+use opus_core::{ClusterRef, NodeId, Time};
+use opus_model::Place;
 
 use crate::{
     aggregate::{
         self, Down, Grants, KeyId, KeySpec, Occupant, Origin, Record, Reporter, Rolls, Slots, Term,
         Vacated,
     },
-    cluster::{ClusterRef, Place, Roster, SEATS_MAX, Seat, View, nodes_max},
+    cluster::{Roster, SEATS_MAX, Seat, View, nodes_max},
     keys::Keys,
     machine::PLAN_FIRST,
 };

@@ -13,15 +13,16 @@ mod values;
 use std::time::Duration;
 
 use opus_core::{
-    Contact, Limits, Malformed, NodeId, Wire,
+    ClusterRef, Contact, Limits, Malformed, NodeId, Wire,
     pack::{self, Few, Pack, Reader, Writer},
     packed,
 };
+use opus_model::Place;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{
     aggregate::Roll,
-    cluster::{ClusterRef, DEPUTIES, Path, Place, Seat, View},
+    cluster::{DEPUTIES, Path, Seat, View},
     label::{Gather, Kin},
     track::Echo,
 };

@@ -9,12 +9,11 @@
 use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
 use opus_core::{
     Malformed, NodeId,
-    pack::{Pack, to_bytes},
-    pack::{Reader, Writer},
+    pack::{Pack, Reader, Writer, to_bytes},
     packed,
 };
 
-use crate::{Money, Pair, wire::Slots};
+use crate::{Money, Pair, exchange::wire::Slots};
 
 /// How long a lease holds from when it was last renewed, milliseconds.
 pub const LIFE_MS: u64 = 30_000;

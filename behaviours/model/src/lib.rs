@@ -27,12 +27,12 @@
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
-pub mod allocate;
 pub mod audience;
 pub mod availability;
 pub mod bearings;
 pub mod beta;
 pub mod bound;
+mod class;
 pub mod coordinate;
 pub mod feedback;
 mod fit;
@@ -40,13 +40,13 @@ pub mod flow;
 mod frontier;
 pub mod grant;
 pub mod graph;
-pub mod instance;
 pub mod last;
 pub mod matrix;
 pub mod money;
 pub mod multicast;
 pub mod network;
 pub mod paths;
+mod place;
 pub mod plan;
 pub mod position;
 pub mod reliability;
@@ -65,17 +65,17 @@ pub mod weights;
 pub mod why;
 
 pub use crate::{
-    allocate::Market,
     bearings::Bearings,
     beta::Beta,
     bound::lower_bound,
+    class::Class,
     coordinate::Coordinate,
     feedback::Feedback,
     graph::{Graph, GraphError, shortest_paths},
-    instance::Instance,
     last::last,
     matrix::{Matrix, MatrixError},
     network::{Flow, Link, LinkFault, Network, NetworkError},
+    place::Place,
     position::Position,
     reliability::{Estimate, Method, Sampling, reliability, reliability_over},
     span::{mst, spt, star_cost},

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use opus_core::{NodeId, OverlayId};
+use opus_model::Class;
 use serde::{Deserialize, Serialize};
 
 use crate::install::{Install, InstallError};
@@ -17,18 +18,6 @@ pub struct FlowId {
     pub source: NodeId,
     /// 0 to 15.
     pub flow: u8,
-}
-
-/// The promise of an application's flows (relay.md section 5).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Class {
-    /// At most once, in order; a frame older than the deadline is dropped.
-    Timed {
-        /// From the source's `send` to the sink.
-        deadline: Duration,
-    },
-    /// Each frame once, in order; the source waits.
-    Complete,
 }
 
 /// A wish of our own node. A wish for an overlay that is not open is ignored; one beyond a limit

@@ -98,7 +98,7 @@ mod timed;
 mod tries;
 
 pub use crate::{
-    command::{Class, Command, Delivery, Event, FlowId},
+    command::{Command, Delivery, Event, FlowId},
     config::Config,
     dedup::{Dedup, Seen},
     forward::{Forward, Purpose, Verdict},

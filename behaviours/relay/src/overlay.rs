@@ -4,10 +4,11 @@
 //! one, whose frames are brought to the end over whatever edges there are.
 
 use opus_core::{NodeId, OverlayId, Time};
+use opus_model::Class;
 
 use self::many::Mesh;
 use crate::{
-    command::{Class, Event, FlowId},
+    command::{Event, FlowId},
     complete::{Complete, Role},
     config::Config,
     feeds::Feeds,

@@ -7,10 +7,10 @@ use std::time::Duration;
 use net::{BOOT, CALM, Net, OVERLAY, flow_of, id};
 use opus_core::NodeId;
 use opus_model::{
-    Flow, Link, Network,
+    Class, Flow, Link, Network,
     flow::{Plan, Reach},
 };
-use opus_relay::{Class, Command, Config, Event, Terms, parts};
+use opus_relay::{Command, Config, Event, Terms, parts};
 
 const DEADLINE: Duration = Duration::from_millis(200);
 const PERIOD: Duration = Duration::from_millis(1);

@@ -7,7 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use net::{BOOT, CALM, Faults, KEY, Net, OVERLAY, att, id, payload};
 use opus_core::{NodeId, Time};
-use opus_relay::{Class, Command, Config, Event, Forward};
+use opus_model::Class;
+use opus_relay::{Command, Config, Event, Forward};
 
 fn all(range: std::ops::Range<u64>) -> Vec<u64> {
     range.collect()

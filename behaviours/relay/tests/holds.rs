@@ -5,7 +5,8 @@ mod net;
 use std::time::Duration;
 
 use net::{BOOT, CALM, Net, OVERLAY, id, payload};
-use opus_relay::{Class, Command, Config, Event};
+use opus_model::Class;
+use opus_relay::{Command, Config, Event};
 
 #[test]
 fn a_lost_child_with_a_sink_is_held_for_30_s_and_then_the_source_goes_on() {

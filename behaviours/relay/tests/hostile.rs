@@ -8,9 +8,9 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use net::{BOOT, KEY, OVERLAY, id, payload};
 use opus_core::{Offence, Seed, Time};
+use opus_model::Class;
 use opus_relay::{
-    Class, Command, Config, Event, FLAG_COMPLETE, Forward, HEADER_BYTES, Header, Kind, Verdict,
-    flow_tag,
+    Command, Config, Event, FLAG_COMPLETE, Forward, HEADER_BYTES, Header, Kind, Verdict, flow_tag,
 };
 use rand::RngExt;
 

@@ -8,11 +8,11 @@ use bytes::Bytes;
 use net::{BOOT, CALM, Faults, Net, att, flow_of, id, payload};
 use opus_core::NodeId;
 use opus_model::{
-    Link, Network,
+    Class, Link, Network,
     multicast::{Sinks, plan_many},
     plan::Goal,
 };
-use opus_relay::{Class, Config, Terms, parts};
+use opus_relay::{Config, Terms, parts};
 
 /// Frames at once, 1 ms apart.
 const BATCH: u32 = 50;

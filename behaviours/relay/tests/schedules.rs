@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use net::{BOOT, Faults, Net, OVERLAY, att, id, payload};
 use opus_core::{Rng, Seed};
-use opus_relay::{Class, Command, Config, Event};
+use opus_model::Class;
+use opus_relay::{Command, Config, Event};
 use proptest::prelude::*;
 use rand::RngExt;
 

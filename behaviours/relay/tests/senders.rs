@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use net::{BOOT, CALM, Faults, Net, OVERLAY, att, id, payload};
 use opus_core::NodeId;
-use opus_relay::{Class, Command, Config, Event};
+use opus_model::Class;
+use opus_relay::{Command, Config, Event};
 
 const DEADLINE: Duration = Duration::from_millis(300);
 const SENDERS: [usize; 3] = [0, 3, 7];

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use net::{BOOT, CALM, Faults, Net, OVERLAY, att, number, payload};
 use opus_core::Time;
-use opus_relay::{Class, Command, Config, Event};
+use opus_model::Class;
+use opus_relay::{Command, Config, Event};
 
 const DEADLINE: Duration = Duration::from_millis(200);
 const PERIOD: Duration = Duration::from_millis(1);

@@ -1,12 +1,12 @@
 //! Local programs: how they come to an application, and how they leave it.
 
+use opus_apps::{AppRef, Kind, Spec};
 use opus_core::{NodeId, OverlayId, Time};
 
 use crate::{
     command::{Event, Refusal, Role},
     machine::{Name, Site},
     membership::{Membership, Phase},
-    spec::{AppRef, Kind, Spec},
 };
 
 /// One local attachment.

@@ -3,6 +3,7 @@
 //! Both enums also carry the traffic between the site manager and the other machines: the driver
 //! hands each machine's events in as commands, and each wrapped command on to its machine.
 
+use opus_apps::{AppRef, Spec};
 use opus_core::{Contact, Hint, NodeId, OverlayId};
 use opus_model::utility::Curve;
 
@@ -11,7 +12,6 @@ use crate::{
     lending::Lending,
     plans::{Job, Planned},
     routes::{Replica, Serving},
-    spec::{AppRef, Spec},
     uplink::Traffic,
 };
 

@@ -21,20 +21,19 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use opus_apps::Spec;
 use opus_core::{NodeId, OverlayId, Time};
 use opus_model::{
+    Class,
     audience::{Audience, Choice},
     coordinate::Coordinate,
     grant::Grant,
 };
-use opus_relay::Class;
 use rand::seq::IteratorRandom;
 
 use crate::{
     machine::{Name, Site},
     plans::CARRIERS_MAX,
-    spec::Spec,
-    trader::AppTerms,
 };
 
 /// Between two looks at what members miss.
@@ -103,7 +102,7 @@ impl Site {
     pub(crate) fn audience(&self, overlay: OverlayId) -> Option<Audience> {
         let known = self.directory.get(overlay)?;
         let spec = &known.app.spec;
-        let open = || AppTerms::of(spec, &Grant::open(0)).0.worth.curve;
+        let open = || spec.granted(&Grant::open(0)).0.curve;
         Some(Audience {
             curve: known.worth.clone().unwrap_or_else(open),
             latency_ms: 2.0 * f64::from(spec.sla.latency_ms),

@@ -3,12 +3,12 @@
 //! The directory is the state that anti-entropy spreads: higher versions and higher root notes
 //! replace lower ones, so that two directories which exchanged digests agree.
 
+use opus_apps::{App, AppRef, SignedApp, SignedError};
 use opus_core::{BoundedMap, OverlayId};
 use opus_model::utility::Curve;
 
 use crate::{
     command::Refusal,
-    spec::{App, AppRef, SignedApp, SignedError},
     wire::{Entry, PAGE_MAX, RootNote},
 };
 
@@ -211,10 +211,10 @@ impl From<Rejected> for Refusal {
 
 #[cfg(test)]
 mod tests {
+    use opus_apps::{Kind, Spec};
     use opus_core::{Contact, NodeId};
 
     use super::*;
-    use crate::spec::{Kind, Spec};
 
     fn signed(name: &str, version: u64, retired: bool) -> Vec<u8> {
         let mut spec = Spec::new(name, Kind::Multicast, version).unwrap();

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use opus_apps::{KNOB_MILLI_DEFAULT, Kind};
 use opus_core::{Contact, Lane, NodeId, Offence, OverlayId, Time};
 use rand::RngExt;
 
@@ -10,7 +11,6 @@ use crate::{
     machine::{Interest, Name, Site},
     membership::Phase,
     plans::Service,
-    spec::{KNOB_MILLI_DEFAULT, Kind},
     sync::jitter,
     uplink::{Share, Uplink},
     wire::{Message, ROWS_MAX, RootNote, SAMPLE_MAX, Why},
@@ -324,7 +324,7 @@ impl Site {
 
     /// Makes the relay carry the overlay under this key, for the source at `root`.
     pub(crate) fn carry(&mut self, overlay: OverlayId, key: [u8; 32], root: NodeId) {
-        let Some(class) = self.spec(overlay).map(crate::Spec::class) else {
+        let Some(class) = self.spec(overlay).map(opus_apps::Spec::class) else {
             return;
         };
         let membership = self.membership(overlay);
@@ -518,8 +518,8 @@ impl Site {
 }
 
 /// Which edges the overlay of an application needs; of one whose spec is not known yet, a tree's.
-fn edges_of(spec: Option<&crate::Spec>) -> opus_overlay::Kind {
-    let alpha_milli = spec.map_or(KNOB_MILLI_DEFAULT, crate::Spec::knob_milli);
+fn edges_of(spec: Option<&opus_apps::Spec>) -> opus_overlay::Kind {
+    let alpha_milli = spec.map_or(KNOB_MILLI_DEFAULT, opus_apps::Spec::knob_milli);
     match spec.map(|spec| spec.kind) {
         Some(Kind::MultiSender | Kind::Service) => opus_overlay::Kind::Spanner {
             k_milli: alpha_milli,

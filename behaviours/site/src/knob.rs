@@ -14,6 +14,7 @@
 
 use std::time::Duration;
 
+use opus_apps::Kind;
 use opus_core::{OverlayId, Time};
 use opus_model::{
     Matrix, Stretch,
@@ -22,7 +23,7 @@ use opus_model::{
 };
 use rand::seq::IteratorRandom;
 
-use crate::{machine::Site, spec::Kind};
+use crate::machine::Site;
 
 /// Between two looks at the knob of an overlay.
 const LOOK: Duration = Duration::from_secs(60);

@@ -69,10 +69,7 @@ mod knob;
 mod lending;
 mod machine;
 mod many;
-pub mod measure;
 mod membership;
-mod outbox;
-mod peer;
 pub mod plans;
 mod report;
 mod root;
@@ -80,22 +77,12 @@ mod roster;
 pub mod routes;
 mod senders;
 mod siblings;
-pub mod spec;
-mod status;
 pub mod summary;
 mod suspicion;
 mod sync;
-pub mod trader;
-mod trading;
 mod uplink;
 mod view;
 mod wire;
-
-pub use opus_dicast as dicast;
-pub use opus_market as market;
-pub use opus_overlay as overlay;
-pub use opus_probe as probe;
-pub use opus_relay as relay;
 
 pub use crate::{
     command::{CellNews, Command, Event, MemberState, Refusal, Role},
@@ -103,10 +90,6 @@ pub use crate::{
     knob::Weighed,
     lending::{Carry, Duty, Lending, Restraint},
     machine::Site,
-    peer::{Peer, PeerCommand, PeerConfig, PeerEvent, PeerMessage},
-    spec::{App, AppRef, SignedApp, Spec},
-    status::{Status, StatusMessage},
-    trading::{Trading, TradingCommand, TradingEvent, TradingMessage},
     uplink::{Shortage, Traffic, Uplink},
     view::{AppRow, AppState, AttachmentRow, MemberView},
     wire::{Entry, Message, Rank, RootNote, Row, Why},

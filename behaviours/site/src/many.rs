@@ -11,8 +11,8 @@
 
 use std::time::Duration;
 
+use opus_apps::Spec;
 use opus_core::{Lane, NodeId, OverlayId, Time};
-use opus_relay::Class;
 
 use crate::{
     command::Event,
@@ -20,7 +20,6 @@ use crate::{
     membership::{Membership, Phase},
     plans::is_demanding,
     root::SEQUENCE_SHIFT,
-    spec::{Kind, Spec},
     wire::Message,
 };
 
@@ -34,14 +33,6 @@ const OVERRIDES: Duration = Duration::from_secs(600);
 
 /// The loss of a root is told at most once in this time.
 const LOST_AGAIN: Duration = Duration::from_secs(5);
-
-impl Spec {
-    /// Whether each source is one of many. Of the complete class one is heard, whatever the kind.
-    pub fn has_many(&self) -> bool {
-        let many = matches!(self.kind, Kind::MultiSender | Kind::Service);
-        many && matches!(self.class(), Class::Timed { .. })
-    }
-}
 
 impl Membership {
     /// Whether we took the place of `root` lately. If it is the root nevertheless, others reach it,

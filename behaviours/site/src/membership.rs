@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use opus_apps::AppRef;
 use opus_core::{BoundedMap, Contact, NodeId, Time};
-use opus_relay::Class;
+use opus_model::Class;
 
 use crate::{
     command::Role,
@@ -13,7 +14,6 @@ use crate::{
     plans::{Planner, Service},
     roster::Roster,
     senders::{LISTS_MAX, Senders},
-    spec::AppRef,
     uplink::Share,
     wire::Row,
 };

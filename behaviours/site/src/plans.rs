@@ -27,8 +27,9 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use opus_core::{Contact, Lane, NodeId, OverlayId, Time};
+use opus_model::Class;
 use opus_probe::state::{Chance, LinkStates};
-use opus_relay::{Class, FlowId, Install};
+use opus_relay::{FlowId, Install};
 
 use crate::{
     command::{Event, MemberState},

@@ -31,10 +31,11 @@ pub use self::{
     replica::{PORTS_MAX, Port, Replica, Serving, draw, weigh},
     word::RouteWord,
 };
+use opus_apps::Kind;
+
 use crate::{
     command::Event,
     machine::{Interest, Name, Site},
-    spec::Kind,
     wire::Message,
 };
 

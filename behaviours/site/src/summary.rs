@@ -24,10 +24,9 @@ use opus_dicast::{
     Command, Dicast,
     aggregate::{Function, KeyId, KeySpec, Sample},
 };
-use opus_model::money::value;
 use opus_relay::FlowStats;
 
-use crate::{machine::Site, trader::Trader};
+use crate::machine::Site;
 
 /// A key that every node knows by name.
 #[derive(Clone, Copy, Debug)]
@@ -43,7 +42,7 @@ pub struct Key {
 /// Overlays that a site may offer at most, for the range of the sums.
 const SLOTS_MAX: f64 = 4_096.0;
 /// For the range of the mean: what is dearer counts as this.
-const PRICE_MAX: f64 = 100.0;
+pub const PRICE_MAX: f64 = 100.0;
 /// Time between two looks at what is to be published.
 pub const LOOK: Duration = Duration::from_secs(5);
 /// Looks without a frame due after which there is no share of those delivered.
@@ -127,23 +126,6 @@ pub struct Trade {
     pub free: u32,
     /// What one costs a second.
     pub price: f64,
-}
-
-impl Trader {
-    /// What this site does in the market; `None`: it offers nothing, or its cell has no price yet.
-    pub fn traded(&self) -> Option<Trade> {
-        self.cell()?;
-        let (slots, taken) = self.slots();
-        if slots == 0 {
-            return None;
-        }
-        let price = value(self.price().0.into());
-        Some(Trade {
-            slots,
-            free: slots.saturating_sub(taken),
-            price: price.clamp(0.0, PRICE_MAX),
-        })
-    }
 }
 
 impl Site {

@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use opus_apps::{App, SignedError};
 use opus_core::{Hint, Lane, NodeId, Offence, OverlayId, Time};
 use rand::RngExt;
 use serde_bytes::ByteBuf;
@@ -16,7 +17,6 @@ use crate::{
     directory::{Offered, Rejected},
     machine::{Name, Site},
     membership::{Membership, Phase},
-    spec::{App, SignedError},
     wire::{Entry, Message, RootNote},
 };
 
@@ -55,7 +55,7 @@ impl Site {
 
     /// A lawful spec that was not stored: answered from its own bytes.
     fn answer_dry_run(&mut self, id: u64, signed: &[u8]) {
-        let verified = crate::spec::SignedApp::decode(signed)
+        let verified = opus_apps::SignedApp::decode(signed)
             .and_then(|signed| signed.verify(&self.config.network));
         match verified {
             Ok(App { app, spec, .. }) => self.emit(Event::Deployed {

@@ -16,8 +16,8 @@ use std::{
 };
 
 use opus_core::{NodeId, OverlayId, Time};
+use opus_model::Class;
 use opus_overlay::{Capacity, Exploration, Rate};
-use opus_relay::Class;
 
 use crate::{
     command::Event,
@@ -266,7 +266,7 @@ impl Site {
     }
 
     fn is_timed(&self, overlay: OverlayId) -> bool {
-        let class = self.spec(overlay).map(crate::Spec::class);
+        let class = self.spec(overlay).map(opus_apps::Spec::class);
         matches!(class, Some(Class::Timed { .. }))
     }
 

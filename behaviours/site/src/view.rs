@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use opus_apps::{App, AppRef, Spec};
 use opus_core::{Contact, NodeId, OverlayId};
 
 use crate::{
@@ -9,7 +10,6 @@ use crate::{
     directory::Known,
     machine::Site,
     membership::{Membership, Phase},
-    spec::{App, AppRef, Spec},
 };
 
 /// One application, as this node knows it.

@@ -1,5 +1,6 @@
 //! Messages of `/opus/site/1`, their limits and what is refused at the edge.
 
+use opus_apps::SignedApp;
 use opus_core::{Contact, Limits, Malformed, NodeId, OverlayId, Wire};
 use opus_model::Position;
 use opus_overlay::Rate;
@@ -13,7 +14,6 @@ use crate::{
     plans::PEERS_MAX,
     routes::RouteWord,
     senders::Edition,
-    spec::SignedApp,
     uplink::Uplink,
 };
 

@@ -15,12 +15,12 @@ use std::{
 
 use anyhow::Context as _;
 use bytes::Bytes;
+use opus_apps::{Kind, Spec};
 use opus_core::codec;
 use opus_ipc::{
     client::{Attachment, Client},
     message::{AppAttach, AppReport, AppShow, As, LeaseState, Port, Proto},
 };
-use opus_site::{Spec, spec::Kind};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::{
     runtime::Handle,

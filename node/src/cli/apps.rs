@@ -1,15 +1,20 @@
 //! `app`: describe and sign offline, then hand over; list and show.
 
-use std::{fs, io, io::Write, path::Path, time::Duration};
+use std::{
+    fs,
+    io::{self, Write},
+    path::Path,
+    time::Duration,
+};
 
 use data_encoding::BASE32_NOPAD;
+use opus_apps::{AppRef, Claim, SignedApp, SignedGrant, Spec, overlay_of};
 use opus_core::codec;
 use opus_ipc::{
     Raw,
     client::Client,
     message::{AppDeploy, AppLine, AppList, AppRetire, AppShow, AppUpdate, Deployed},
 };
-use opus_site::spec::{AppRef, Claim, SignedApp, SignedGrant, Spec, overlay_of};
 use serde_json::json;
 
 use super::{
@@ -105,7 +110,7 @@ fn sign(
     output: &mut Output,
 ) -> Result<Exit, Failure> {
     let text = fs::read_to_string(file).map_err(|error| failed("read", file, &error))?;
-    let refused = |error: opus_site::spec::SpecError| {
+    let refused = |error: opus_apps::SpecError| {
         Failure::new(Exit::Failed, format!("{}: {error}", file.display()))
     };
     let spec = Spec::from_toml(&text).map_err(refused)?;

@@ -8,12 +8,12 @@ use std::{
 
 use clap::Args;
 use data_encoding::HEXLOWER;
+use opus_apps::{Component, SignedApp, Spec};
 use opus_fetch::Digest;
 use opus_ipc::{
     client::Client,
     message::{AppLogs, AppProgram, LogItem},
 };
-use opus_site::spec::{Component, SignedApp, Spec};
 use serde_json::json;
 
 use super::{

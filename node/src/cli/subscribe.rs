@@ -15,13 +15,13 @@ use std::{
 };
 
 use clap::Args;
+use opus_apps::Spec;
 use opus_core::{NodeId, codec};
 use opus_ipc::{
     Code,
     client::{CallError, Client, Frames},
     message::{AppAttach, AppShow, As, Frame},
 };
-use opus_site::Spec;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use opus_apps::{Kind, SpecError};
 use opus_ipc::message::AppUpdate;
-use opus_site::spec::{Kind, SpecError};
 
 use super::{
     apps::{deployed, in_force, next},

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use data_encoding::HEXLOWER;
+use opus_apps::{AppRef, Component, overlay_of};
 use opus_core::OverlayId;
-use opus_site::spec::{AppRef, Component, overlay_of};
 
 use super::keys::public_key;
 

@@ -77,10 +77,10 @@ pub(super) fn build(
                 ..opus_fetch::Config::default()
             },
             authority: config.market.authority,
-            trader: opus_site::trader::Config {
+            trader: opus_market::cell::Config {
                 slots: config.market.slots,
                 reserve: opus_market::Money(micro(config.market.reserve)),
-                ..opus_site::trader::Config::default()
+                ..opus_market::cell::Config::default()
             },
             ..MachineConfigs::default()
         },

@@ -7,8 +7,8 @@ use std::{fs, path::Path};
 use opus_core::{OverlayId, pack::from_bytes};
 use opus_market::{
     Cell, Money, Pair, Region,
+    exchange::wire::Slots,
     ledger::{Books, Record},
-    wire::Slots,
 };
 
 use super::*;

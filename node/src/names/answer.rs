@@ -12,7 +12,7 @@ use hickory_proto::{
         },
     },
 };
-use opus_site::spec::AppRef;
+use opus_apps::AppRef;
 
 /// Seconds that a client may go on with an answer: for so long it may ask a replica that is dead.
 const TTL_S: u32 = 3;

@@ -16,17 +16,18 @@ use libp2p::{
 use opus_core::Seed;
 use opus_dicast::Dicast;
 use opus_fetch::Fetch;
+use opus_market::cell::Trader;
 use opus_overlay::Overlay;
 use opus_probe::Probe;
-use opus_site::{Site, help::Help, trader::Trader};
+use opus_site::{Site, help::Help};
 use opus_swarm::{Clock, Quiet, frames, streams};
 
 use super::{
     addr::peer_of,
     book::{Book, Source},
     claims::Claims,
-    limits, peers,
-    peers::MeshConfig,
+    limits,
+    peers::{self, MeshConfig},
     transport::Guard,
     twins,
 };

@@ -6,9 +6,9 @@ use std::{
 };
 
 use data_encoding::HEXLOWER;
+use opus_apps::Kind;
 use opus_fetch::Digest;
 use opus_ipc::serve::{About, Budget, Config, Peer, Server};
-use opus_site::spec::Kind;
 use tokio::{
     net::UnixListener,
     process::{Child, Command},

@@ -10,9 +10,9 @@ use std::{
 };
 
 use data_encoding::HEXLOWER;
+use opus_apps::Component;
 use opus_core::OverlayId;
 use opus_ipc::serve::About;
-use opus_site::spec::Component;
 use tokio::{
     process::Command,
     sync::{broadcast::error::RecvError, watch},

@@ -1,8 +1,8 @@
 //! Which components shall run here: those of applications that have slots, and whose program the
 //! operator approved or whose owner may bring WebAssembly.
 
+use opus_apps::{Component, Kind};
 use opus_core::OverlayId;
-use opus_site::spec::{Component, Kind};
 
 use super::DISK_PER_SLOT;
 use crate::{

@@ -4,10 +4,8 @@
 use std::collections::BTreeMap;
 
 use opus_core::OverlayId;
-use opus_site::{
-    Restraint,
-    trader::{Choice, Command},
-};
+use opus_market::cell::{Choice, Command};
+use opus_site::Restraint;
 
 use super::{Core, told::Level};
 use crate::config::Apps;

@@ -8,12 +8,10 @@ use std::{
     time::Duration,
 };
 
+use opus_apps::AppRef;
 use opus_core::{OverlayId, Rng};
 use opus_model::Position;
-use opus_site::{
-    routes::{Replica, draw, weigh},
-    spec::AppRef,
-};
+use opus_site::routes::{Replica, draw, weigh};
 use tokio::{sync::watch, time::timeout};
 
 /// A service whose clients ask at this node. Shared with those who answer them.

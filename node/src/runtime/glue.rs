@@ -4,12 +4,10 @@
 //! machine. Nothing is decided here.
 
 use libp2p::PeerId;
+use opus_apps::{AppRef, Spec};
 use opus_core::{Contact, NodeId, OverlayId};
-use opus_site::{
-    Command, Event, MemberState, Refusal, Role, measure,
-    plans::Job,
-    spec::{AppRef, Spec},
-};
+use opus_site::{Command, Event, MemberState, Refusal, Role, plans::Job};
+use opus_stack::measure;
 use opus_swarm::Event as Adapted;
 use tokio::sync::{broadcast, oneshot};
 

@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use opus_apps::Component;
 use opus_core::{Contact, OverlayId};
 use opus_dicast::Name;
 use opus_fetch::{Command, Digest, Event};
-use opus_site::spec::Component;
 use opus_swarm::Event as Adapted;
 use tokio::sync::oneshot;
 

@@ -1,8 +1,8 @@
 //! Passes the owner's policy and offer to the machines.
 
-use opus_market::Money;
+use opus_market::{Money, cell as trader};
 use opus_model::money::micro;
-use opus_site::{Command, Lending, Traffic, trader};
+use opus_site::{Command, Lending, Traffic};
 
 use super::Core;
 use crate::config::Offer;

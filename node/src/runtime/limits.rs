@@ -6,9 +6,10 @@ use std::{
 };
 
 use libp2p::{Multiaddr, core::transport::ListenerId};
+use opus_apps::AppRef;
 use opus_core::{OverlayId, Time};
 use opus_relay::FlowId;
-use opus_site::{Carry, Duty, Lending, Restraint, Role, spec::AppRef};
+use opus_site::{Carry, Duty, Lending, Restraint, Role};
 use opus_swarm::meter::{Direction, Totals, Zone};
 
 use super::{Core, Level};

@@ -5,13 +5,13 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use opus_apps::Spec;
 use opus_core::{OverlayId, Time};
-use opus_market::ledger::Used;
-use opus_model::grant::{Cut, Grant};
-use opus_site::{
-    Spec,
-    trader::{AppTerms, Choice, Command, Event, Offers, Standing, Trader},
+use opus_market::{
+    cell::{AppTerms, Choice, Command, Event, Offers, Standing, Trader},
+    ledger::Used,
 };
+use opus_model::grant::{Cut, Grant};
 use opus_swarm::Event as Adapted;
 use tokio::sync::oneshot;
 
@@ -104,7 +104,7 @@ impl Core {
 
     /// Tells the trader our place in the hierarchy, if that has changed.
     pub(super) fn look_at_standing(&mut self) {
-        let standing = Standing::of(self.dicast(), &self.probe().coordinate());
+        let standing = opus_stack::standing(self.dicast(), &self.probe().coordinate());
         if self.market.standing.has_changed(&standing) {
             self.market.standing.clone_from(&standing);
             self.order_trader(Command::Standing(Box::new(standing)));

@@ -15,11 +15,11 @@ use std::{
 };
 
 use libp2p::Multiaddr;
+use opus_apps::{AppRef, Component, Kind, Spec, overlay_of};
 use opus_core::{Contact, OverlayId, Rng, Seed, Time};
 use opus_site::{
-    Command, Refusal, Site, Spec,
+    Command, Refusal, Site,
     routes::{Port, Replica, Serving, weigh},
-    spec::{AppRef, Component, Kind, overlay_of},
 };
 use rand::RngExt;
 use tokio::sync::watch;

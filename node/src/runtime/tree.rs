@@ -12,7 +12,8 @@ use libp2p::PeerId;
 use opus_core::{Contact, Hint, Machine, NodeId, Rng};
 use opus_dicast::{Command, Dicast, Event};
 use opus_relay::{FlowStats, Forward};
-use opus_site::{CellNews, cell::Watch, measure, summary::Publisher};
+use opus_site::{CellNews, cell::Watch, summary::Publisher};
+use opus_stack::measure;
 use opus_swarm::Event as Adapted;
 use rand::seq::IteratorRandom;
 
@@ -252,7 +253,7 @@ impl Core {
         let flows = self.data.inspect(Forward::flows);
         let flows: Vec<FlowStats> = flows.into_iter().map(|(_, stats)| stats).collect();
         let mut summary = self.site().summary(&flows);
-        summary.market = self.trader().traded();
+        summary.market = opus_stack::traded(self.trader());
         let dicast = self.swarm.behaviour().opus.dicast.machine();
         let commands = self.tree.publisher.look(summary, dicast);
         for command in commands {

@@ -3,6 +3,7 @@
 use std::io;
 
 use bytes::Bytes;
+use opus_apps::{Kind, SPEC_BYTES_MAX, SignedApp, Spec};
 use opus_core::{OverlayId, codec};
 use opus_fetch::{Digest, ITEM_BYTES_MAX};
 use opus_ipc::message::{
@@ -11,7 +12,6 @@ use opus_ipc::message::{
 };
 use opus_overlay::Status;
 use opus_relay::{FlowId, FlowStats, Forward};
-use opus_site::spec::{Kind, SPEC_BYTES_MAX, SignedApp, Spec};
 
 use super::{
     Inner,
@@ -108,7 +108,7 @@ impl Inner {
     }
 }
 
-fn view(core: &mut Core, app: &opus_site::spec::AppRef) -> Result<AppView, Fault> {
+fn view(core: &mut Core, app: &opus_apps::AppRef) -> Result<AppView, Fault> {
     let row = core.site().app(app).map_err(refused)?;
     let overlay = row.app.overlay;
     let spec = codec::decode(

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use opus_apps::AppRef;
 use opus_core::OverlayId;
 use opus_ipc::{
     body::Body,
     message::{self, AppAttach, As, Attached, Code, Empty, Fault, Lease, LeaseKind, Proto},
     serve::{Conn, Over, Reply, Sink},
 };
-use opus_site::{Refusal, Role, routes::Port, spec::AppRef};
+use opus_site::{Refusal, Role, routes::Port};
 use tokio::{sync::watch, task::JoinHandle};
 
 use super::{Inner, frames::Outbox};

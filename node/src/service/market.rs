@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use opus_apps::{SignedApp, Spec, overlay_of};
 use opus_core::OverlayId;
 use opus_ipc::{
     message::{
@@ -10,16 +11,15 @@ use opus_ipc::{
     },
     serve::{Conn, Reply, Sink},
 };
-use opus_market::{Cell, Money};
-use opus_model::money::value;
-use opus_site::{
-    plans::{Forecast, PlanView},
-    spec::{SignedApp, Spec, overlay_of},
-    trader::{
+use opus_market::{
+    Cell, Money,
+    cell::{
         AppTerms, Listed, Offers, Trader, Verdict,
         why::{self, Row},
     },
 };
+use opus_model::money::value;
+use opus_site::plans::{Forecast, PlanView};
 use tokio::time::{interval, timeout};
 
 use super::{

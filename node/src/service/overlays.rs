@@ -1,10 +1,11 @@
 //! `overlay.*`: what the overlays of this node tell about themselves.
 
+use opus_apps::AppRef;
 use opus_ipc::message::{
     ChildLine, Code, Fault, MeshSums, OverlayLine, OverlaySums, OverlayView, Place,
 };
 use opus_overlay::{Status, Sums};
-use opus_site::{AppRow, MemberState, spec::AppRef};
+use opus_site::{AppRow, MemberState};
 
 use super::{
     Inner,

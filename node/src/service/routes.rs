@@ -6,15 +6,13 @@ use std::{
     time::Duration,
 };
 
+use opus_apps::AppRef;
 use opus_ipc::{
     message::{AppReport, Code, Empty, Fault, RouteNode, RouteResolve, RouteWatch, Routes as Said},
     serve::{Conn, Sink},
 };
 use opus_model::Position;
-use opus_site::{
-    routes::{Port, Replica},
-    spec::AppRef,
-};
+use opus_site::routes::{Port, Replica};
 use tokio::time::{interval, sleep};
 
 use super::{

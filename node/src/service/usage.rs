@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use opus_apps::{AppRef, overlay_of};
 use opus_core::OverlayId;
 use opus_ipc::message::{Code, Fault, NodeUsage, UsageBy, UsageLine};
-use opus_site::spec::{AppRef, overlay_of};
 
 use super::{
     Inner,

@@ -8,8 +8,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use opus_apps::{App, SignedApp};
 use opus_core::OverlayId;
-use opus_site::spec::{App, SignedApp};
 
 use super::Trouble;
 use crate::state::{Damage, Frames, Journal, Kind, StateDir, StateError};

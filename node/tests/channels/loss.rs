@@ -10,8 +10,8 @@ use std::{
 
 use bytes::{Bytes, BytesMut};
 use opus_core::NodeId;
+use opus_model::Class;
 use opus_node::data::Data;
-use opus_relay::Class;
 use opus_swarm::{
     Clock,
     frames::{Plane, Wake},

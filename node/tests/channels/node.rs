@@ -13,11 +13,12 @@ use libp2p::{
     swarm::{self, SwarmEvent, dial_opts::DialOpts},
 };
 use opus_core::{NodeId, OverlayId, Time};
+use opus_model::Class;
 use opus_node::{
     data::{Data, Sending},
     net::{Guard, addr::Policy, transport},
 };
-use opus_relay::{Class, Command, Config, Forward};
+use opus_relay::{Command, Config, Forward};
 use opus_swarm::{
     Clock,
     frames::{Behaviour, Plane},

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use opus_relay::Class;
+use opus_model::Class;
 
 use crate::{
     node::{Arrived, Edges, Node, Over, Received, Start},

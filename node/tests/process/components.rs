@@ -2,14 +2,11 @@
 
 use std::{fmt::Write as _, fs, os::unix::fs::PermissionsExt as _, path::PathBuf};
 
+use opus_apps::{AppRef, SignedApp, Spec, owner_of};
 use opus_ipc::{
     Code,
     client::Client,
     message::{AppAttach, AppDeploy, AppLogs, As, LogItem},
-};
-use opus_site::{
-    Spec,
-    spec::{AppRef, SignedApp, owner_of},
 };
 use rustix::process::Signal;
 use tokio::io::AsyncReadExt as _;

@@ -2,11 +2,8 @@
 
 use std::fs;
 
+use opus_apps::{Kind, SignedApp, Spec};
 use opus_ipc::message::{AppDeploy, AppList};
-use opus_site::{
-    Spec,
-    spec::{Kind, SignedApp},
-};
 
 use super::bench::{Bench, Node, TCP, ask, ends, eventually, noise};
 

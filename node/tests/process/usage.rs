@@ -2,15 +2,15 @@
 
 use std::fs;
 
+use opus_apps::{AppRef, overlay_of};
 use opus_core::OverlayId;
 use opus_ipc::message::{AppList, NodeUsage, UsageBy};
 use opus_market::{
     Cell, Money, Pair, Region,
+    exchange::wire::Slots,
     ledger::{Signer, Used},
-    wire::Slots,
 };
 use opus_node::{identity::Identity, ledger::Ledger, state::StateDir};
-use opus_site::spec::{AppRef, overlay_of};
 use rustix::process::Signal;
 
 use super::bench::{Bench, Node, TCP, ask, code, errors};

@@ -16,12 +16,13 @@ use anyhow::{Context, ensure};
 use bytes::{BufMut, Bytes, BytesMut};
 use libp2p::{Multiaddr, identity::Keypair};
 use opus_core::{NodeId, OverlayId, Seed};
+use opus_model::Class;
 use opus_node::{
     data::Sending,
     net::{Guard, NetOptions, addr::Policy, transport},
     runtime::{Handle, MachineConfigs, Parts, Runtime},
 };
-use opus_relay::{Class, Command};
+use opus_relay::Command;
 use rustix::time::{ClockId, clock_gettime};
 
 const OVERLAY: OverlayId = OverlayId(7);

@@ -19,13 +19,13 @@ use std::{path::PathBuf, process::ExitCode, sync::Arc, time::Duration};
 
 use anyhow::Context;
 use clap::Args;
+use opus_apps::{App, Component};
 use opus_lab::TreeReport;
 use opus_samples::{
     kv,
     lowloss::{self, Stream},
     ticker,
 };
-use opus_site::spec::{App, Component};
 use tokio::time::{Instant, timeout};
 
 use self::{

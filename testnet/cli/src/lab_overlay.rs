@@ -15,6 +15,8 @@ use std::{fs, io::Write, path::PathBuf, process::ExitCode, time::Duration};
 
 use anyhow::{Context, ensure};
 use clap::{Args, ValueEnum};
+use opus_apps as spec;
+use opus_apps::{Kind as AppKind, SignedApp, Spec};
 use opus_core::{OverlayId, Seed};
 use opus_ipc::{
     client::{Attachment, CallError, Client},
@@ -22,10 +24,6 @@ use opus_ipc::{
 };
 use opus_lab::{Lab, LabConfig};
 use opus_samples::ticker;
-use opus_site::{
-    SignedApp, Spec,
-    spec::{self, Kind as AppKind},
-};
 
 use self::figures::Figures;
 use crate::run::{USAGE, complain};

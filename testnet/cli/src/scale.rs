@@ -7,6 +7,7 @@ use std::{io::Write, process::ExitCode, time::Duration};
 
 use anyhow::{Context, bail};
 use clap::Args;
+use opus_apps::SignedApp;
 use opus_core::Seed;
 use opus_ipc::{
     client::{Attachment, Client},
@@ -15,7 +16,6 @@ use opus_ipc::{
 use opus_lab::{Lab, LabConfig};
 use opus_model::Stretch;
 use opus_samples::ticker;
-use opus_site::spec::SignedApp;
 
 /// Options of `scale`.
 #[derive(Args, Debug)]

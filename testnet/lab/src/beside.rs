@@ -9,6 +9,8 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use opus_core::{Contact, Time};
+use opus_dicast as dicast;
+use opus_market::cell as trader;
 use opus_model::money::value;
 use opus_net::Network;
 use opus_sim::{
@@ -18,11 +20,8 @@ use opus_sim::{
         id_of,
     },
 };
-use opus_site::{
-    Status, dicast,
-    summary::{LOOK, Publisher, Summary, Trade},
-    trader,
-};
+use opus_site::summary::{LOOK, Publisher, Summary, Trade};
+use opus_stack::Status;
 use rand::seq::index;
 use serde::Serialize;
 

@@ -22,12 +22,10 @@ mod workload;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use opus_core::{Contact, Rng, Seed, Time};
+use opus_dicast::{Command, Config, Event, Refusal, aggregate::KeyId, label::Label};
 use opus_net::{Conditions, Loss, Network, RegionParameters, Regions, Topology};
-use opus_site::{
-    Status,
-    dicast::{Command, Config, Event, Refusal, aggregate::KeyId, label::Label},
-    probe,
-};
+use opus_probe as probe;
+use opus_stack::Status;
 use rand::RngExt;
 
 use self::{

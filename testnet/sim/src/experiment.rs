@@ -7,9 +7,11 @@ use std::{
 
 use opus_core::{Contact, Seed, Time};
 use opus_model::{Matrix, MatrixError};
-use opus_net::{BadConditions, BadMembers, BadParameters, FaultError, Network, TransitStub};
-use opus_net::{Parameters, Topology};
-use opus_site::{Peer, PeerConfig};
+use opus_net::{
+    BadConditions, BadMembers, BadParameters, FaultError, Network, Parameters, Topology,
+    TransitStub,
+};
+use opus_stack::{Peer, PeerConfig};
 use rand::{RngExt, seq::IteratorRandom};
 use thiserror::Error;
 

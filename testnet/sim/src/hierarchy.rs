@@ -6,14 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use opus_core::NodeId;
-use opus_site::{
-    Status,
-    dicast::{
-        cluster::{ClusterRef, View},
-        label::Label,
-    },
-};
+use opus_core::{ClusterRef, NodeId};
+use opus_dicast::{cluster::View, label::Label};
+use opus_stack::Status;
 
 use crate::driver::Driver;
 
@@ -115,7 +110,7 @@ impl<'a> Hierarchy<'a> {
     fn top_of(&self, cluster: ClusterRef) -> Option<ClusterRef> {
         let mut at = cluster;
         // A path longer than the levels that exist is a loop.
-        for _ in 0..=opus_site::dicast::cluster::LEVELS_MAX {
+        for _ in 0..=opus_core::LEVELS_MAX {
             let post = self.posts.get(&at)?;
             let Some((above, slot)) = post.above else {
                 return Some(at);

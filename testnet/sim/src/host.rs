@@ -4,9 +4,12 @@ use std::fmt;
 
 use bytes::{Bytes, BytesMut};
 use opus_core::{Deadline, Input, Machine, Malformed, NodeId, Output, Time, codec};
-use opus_site::{
-    Event, Peer, PeerCommand, PeerEvent, PeerMessage, Status, StatusMessage, Trading,
-    TradingCommand, TradingEvent, TradingMessage, dicast, probe,
+use opus_dicast as dicast;
+use opus_probe as probe;
+use opus_site::Event;
+use opus_stack::{
+    Peer, PeerCommand, PeerEvent, PeerMessage, Status, StatusMessage, Trading, TradingCommand,
+    TradingEvent, TradingMessage,
 };
 
 /// One node without its network. The calls up to `poll_output` are those of

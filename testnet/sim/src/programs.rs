@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use opus_apps as spec;
+use opus_apps::{AppRef, Kind, SignedApp, Spec};
 use opus_core::{Input, Machine, NodeId, OverlayId, Seed, Time};
-use opus_site::{
-    AppRef, Command, Event, MemberState, Peer, PeerCommand, PeerEvent, Role, SignedApp, Spec,
-    spec::{self, Kind},
-};
+use opus_site::{Command, Event, MemberState, Role};
+use opus_stack::{Peer, PeerCommand, PeerEvent};
 
 use crate::{
     checks::Broken,

@@ -1,6 +1,6 @@
 //! Scenarios of the relay: frames through the forwarding core, over links that lose them.
 //!
-//! The code is that of the node ([`opus_site::relay::Forward`]) with the plans of `opus_model`;
+//! The code is that of the node ([`opus_relay::Forward`]) with the plans of `opus_model`;
 //! links delay and lose frames in virtual time. Who sees all nodes counts what became of each
 //! frame, whatever the cores say of themselves.
 //!

@@ -4,9 +4,11 @@
 use std::time::Duration;
 
 use opus_core::{Contact, Rng, Seed, Time, testing::test_seed};
+use opus_dicast as dicast;
 use opus_net::{Conditions, Loss, Network, RegionParameters, Regions, Topology};
+use opus_probe as probe;
 use opus_sim::{Census, Driver, Hierarchy, Options, Transport, driver::id_of};
-use opus_site::{Status, dicast, probe};
+use opus_stack::Status;
 use rand::{RngExt, seq::IndexedRandom};
 
 /// d: a third of the default, so that 600 nodes make three levels.

@@ -7,16 +7,14 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use opus_core::{Contact, Time};
-use opus_sim::{Driver, Hierarchy, Options, Transport, driver::id_of};
-use opus_site::{
-    Status,
-    dicast::{
-        Command, Config, Scope,
-        aggregate::{Function, KeyId, KeySpec, Sample, Value},
-        cluster::View,
-    },
-    probe,
+use opus_dicast::{
+    Command, Config, Scope,
+    aggregate::{Function, KeyId, KeySpec, Sample, Value},
+    cluster::View,
 };
+use opus_probe as probe;
+use opus_sim::{Driver, Hierarchy, Options, Transport, driver::id_of};
+use opus_stack::Status;
 
 use crate::{
     figures::Lags,

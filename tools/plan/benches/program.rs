@@ -6,11 +6,12 @@
 
 use std::{env, fs};
 
-use opus_model::{allocate::Market, money::value};
+use opus_model::money::value;
+use opus_optimum::allocate::Market;
 use rand::SeedableRng;
 use rand_xoshiro::Xoshiro256PlusPlus as Rng;
 
-#[path = "../../../behaviours/model/tests/market/mod.rs"]
+#[path = "../../../testnet/optimum/tests/market/mod.rs"]
 mod market;
 
 use market::{

@@ -15,10 +15,8 @@ mod why;
 use std::{collections::BTreeMap, fmt::Write, io, path::PathBuf};
 
 use clap::Args;
-use opus_model::{
-    allocate::{Market, MarketError, Row},
-    money::{Micro, micro, value},
-};
+use opus_model::money::{Micro, micro, value};
+use opus_optimum::allocate::{Market, MarketError, Row};
 use serde::Serialize;
 use thiserror::Error;
 

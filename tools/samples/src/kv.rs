@@ -13,8 +13,8 @@ pub mod serve;
 
 use std::collections::BTreeMap;
 
+use opus_apps::{Spec, SpecError};
 use opus_core::NodeId;
-use opus_site::spec::{Spec, SpecError};
 use serde::{Deserialize, Serialize};
 
 /// The application's spec, as an owner would sign it.

@@ -8,11 +8,11 @@
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use opus_apps::{Spec, SpecError};
 use opus_ipc::{
     client::{Attachment, CallError, Client},
     message::{AppShow, AppView, Frame},
 };
-use opus_site::spec::{Spec, SpecError};
 use tokio::time::Instant;
 
 pub use crate::attach;

@@ -7,11 +7,11 @@
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use opus_apps::{Spec, SpecError};
 use opus_ipc::{
     client::{Attachment, CallError},
     message::Frame,
 };
-use opus_site::spec::{Spec, SpecError};
 use rand::{Rng, RngExt};
 
 pub use crate::attach;

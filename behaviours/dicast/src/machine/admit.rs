@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use opus_core::{Contact, NodeId, Time, pack::Few};
+use opus_model::Place;
 
 use super::Dicast;
 use crate::{
     Event, Message,
-    cluster::{Ancestor, Place, SEATS_MAX, Seat, View, nodes_max},
+    cluster::{Ancestor, SEATS_MAX, Seat, View, nodes_max},
     decide, label,
     state::{Child, Phase, Request},
     track::DOUBLE_JOINED,

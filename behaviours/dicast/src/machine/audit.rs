@@ -21,12 +21,14 @@ use rand::{RngExt, seq::SliceRandom};
 
 mod round;
 
+use opus_core::ClusterRef;
+
 use self::round::{Doubt, Round, Verdict, seat_bit};
 use super::{Dicast, depose::Accusation};
 use crate::{
     Message,
     aggregate::{KeyId, Past, Row, Seen, is_told},
-    cluster::{ClusterRef, DEPUTIES},
+    cluster::DEPUTIES,
     state::Membership,
     wire::{AUDIT_KEYS_MAX, Audit, Audited, BARRED_MAX},
 };

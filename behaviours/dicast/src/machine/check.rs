@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use opus_core::{Contact, NodeId, Time};
+use opus_core::{Contact, LEVELS_MAX, NodeId, Time};
 
 use super::{ASKED_MAX, CHECKS_MAX, Dicast, Timer};
 use crate::{
     Event, Message,
-    cluster::LEVELS_MAX,
     state::{Asked, Check, Doubt, Question, Why},
     wire::{Accuse, Verdict},
 };

@@ -4,13 +4,13 @@
 //! *A parent grants an epoch once; whoever acts without a grant renames the cluster.* So no two
 //! agents ever hold the same cluster and epoch, also when a cut leaves both sides without a parent.
 
-use opus_core::{Contact, NodeId, Time, pack::Few};
+use opus_core::{ClusterRef, Contact, NodeId, Time, pack::Few};
 use rand::{RngExt, seq::SliceRandom};
 
 use super::{Dicast, Timer};
 use crate::{
     Message,
-    cluster::{Ancestor, ClusterRef, DEPUTIES},
+    cluster::{Ancestor, DEPUTIES},
     state::{Doubt, Membership, Question},
     wire::{Claim, Grant, Places, Welcome},
 };

@@ -14,7 +14,7 @@
 
 use std::time::Duration;
 
-use opus_core::{NodeId, Time};
+use opus_core::{ClusterRef, NodeId, Time};
 
 use super::{
     Dicast,
@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     Event, Message,
-    cluster::{ClusterRef, DEPUTIES, Seat},
+    cluster::{DEPUTIES, Seat},
     wire::Liar,
 };
 

@@ -5,12 +5,12 @@
 //! grant: whoever granted its epochs before may still be doing so on the other side of a cut. So no
 //! two agents ever hold the same cluster and epoch, without any quorum.
 
-use opus_core::{NodeId, Time};
+use opus_core::{ClusterRef, NodeId, Time};
 
 use super::{Dicast, admit::agent_of};
 use crate::{
     Message,
-    cluster::{ClusterRef, SEATS_MAX, Seat},
+    cluster::{SEATS_MAX, Seat},
     label::Marks,
     state::{Doubt, Membership, Phase},
     track::DOUBLE_JOINED,

@@ -11,13 +11,13 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use opus_core::{Contact, NodeId, Time};
+use opus_core::{ClusterRef, Contact, NodeId, Time};
 use rand::RngExt;
 
 use super::{Dicast, directory::doubled, heal::PAUSES};
 use crate::{
     Event, Message, Name, Refusal,
-    cluster::{ClusterRef, SEATS_MAX, nodes_max},
+    cluster::{SEATS_MAX, nodes_max},
     label::{self, Gather, Kin, Label, Marks},
     state::Doubt,
 };

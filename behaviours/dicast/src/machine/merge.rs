@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use opus_core::{Contact, NodeId, Time, pack::Few};
+use opus_core::{ClusterRef, Contact, NodeId, Time, pack::Few};
 use rand::RngExt;
 
 use super::{Dicast, Timer};
 use crate::{
     Message,
-    cluster::{ClusterRef, SEATS_MAX, View},
+    cluster::{SEATS_MAX, View},
     decide, label,
     state::{Child, LOST, Phase, Post, Request},
     track::DOUBLE_JOINED,

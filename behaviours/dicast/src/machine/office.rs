@@ -1,12 +1,12 @@
 //! Posts that change hands while both are alive: to a split-off sibling's agent, to a deputy.
 
-use opus_core::{Contact, NodeId, Time, pack::Few};
+use opus_core::{ClusterRef, Contact, NodeId, Time, pack::Few};
 
 use super::{Dicast, Timer};
 use crate::{
     Event, Message,
     aggregate::KeyId,
-    cluster::{ClusterRef, Roster, View},
+    cluster::{Roster, View},
     state::{FORMER, Former, Handover, Membership, Phase, Request},
     wire::{Fenced, Grant, Leave, OFFICE_FAR_MAX, Office, Takeover, Welcome},
 };

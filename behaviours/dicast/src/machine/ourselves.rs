@@ -1,11 +1,11 @@
 //! What the other parts ask of us: who we are, where we sit, whom we remember.
 
-use opus_core::{BoundedQueue, Contact, NodeId, Time, Timers};
+use opus_core::{BoundedQueue, ClusterRef, Contact, NodeId, Time, Timers};
 use rand::RngExt;
 
 use super::{Dicast, FAR_MAX, TIMERS_MAX};
 use crate::{
-    cluster::{ClusterRef, Path, Seat, Standing},
+    cluster::{Path, Seat, Standing},
     label::Marks,
     state::{FORMER, Former, Membership},
 };

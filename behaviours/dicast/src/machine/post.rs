@@ -36,7 +36,7 @@ impl Post {
         };
         let above = up.path.0.iter().cloned();
         let path = std::iter::once(up.view.ancestor()).chain(above);
-        let mut path: Vec<_> = path.take(usize::from(crate::cluster::LEVELS_MAX)).collect();
+        let mut path: Vec<_> = path.take(usize::from(opus_core::LEVELS_MAX)).collect();
         // Every member keeps it.
         path.shrink_to_fit();
         Few(path)

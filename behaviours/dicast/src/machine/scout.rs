@@ -10,12 +10,13 @@
 //! Source: Opus 3.3, clusters of nodes that are near each other.
 
 use opus_core::{Contact, NodeId, Time};
+use opus_model::Place;
 use rand::RngExt;
 
 use super::{Dicast, Timer};
 use crate::{
     Message,
-    cluster::{Place, Seat},
+    cluster::Seat,
     decide, label,
     state::{Doubt, Membership, Phase, Post, Purpose},
     wire::{Join, Places},

@@ -2,13 +2,14 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use opus_core::{Contact, NodeId, Time};
+use opus_core::{ClusterRef, Contact, NodeId, Time};
+use opus_model::Place;
 use rand::RngExt;
 
 use super::{Dicast, Timer};
 use crate::{
     Event, Message, Name, Refusal,
-    cluster::{ClusterRef, Path, Place, Roster, Seat, View},
+    cluster::{Path, Roster, Seat, View},
     state::{Doubt, Measurement, Membership, Purpose, SEEK_MAX, Seek, Vacated},
     track::DOUBLE_JOINED,
     wire::{HOPS_MAX, Join, Leave, Places, Sides, Welcome},

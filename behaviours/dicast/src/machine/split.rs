@@ -3,12 +3,12 @@
 //! Both halves change at once in the parent's eyes: it grants the agent's next epoch and seats the
 //! sibling in one step (`Twin`), and only then does anybody move.
 
-use opus_core::{Contact, NodeId, Time, pack::Few};
+use opus_core::{ClusterRef, Contact, NodeId, Time, pack::Few};
 
 use super::{Dicast, Timer};
 use crate::{
     Message,
-    cluster::{ClusterRef, Roster, Seat, Standing, View},
+    cluster::{Roster, Seat, Standing, View},
     decide,
     label::{self, Marks},
     state::{FORMER, Former, Membership, Phase, Purpose, Request},
@@ -151,7 +151,7 @@ impl Dicast {
     /// The root splits: a new root above both halves.
     fn raise(&mut self, now: Time, level: u8) {
         let above = level + 1;
-        if above > crate::cluster::LEVELS_MAX {
+        if above > opus_core::LEVELS_MAX {
             self.give_up_change(now, level);
             return;
         }
@@ -311,7 +311,7 @@ fn leaving(
     sides: &std::collections::BTreeMap<u8, (u32, u32)>,
     size_min: usize,
     agent: NodeId,
-    place: crate::cluster::Place,
+    place: opus_model::Place,
 ) -> Vec<u8> {
     let estimate = |seat: &Seat, pole: u8| {
         let pole = roster.get(pole).map(|pole| pole.place).unwrap_or_default();

@@ -22,7 +22,7 @@ pub enum Scope {
     /// cluster in the seat of this number; of a higher one the cluster of that level in this seat
     /// of the one in which ours, or one above it, sits.
     Sibling {
-        /// Of the sibling: below [`LEVELS_MAX`](crate::cluster::LEVELS_MAX).
+        /// Of the sibling: below [`LEVELS_MAX`](opus_core::LEVELS_MAX).
         level: u8,
         /// Its seat.
         slot: u8,

@@ -7,13 +7,12 @@
 
 use std::time::Duration;
 
-use opus_core::{NodeId, Time, pack::Few};
+use opus_core::{LEVELS_MAX, NodeId, Time, pack::Few};
 
 use super::{Dicast, Scope};
 use crate::{
     Message,
     aggregate::{Adds, Function, KeyId, NODES_MAX, budget},
-    cluster::LEVELS_MAX,
     wire::Widths,
 };
 

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use opus_core::Time;
+use opus_core::{LEVELS_MAX, Time};
 
 use super::{DOUBLE_JOINED, Track};
 use crate::{
-    cluster::{LEVELS_MAX, Roster, SEATS_MAX},
+    cluster::{Roster, SEATS_MAX},
     wire::Entry,
 };
 

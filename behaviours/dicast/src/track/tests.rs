@@ -1,11 +1,12 @@
 //! What members are told, how old it is, and who may be counted twice.
 
 use opus_core::{Contact, pack::Few};
+use opus_model::Place;
 
 use super::*;
 use crate::{
     aggregate::{Item, Reporter, Source, Summary},
-    cluster::{Place, Standing},
+    cluster::Standing,
     label::Marks,
 };
 

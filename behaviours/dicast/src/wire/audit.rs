@@ -1,10 +1,10 @@
 //! Messages by which members look whether their agent lies, and depose one that does.
 
-use opus_core::{NodeId, pack::Few, packed};
+use opus_core::{ClusterRef, NodeId, pack::Few, packed};
 
 use crate::{
     aggregate::{KeyId, Row},
-    cluster::{ClusterRef, Seat},
+    cluster::Seat,
 };
 
 /// Keys of one question.

@@ -3,16 +3,12 @@
 //! A beat takes 14 to 20 bytes and its report: what most do not say, a byte of flags leaves out.
 
 use opus_core::{
-    Malformed,
+    ClusterRef, Malformed,
     pack::{Pack, Reader, Writer},
 };
+use opus_model::Place;
 
-use crate::{
-    aggregate::Report,
-    cluster::{ClusterRef, Place},
-    label::Marks,
-    track::Echo,
-};
+use crate::{aggregate::Report, label::Marks, track::Echo};
 
 /// A member to its agent, each heartbeat, and when its values may not wait.
 #[derive(Clone, Debug, PartialEq)]

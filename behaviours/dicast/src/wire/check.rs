@@ -1,10 +1,10 @@
 //! What a message must be beside well-formed: levels that exist, seats that have a number, nodes
 //! below and clusters above.
 
-use opus_core::Malformed;
+use opus_core::{LEVELS_MAX, Malformed};
 
 use super::{Message, Welcome};
-use crate::cluster::{LEVELS_MAX, Path, SEATS_MAX, Seat, View};
+use crate::cluster::{Path, SEATS_MAX, Seat, View};
 
 const LEVEL: Malformed = Malformed::Invalid("no cluster has such a level");
 const SLOT: Malformed = Malformed::Invalid("no seat has such a number");

@@ -132,13 +132,11 @@ impl Renewed {
 
 #[cfg(test)]
 mod tests {
-    use opus_core::{Contact, NodeId};
+    use opus_core::{ClusterRef, Contact, NodeId};
+    use opus_model::Place;
 
     use super::*;
-    use crate::{
-        cluster::{ClusterRef, Place, Standing},
-        label::Marks,
-    };
+    use crate::{cluster::Standing, label::Marks};
 
     fn seat(node: u32, incarnation: u64) -> Seat {
         Seat {

@@ -1,15 +1,16 @@
 //! What is on the wire: how large it may be, and that no bytes harm.
 
 use opus_core::{
-    Hint, NodeId,
+    Hint, LEVELS_MAX, NodeId,
     codec::{decode_wire, encode},
 };
+use opus_model::Place;
 use proptest::prelude::*;
 
 use super::*;
 use crate::{
     aggregate::Report,
-    cluster::{Ancestor, LEVELS_MAX, Place, Roster, SEATS_MAX, Standing},
+    cluster::{Ancestor, Roster, SEATS_MAX, Standing},
     label::{Label, Marks},
 };
 

@@ -2,10 +2,10 @@
 
 use opus_core::packed;
 
-use crate::{Money, Pair, wire::Slots};
+use crate::{Money, Pair, exchange::wire::Slots};
 
-/// Length of an epoch, ms: ten rounds of a second, as [`crate::Config`] has them. Another one would
-/// need a new version of the ledger.
+/// Length of an epoch, ms: ten rounds of a second, as [`crate::exchange::Config`] has them. Another
+/// one would need a new version of the ledger.
 pub const EPOCH_MS: u64 = 10_000;
 /// So far below its promise service may stay without a refund, thousandths.
 const SHORT_MIN: u128 = 100;

@@ -7,7 +7,7 @@ use opus_core::{
 use proptest::prelude::*;
 
 use super::*;
-use crate::{Cell, Money, Pair, Region, wire::Slots};
+use crate::{Cell, Money, Pair, Region, exchange::wire::Slots};
 
 const NET: &str = "main";
 
@@ -59,7 +59,7 @@ fn chain(epochs: u64) -> (Vec<Record>, Books) {
 
 #[test]
 fn an_epoch_is_as_long_as_the_market_s() {
-    let config = crate::Config::default();
+    let config = crate::exchange::Config::default();
     let epoch = config.round.as_millis() * u128::from(config.epoch_rounds);
     assert_eq!(epoch, u128::from(EPOCH_MS));
 }

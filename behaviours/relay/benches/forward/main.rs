@@ -10,7 +10,8 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use divan::{AllocProfiler, Bencher, counter::ItemsCount};
 use opus_core::{NodeId, OverlayId, Time};
-use opus_relay::{Class, Command, Config, Forward};
+use opus_model::Class;
+use opus_relay::{Command, Config, Forward};
 
 const OVERLAY: OverlayId = OverlayId(9);
 const BATCH: u64 = 64;

@@ -8,7 +8,8 @@ use std::{cell::RefCell, time::Duration};
 use bytes::{Bytes, BytesMut};
 use divan::{Bencher, counter::ItemsCount};
 use opus_core::{NodeId, Time, pack::Few};
-use opus_relay::{After, Before, Class, Command, Config, FlowId, Forward, Hot, Install};
+use opus_model::Class;
+use opus_relay::{After, Before, Command, Config, FlowId, Forward, Hot, Install};
 
 use crate::{BATCH, BOOT, OVERLAY, fetch, id, open};
 

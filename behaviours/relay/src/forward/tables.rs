@@ -1,10 +1,11 @@
 //! What is open: overlays, the tags of their flows, local sinks.
 
 use opus_core::{NodeId, OverlayId, Time};
+use opus_model::Class;
 
 use super::Forward;
 use crate::{
-    command::{Class, Event},
+    command::Event,
     config::Config,
     flow::FlowRef,
     header::flow_tag,

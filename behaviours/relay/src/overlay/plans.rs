@@ -1,10 +1,11 @@
 //! The plans of an overlay's timed flows.
 
 use opus_core::Time;
+use opus_model::Class;
 
 use super::{Flow, Overlay};
 use crate::{
-    command::{Class, FlowId},
+    command::FlowId,
     flow::{Ctx, FlowRef},
     header::{Header, Kind},
     install::{Install, InstallError},

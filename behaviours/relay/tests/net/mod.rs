@@ -16,9 +16,10 @@ use std::{
 
 use bytes::{Bytes, BytesMut};
 use opus_core::{NodeId, OverlayId, Rng, Seed, Time};
+use opus_model::Class;
 use opus_relay::{
-    Class, Command, Config, Delivery, Event, FlowId, FlowStats, Forward, Header, Kind, SendError,
-    Sent, Verdict,
+    Command, Config, Delivery, Event, FlowId, FlowStats, Forward, Header, Kind, SendError, Sent,
+    Verdict,
 };
 use rand::RngExt;
 

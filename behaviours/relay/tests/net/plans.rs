@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use opus_core::NodeId;
 use opus_model::{
-    Flow, Link, Network,
+    Class, Flow, Link, Network,
     flow::{Plan, Reach, Standby},
 };
-use opus_relay::{Class, Config, Terms, parts};
+use opus_relay::{Config, Terms, parts};
 
 use super::{BOOT, CALM, Faults, Net, flow_of, id};
 

@@ -17,16 +17,14 @@ mod suspicion;
 
 use std::time::Duration;
 
+use opus_apps::{AppRef, Kind, SignedApp, Spec, owner_of};
 use opus_core::{
     Contact, Input, NodeId, OverlayId, Seed, Time,
     testing::{Net, contract},
 };
 
 use super::*;
-use crate::{
-    AppRef, AppState, MemberState, Refusal, Role, SignedApp, Spec,
-    spec::{Kind, owner_of},
-};
+use crate::{AppState, MemberState, Refusal, Role};
 
 const OWNER: [u8; 32] = [9; 32];
 

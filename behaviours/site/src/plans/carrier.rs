@@ -6,12 +6,12 @@ use std::{
 };
 
 use opus_core::{Bucket, Contact, Lane, NodeId, OverlayId, Time};
+use opus_model::Class;
 use opus_probe::{
     outage::Prior,
     state::{Chance, LinkStates},
 };
-
-use opus_relay::{Class, FlowId, InstallError};
+use opus_relay::{FlowId, InstallError};
 
 use crate::{
     command::Event,

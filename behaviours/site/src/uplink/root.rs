@@ -13,11 +13,12 @@
 
 use std::time::Duration;
 
+use opus_apps::AppRef;
 use opus_core::{NodeId, OverlayId, Time};
 use opus_overlay::Rate;
 
 use super::{Uplink, divide, gauge::Gauge};
-use crate::{command::Event, machine::Site, roster::Member, spec::AppRef};
+use crate::{command::Event, machine::Site, roster::Member};
 
 /// Lowest announced rate, bytes per second. Changes below it are not worth a message.
 const RATE_MIN: u64 = 1_000;

@@ -12,12 +12,12 @@ use std::{
     time::Duration,
 };
 
+use opus_apps::AppRef;
 use opus_core::{NodeId, OverlayId};
 use opus_ipc::{client::Client, message::Role, serve::Peer};
 use opus_lab::Door;
 use opus_node::runtime::{Followed, Handle};
 use opus_samples::kv::serve::{self, Options};
-use opus_site::spec::AppRef;
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
     net::{TcpListener, TcpStream},

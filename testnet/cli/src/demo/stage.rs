@@ -9,6 +9,7 @@ use std::{
 };
 
 use anyhow::{Context, bail};
+use opus_apps::{App, Kind, SignedApp, Spec};
 use opus_core::{OverlayId, Seed};
 use opus_ipc::{
     client::{Attachment, Client},
@@ -21,7 +22,6 @@ use opus_samples::{
     lowloss::{self, Stream, Tally},
     ticker::{self, Market},
 };
-use opus_site::spec::{App, Kind, SignedApp, Spec};
 use tokio::{task::JoinHandle, time::Instant};
 
 use super::{

@@ -282,7 +282,7 @@ fn steps(svg: &mut String, scale: Scale, (app, table): (usize, &Table), has: &[u
 
 #[cfg(test)]
 mod tests {
-    use opus_model::allocate::Market;
+    use opus_optimum::allocate::Market;
     use opus_sim::market::Figure3;
 
     use super::*;

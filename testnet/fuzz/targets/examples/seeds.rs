@@ -11,6 +11,8 @@ use std::{
     time::Duration,
 };
 
+use opus_apps as spec;
+use opus_apps::{SignedApp, Spec};
 use opus_core::{
     Contact, Machine, NodeId, OverlayId, Seed,
     codec::encode,
@@ -18,7 +20,6 @@ use opus_core::{
 };
 use opus_model::Position;
 use opus_relay::{Header, Kind};
-use opus_site::{SignedApp, Spec, spec};
 
 /// Messages by their kind.
 type Said = Rc<RefCell<BTreeMap<String, Vec<Vec<u8>>>>>;

@@ -2,6 +2,7 @@
 
 use std::fmt::Debug;
 
+use opus_apps::{AppRef, SignedApp, SignedError, Spec};
 use opus_core::{
     Contact, Limits, NodeId, Time, Wire,
     codec::{self, decode_wire, encode},
@@ -14,10 +15,6 @@ use opus_dicast::{
     cluster::{Path, View},
 };
 use opus_relay::{HEADER_BYTES, Header};
-use opus_site::{
-    SignedApp, Spec,
-    spec::{AppRef, SignedError},
-};
 
 /// What any item of CBOR is read as here: the shapes that the codec's own tests use.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
@@ -116,8 +113,8 @@ pub fn probe_wire(bytes: &[u8]) {
 /// Messages of the site manager, and of the whole peer as the simulator sends them.
 pub fn site_wire(bytes: &[u8]) {
     message::<opus_site::Message>(bytes);
-    message::<opus_site::PeerMessage>(bytes);
-    message::<opus_site::StatusMessage>(bytes);
+    message::<opus_stack::PeerMessage>(bytes);
+    message::<opus_stack::StatusMessage>(bytes);
 }
 
 /// Reads, writes and reads again.

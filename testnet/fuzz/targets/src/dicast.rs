@@ -1,10 +1,10 @@
 //! Inputs to a dicast machine.
 
-use opus_core::{Contact, Input, NodeId, Seed, testing::Draw};
+use opus_core::{Contact, Input, LEVELS_MAX, NodeId, Seed, testing::Draw};
 use opus_dicast::{
     Command, Config, Dicast, Name,
     aggregate::{KeyId, Sample},
-    cluster::{LEVELS_MAX, SEATS_MAX},
+    cluster::SEATS_MAX,
     testing,
 };
 use opus_model::Position;

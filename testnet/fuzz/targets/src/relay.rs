@@ -7,9 +7,10 @@ use std::{
 
 use bytes::{Bytes, BytesMut};
 use opus_core::{NodeId, OverlayId, Time, pack::Few, testing::Draw};
+use opus_model::Class;
 use opus_relay::{
-    After, Before, Class, Command, Config, FLAG_COMPLETE, FlowId, Forward, HEADER_BYTES, Header,
-    Hot, Install, Kind, flow_tag,
+    After, Before, Command, Config, FLAG_COMPLETE, FlowId, Forward, HEADER_BYTES, Header, Hot,
+    Install, Kind, flow_tag,
 };
 
 use crate::drive;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use opus_apps::{SignedApp, Spec};
 use opus_core::{OverlayId, Seed, seed::test_seed};
 use opus_ipc::{
     client::{Attachment, CallError, Client},
@@ -10,7 +11,6 @@ use opus_ipc::{
 use opus_lab::{Lab, LabConfig, TreeReport};
 use opus_model::Stretch;
 use opus_samples::ticker::{self, Followed};
-use opus_site::spec::{SignedApp, Spec};
 use tokio::task::JoinHandle;
 
 /// What timer steps of 1 ms a hop add to an emulated round trip.

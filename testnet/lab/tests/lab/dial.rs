@@ -8,6 +8,7 @@ use opus_core::{Contact, NodeId, Seed, datagram};
 use opus_dicast::Dicast;
 use opus_fetch::Fetch;
 use opus_lab::{EmulatedTransport, OnLinks, Wires};
+use opus_market::{cell as trader, cell::Trader};
 use opus_model::Matrix;
 use opus_net::{Conditions, Network, Topology};
 use opus_node::{
@@ -17,10 +18,7 @@ use opus_node::{
 use opus_overlay::Overlay;
 use opus_probe::{Command, Probe};
 use opus_relay::Forward;
-use opus_site::{
-    Site,
-    trader::{self, Trader},
-};
+use opus_site::Site;
 use opus_swarm::Clock;
 
 /// In-process ports far from those of labs.

@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use opus_apps::{Kind, Spec};
 use opus_ipc::{
     client::Attachment,
     message::{As, Frame},
@@ -14,7 +15,6 @@ use opus_ipc::{
 use opus_lab::LabConfig;
 use opus_net::fault::Effect;
 use opus_samples::lowloss::{self, Beat};
-use opus_site::spec::{Kind, Spec};
 
 use crate::common::{Party, attach, client, joined, seed};
 

@@ -4,11 +4,9 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use opus_core::{Contact, Rng, Seed, Time};
+use opus_dicast::{Command, Name};
 use opus_net::CutId;
-use opus_site::{
-    Status,
-    dicast::{Command, Name},
-};
+use opus_stack::Status;
 use rand::{RngExt, seq::IndexedRandom};
 
 use super::{

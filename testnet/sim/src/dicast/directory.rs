@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use opus_core::{Contact, Rng, Seed, Time};
-use opus_site::dicast::Name;
+use opus_dicast::Name;
 use rand::RngExt;
 
 /// Three times as long as between two records of one who publishes.

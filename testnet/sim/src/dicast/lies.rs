@@ -2,13 +2,11 @@
 //! than one; a lying agent tells its parent that its members have more load than they have.
 
 use opus_core::{Rng, pack::Few};
-use opus_site::{
-    StatusMessage,
-    dicast::{
-        Message,
-        aggregate::{Change, KeyId, KeySpec, Record, Summary},
-    },
+use opus_dicast::{
+    Message,
+    aggregate::{Change, KeyId, KeySpec, Record, Summary},
 };
+use opus_stack::StatusMessage;
 use rand::RngExt;
 
 use super::{

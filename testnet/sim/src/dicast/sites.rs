@@ -1,8 +1,8 @@
 //! Which nodes are of which site: some sites stand around one place, others are scattered.
 
 use opus_core::Seed;
+use opus_dicast::label::Label;
 use opus_net::Regions;
-use opus_site::dicast::label::Label;
 use rand::{RngExt, seq::SliceRandom};
 
 use super::scenario::Sites;

@@ -10,11 +10,9 @@ mod sites;
 use std::collections::BTreeMap;
 
 use opus_core::{Seed, Time};
+use opus_dicast::{Config, Scope, aggregate::Value, label::Label};
 use opus_net::Regions;
-use opus_site::{
-    Status,
-    dicast::{Config, Scope, aggregate::Value, label::Label},
-};
+use opus_stack::Status;
 
 use self::{cut::Parts, liars::Liars, recovery::Recovery, seats::Seats, sites::Together};
 use super::{

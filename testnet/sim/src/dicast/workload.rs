@@ -3,11 +3,11 @@
 use std::collections::VecDeque;
 
 use opus_core::{Rng, Seed};
-use opus_net::Regions;
-use opus_site::dicast::{
+use opus_dicast::{
     Command,
     aggregate::{Function, KeyId, KeySpec, Sample},
 };
+use opus_net::Regions;
 use rand::RngExt;
 
 use super::{DicastScenario, LOAD, MARKS, MORE};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use opus_core::{Seed, Time};
 use opus_model::MatrixError;
 use opus_net::Topology;
-use opus_site::Peer;
+use opus_stack::Peer;
 
 use super::{at, measure::Measure, whole};
 use crate::{

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use opus_net::FaultError;
-use opus_site::PeerCommand;
+use opus_stack::PeerCommand;
 use rand::{RngExt, seq::SliceRandom};
 
 use super::{Due, Experiment, ExperimentError, application::Application, at, measure};

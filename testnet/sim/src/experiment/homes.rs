@@ -1,10 +1,8 @@
 //! Nodes behind home routers, and public ones that help them.
 
 use opus_core::Contact;
-use opus_site::{
-    PeerCommand,
-    help::{Command, Reach},
-};
+use opus_site::help::{Command, Reach};
+use opus_stack::PeerCommand;
 use rand::{RngExt, seq::IteratorRandom};
 
 use super::Experiment;

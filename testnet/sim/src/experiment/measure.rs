@@ -3,7 +3,7 @@
 use opus_core::{NodeId, OverlayId, Time};
 use opus_model::{Matrix, MatrixError, Stretch, Weights, lower_bound, mst};
 use opus_net::{Loss, Topology};
-use opus_site::Peer;
+use opus_stack::Peer;
 
 use super::{homes, turns};
 use crate::{

@@ -3,7 +3,7 @@
 use opus_core::Seed;
 use opus_model::{Matrix, MatrixError};
 use opus_net::Topology;
-use opus_site::overlay::{Command, Inside};
+use opus_overlay::{Command, Inside};
 use rand::RngExt;
 
 use crate::scenario::{self, Fault};

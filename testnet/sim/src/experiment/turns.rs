@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use opus_core::Time;
-use opus_site::Peer;
+use opus_stack::Peer;
 
 use crate::{
     driver::Driver,

@@ -5,15 +5,16 @@
 
 use std::collections::BTreeMap;
 
-use opus_market::Money;
+use opus_market::{Money, cell::AppTerms};
 use opus_model::{
-    allocate::{Market, Row},
-    instance::{self, Instance},
     money::{micro, value},
     terms::Table,
 };
 use opus_net::Topology;
-use opus_site::trader::AppTerms;
+use opus_optimum::{
+    allocate::{Market, Row},
+    instance::{self, Instance},
+};
 
 use super::town::{LATENCY_MS, RESERVE, Town};
 

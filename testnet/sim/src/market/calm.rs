@@ -1,7 +1,7 @@
 //! Nothing changes, and nobody moves; then there is a new cell, and it is found.
 
 use opus_core::Seed;
-use opus_market::{Config, network::Weather};
+use opus_market::exchange::Config;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -9,6 +9,7 @@ use super::{
     outcome::Outcome,
     stage::{Course, Stage, best},
 };
+use crate::market::exchange::Weather;
 
 /// Constant input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use opus_core::Seed;
-use opus_market::{Config, network::Weather};
+use opus_market::exchange::Config;
 use rand::{RngExt, seq::index};
 use serde::{Deserialize, Serialize};
 
@@ -15,6 +15,7 @@ use super::{
     outcome::Outcome,
     stage::{Stage, best, differing, part, reached},
 };
+use crate::market::exchange::Weather;
 
 /// Rounds until another node has the post.
 const VACANT_ROUNDS: u32 = 3;

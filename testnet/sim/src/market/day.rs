@@ -5,7 +5,7 @@
 
 use opus_core::{Rng, Seed, Time};
 use opus_net::{RegionParameters, Regions};
-use opus_site::Trading;
+use opus_stack::Trading;
 use serde::{Deserialize, Serialize};
 
 use super::{

@@ -1,7 +1,7 @@
 //! Demand never stands still: it drifts step by step, and the market follows at a price.
 
 use opus_core::Seed;
-use opus_market::{Config, Money, network::Weather};
+use opus_market::{Money, exchange::Config};
 use opus_model::money::micro;
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +11,7 @@ use super::{
     stage::{Stage, best, part},
     world::skew,
 };
+use crate::market::exchange::Weather;
 
 /// Steps of drifting demand.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]

@@ -1,13 +1,15 @@
 //! Figure 3 of the paper: two applications share a cell and climb along their utility curves.
 
 use opus_core::Seed;
-use opus_market::{Config, Money, network::Weather};
+use opus_market::{Money, exchange::Config};
 use opus_model::{
-    allocate::Row,
-    instance::{App, Cell, Instance, Region},
     service::Service,
     terms::{Terms, Worth},
     utility::{Curve, Shape},
+};
+use opus_optimum::{
+    allocate::Row,
+    instance::{App, Cell, Instance, Region},
 };
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +18,7 @@ use super::{
     outcome::Outcome,
     stage::{Held, Stage, best},
 };
+use crate::market::exchange::Weather;
 
 /// The paper draws curves without numbers; these are two that the market could be given.
 pub const CLIMBERS: [Climber; 2] = [

@@ -1,17 +1,17 @@
 //! What an application gains by saying that it is worth more or less than it is.
 
 use opus_core::Seed;
-use opus_market::{
-    Config, Money,
-    network::Weather,
-    replay::{Demand, Scene},
-};
+use opus_market::{Money, exchange::Config};
 use serde::{Deserialize, Serialize};
 
 use super::{
     Ran, World,
     outcome::Outcome,
     stage::{Held, Stage, best},
+};
+use crate::market::{
+    exchange::Weather,
+    replay::{Demand, Scene},
 };
 
 /// How many times its worth one says.

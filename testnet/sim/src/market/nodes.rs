@@ -5,8 +5,9 @@
 //! formed, by the true delays.
 
 use opus_core::{Seed, Time};
+use opus_market::cell::Verdict;
 use opus_net::{RegionParameters, Regions};
-use opus_site::{Trading, trader::Verdict};
+use opus_stack::Trading;
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 

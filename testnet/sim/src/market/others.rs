@@ -14,12 +14,8 @@ mod admm;
 mod blind;
 
 use opus_core::Seed;
-use opus_market::{
-    Config,
-    network::Weather,
-    replay::{Replay, Scene},
-};
-use opus_model::{allocate::Row, instance::Instance};
+use opus_market::exchange::Config;
+use opus_optimum::{allocate::Row, instance::Instance};
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +23,10 @@ use super::{
     Ran, Shock, World,
     outcome::{Other, Outcome},
     stage::{Stage, best, part, reached},
+};
+use crate::market::{
+    exchange::Weather,
+    replay::{Replay, Scene},
 };
 
 /// Parts of the market that POP solves apart.

@@ -1,8 +1,8 @@
 //! The network parts, and heals: each side is a market of its own meanwhile.
 
 use opus_core::Seed;
-use opus_market::{Config, network::Weather};
-use opus_model::instance::Instance;
+use opus_market::exchange::Config;
+use opus_optimum::instance::Instance;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -10,6 +10,7 @@ use super::{
     outcome::{Outcome, Side},
     stage::{Stage, best, differing, part, reached},
 };
+use crate::market::exchange::Weather;
 
 /// A partition.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]

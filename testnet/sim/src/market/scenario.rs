@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
-use opus_market::network::Weather;
 use serde::{Deserialize, Serialize};
 
 use super::{
     Calm, Crash, Day, Drift, Figure3, Misreport, Nodes, Others, Partition, Shock, World,
     expect::Expect,
 };
-use crate::small::{Small, change};
+use crate::{
+    market::exchange::Weather,
+    small::{Small, change},
+};
 
 /// See the module.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

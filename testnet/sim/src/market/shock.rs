@@ -1,8 +1,8 @@
 //! The market is in equilibrium, and then something changes at once.
 
 use opus_core::{Rng, Seed};
-use opus_market::{Config, Money, network::Weather};
-use opus_model::instance::Instance;
+use opus_market::{Money, exchange::Config};
+use opus_optimum::instance::Instance;
 use rand::seq::index;
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +11,7 @@ use super::{
     outcome::Outcome,
     stage::{Held, Stage, best},
 };
+use crate::market::exchange::Weather;
 
 /// Of all slots, the floor of each application that has one.
 const FLOOR_SHARE: f64 = 0.02;

@@ -3,22 +3,22 @@
 //! Every trade is replayed by [`Replay`], which knows nothing of the protocol; books are looked at
 //! ten times a round; the optimum is that of `opus_model`.
 
-use opus_market::{
-    Config, Money,
-    network::{Counts, Network, Weather},
-    replay::{Deed, Fault, Replay, Scene, bound},
-};
-use opus_model::{
+use opus_market::{Money, exchange::Config};
+use opus_optimum::{
     allocate::{Market, Row},
     instance::Instance,
 };
 
 use super::outcome::Outcome;
+use crate::market::{
+    exchange::{Counts, Network, Weather},
+    replay::{Deed, Fault, Replay, Scene, bound},
+};
 
 /// Looks at the books in a round.
 const LOOKS: u32 = 10;
 
-/// Of messages, in the order of `opus_market::wire::Body`.
+/// Of messages, in the order of `opus_market::exchange::wire::Body`.
 const KINDS: [&str; 10] = [
     "exits", "bid", "prepare", "give", "renew", "vote", "commit", "done", "abort", "outcome",
 ];

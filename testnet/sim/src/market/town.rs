@@ -7,9 +7,12 @@ use std::{
 };
 
 use opus_core::{Contact, OverlayId, Rng, Seed, Time};
-use opus_market::{Cell, Money};
+use opus_dicast as dicast;
+use opus_market::{
+    Cell, Money,
+    cell::{AppTerms, Command, Config, Event},
+};
 use opus_model::{
-    allocate::Row,
     availability::Consistency,
     money::micro,
     service::Service,
@@ -17,10 +20,9 @@ use opus_model::{
     utility::{Curve, Shape},
 };
 use opus_net::{Conditions, Network, Regions, Topology};
-use opus_site::{
-    Trading, TradingCommand, TradingEvent, dicast, probe,
-    trader::{AppTerms, Command, Config, Event},
-};
+use opus_optimum::allocate::Row;
+use opus_probe as probe;
+use opus_stack::{Trading, TradingCommand, TradingEvent};
 use rand::RngExt;
 
 use super::{best::Leased, ledgers::Ledgers};

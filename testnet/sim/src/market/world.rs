@@ -7,12 +7,12 @@
 
 use opus_core::{Rng, Seed};
 use opus_model::{
-    instance::{App, Cell, Instance, Region},
     service::{Service, Timely},
     terms::{TIER_DEFAULT, Terms, Worth},
     utility::{Curve, Shape},
 };
 use opus_net::{RegionParameters, Regions};
+use opus_optimum::instance::{App, Cell, Instance, Region};
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 

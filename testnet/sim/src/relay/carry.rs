@@ -7,7 +7,7 @@ use opus_model::{
     Network,
     flow::{Plan, Reach},
 };
-use opus_site::relay::{Config, Install, Terms, parts};
+use opus_relay::{Config, Install, Terms, parts};
 
 use super::{
     ledger::{Join, Ledger},

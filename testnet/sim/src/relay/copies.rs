@@ -1,7 +1,7 @@
 //! Copies of a long flow through the window that tells them apart.
 
 use opus_core::Seed;
-use opus_site::relay::{Dedup, Seen};
+use opus_relay::{Dedup, Seen};
 use rand::{RngExt, seq::SliceRandom};
 use serde::{Deserialize, Serialize};
 

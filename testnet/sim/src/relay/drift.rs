@@ -6,10 +6,10 @@
 
 use std::time::Duration;
 
+use opus_apps::{Kind, Spec};
 use opus_core::{NodeId, Seed, Time};
 use opus_model::Matrix;
 use opus_net::{Conditions, Loss, Shape, Topology};
-use opus_site::{Spec, spec::Kind};
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 

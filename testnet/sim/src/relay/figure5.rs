@@ -8,7 +8,7 @@ use opus_model::{
     flow::{Plan, Reach, Standby},
     plan::{Goal, plan},
 };
-use opus_site::relay::Config;
+use opus_relay::Config;
 use serde::{Deserialize, Serialize};
 
 use super::{

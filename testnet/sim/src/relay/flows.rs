@@ -14,7 +14,8 @@ use opus_net::{
     dissemination::{best_path, cheapest, four_graphs, two_paths},
     flows::{FLOWS, TIGHT, flow},
 };
-use opus_site::{probe::map::Overlay, relay::Install};
+use opus_probe::map::Overlay;
+use opus_relay::Install;
 use serde::{Deserialize, Serialize};
 
 use super::{

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
+use opus_apps::{Kind, Spec};
 use opus_core::Seed;
 use opus_net::{Conditions, Loss, Parameters, Topology, TransitStub};
-use opus_site::{Spec, spec::Kind};
 use serde::{Deserialize, Serialize};
 
 use super::{Totals, outcome::SinkRow, whole::Whole};

@@ -12,13 +12,11 @@ use opus_model::{
     flow::Reach,
     plan::{Goal, plan},
 };
-use opus_site::{
-    probe::{
-        Command, Config, Event, Message, Probe,
-        map::{LinkMap, Overlay},
-    },
-    relay::Install,
+use opus_probe::{
+    Command, Config, Event, Message, Probe,
+    map::{LinkMap, Overlay},
 };
+use opus_relay::Install;
 
 use super::{carry::told, line::Lines};
 use crate::{driver::id_of, queue::Queue};

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use opus_core::{NodeId, OverlayId, Seed, Time};
-use opus_site::relay::{Class, Command, Config, Event, FlowId, Forward, Header, Kind};
+use opus_model::Class;
+use opus_relay::{Command, Config, Event, FlowId, Forward, Header, Kind};
 
 use super::{
     ledger::Ledger,

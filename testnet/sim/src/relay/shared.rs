@@ -13,7 +13,7 @@ use opus_model::{
     flow::Reach,
     plan::{Goal, plan},
 };
-use opus_site::probe::{correlate::Group, ring};
+use opus_probe::{correlate::Group, ring};
 use serde::{Deserialize, Serialize};
 
 use super::outcome::SharedRow;

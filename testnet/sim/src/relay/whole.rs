@@ -6,12 +6,12 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
+use opus_apps as spec;
+use opus_apps::{AppRef, SignedApp, Spec};
 use opus_core::{Contact, Input, Machine, NodeId, OverlayId, Seed, Time};
 use opus_net::{Conditions, Network, Topology};
-use opus_site::{
-    AppRef, Command, Event, MemberState, Peer, PeerCommand, PeerConfig, PeerEvent, Role, SignedApp,
-    Spec, spec,
-};
+use opus_site::{Command, Event, MemberState, Role};
+use opus_stack::{Peer, PeerCommand, PeerConfig, PeerEvent};
 use rand::{RngExt, seq::IteratorRandom};
 
 use super::{Totals, outcome::SinkRow};

@@ -9,11 +9,12 @@ use std::{sync::Arc, time::Duration};
 use anyhow::{Context, ensure};
 use libp2p::{Multiaddr, identity::Keypair};
 use opus_core::{NodeId, OverlayId, Seed};
+use opus_model::Class;
 use opus_node::{
     net::{Guard, NetOptions, addr::Policy, transport},
     runtime::{Handle, MachineConfigs, Parts, Runtime},
 };
-use opus_relay::{Class, Command};
+use opus_relay::Command;
 use tokio::{
     sync::oneshot,
     time::{Instant, sleep},

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use opus_model::instance::InstanceError;
+use opus_optimum::instance::InstanceError;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
 

@@ -16,12 +16,12 @@
 use std::{collections::BTreeMap, fmt::Write, path::Path};
 
 use opus_model::{
-    instance::{App, Cell, Instance, InstanceError, Region},
     money::micro,
     service::{Service, Timely},
     terms::{TIER_DEFAULT, Terms, Worth},
     utility::{Curve, CurveError, Shape, hull},
 };
+use opus_optimum::instance::{App, Cell, Instance, InstanceError, Region};
 use serde::Deserialize;
 use serde_json::Value;
 

@@ -2,11 +2,8 @@
 
 use std::path::Path;
 
-use opus_model::{
-    allocate::Row,
-    instance::Instance,
-    money::{Micro, micro},
-};
+use opus_model::money::{Micro, micro};
+use opus_optimum::{allocate::Row, instance::Instance};
 use serde::Deserialize;
 
 use super::{

@@ -7,12 +7,12 @@
 use std::{fmt::Write, path::PathBuf};
 
 use clap::Args;
-use opus_market::{
-    Config, Money,
-    network::{Counts, Network, Weather},
+use opus_market::{Money, exchange::Config};
+use opus_model::money::{micro, value};
+use opus_sim::market::{
+    exchange::{Counts, Network, Weather},
     replay::{Deed, Fault, Replay, Scene},
 };
-use opus_model::money::{micro, value};
 use serde::Serialize;
 use thiserror::Error;
 

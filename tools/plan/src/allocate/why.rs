@@ -3,10 +3,12 @@
 use std::fmt::Write;
 
 use opus_model::{
-    allocate::{CellReason, Market},
-    instance::Cell,
     money::{Micro, value},
     why::Why,
+};
+use opus_optimum::{
+    allocate::{CellReason, Market},
+    instance::Cell,
 };
 use serde::Serialize;
 

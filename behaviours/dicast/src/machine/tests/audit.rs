@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use opus_core::{Input, Machine, NodeId, Output, Seed, Time, pack::Few, testing::Wake};
+use opus_core::{ClusterRef, Input, Machine, NodeId, Output, Seed, Time, pack::Few, testing::Wake};
 
 use super::{
     values::{self, LOAD, Walk},
@@ -11,7 +11,7 @@ use super::{
 use crate::{
     Command, Config, Event, Message,
     aggregate::{KeyId, Record, Summary},
-    cluster::{ClusterRef, Standing, View, tests::seat},
+    cluster::{Standing, View, tests::seat},
     label::Marks,
     wire::{Audit, Liar},
 };

@@ -2,18 +2,13 @@
 
 use std::time::Duration;
 
-use opus_core::{Contact, Input};
+use opus_core::{ClusterRef, Contact, Input};
 
 use super::{
     values::{MARK, mark, set},
     world::World,
 };
-use crate::{
-    Command, Config, Message, Scope,
-    aggregate::KeyId,
-    cluster::{ClusterRef, View},
-    wire::Takeover,
-};
+use crate::{Command, Config, Message, Scope, aggregate::KeyId, cluster::View, wire::Takeover};
 
 /// A tree whose members hear their agents each second, and one of its clusters of level 1, not the
 /// root's own, whose agent and deputies have just died.

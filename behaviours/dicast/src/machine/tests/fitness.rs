@@ -6,9 +6,10 @@ use std::{cell::RefCell, collections::BTreeSet, rc::Rc, time::Duration};
 use opus_core::{
     Contact, Input, Machine, NodeId, Output, Seed, Time, pack::Few, testing::LinkFault,
 };
+use opus_model::Place;
 
 use super::world::World;
-use crate::{Command, Config, Dicast, Event, Message, cluster::Place, wire::Places};
+use crate::{Command, Config, Dicast, Event, Message, wire::Places};
 
 /// One cluster, in which strangers can dial only the `fit` nodes.
 fn cluster(nodes: u32, fit: &[u32], seed: u64) -> World {

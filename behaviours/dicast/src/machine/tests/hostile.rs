@@ -6,7 +6,7 @@ use std::{
 };
 
 use opus_core::{
-    Contact, Input, Machine, NodeId, Offence, Output, Seed, Time,
+    ClusterRef, Contact, Input, LEVELS_MAX, Machine, NodeId, Offence, Output, Seed, Time,
     codec::{decode_wire, encode},
     testing::{Draw, contract, test_seed},
 };
@@ -15,7 +15,7 @@ use rand::RngExt;
 use super::world::World;
 use crate::{
     Command, Config, Dicast, Message,
-    cluster::{ClusterRef, LEVELS_MAX, SEATS_MAX, Seat, Standing, View, tests::seat},
+    cluster::{SEATS_MAX, Seat, Standing, View, tests::seat},
     label::Marks,
     state::{Check, Why},
     testing,

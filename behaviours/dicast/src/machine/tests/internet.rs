@@ -9,10 +9,12 @@ use std::{
     time::Duration,
 };
 
-use opus_core::{Contact, Input, Machine, NodeId, Output, Rng, Seed, Time, seed::test_seed};
+use opus_core::{
+    ClusterRef, Contact, Input, Machine, NodeId, Output, Rng, Seed, Time, seed::test_seed,
+};
 use rand::seq::IndexedRandom;
 
-use crate::{Command, Config, Dicast, Event, Message, cluster::ClusterRef};
+use crate::{Command, Config, Dicast, Event, Message};
 
 mod counts;
 

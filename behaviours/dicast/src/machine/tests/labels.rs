@@ -5,12 +5,12 @@ use std::{
     time::Duration,
 };
 
-use opus_core::{Input, NodeId};
+use opus_core::{ClusterRef, Input, NodeId};
 
 use super::{directory::Directory, world::World};
 use crate::{
     Command, Event, Message, Name, Refusal,
-    cluster::{ClusterRef, View},
+    cluster::View,
     label::{Label, Marks},
 };
 

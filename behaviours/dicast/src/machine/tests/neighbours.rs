@@ -3,7 +3,7 @@
 
 use std::{cell::Cell, collections::BTreeMap, rc::Rc, time::Duration};
 
-use opus_core::{NodeId, testing::LinkFault};
+use opus_core::{ClusterRef, NodeId, testing::LinkFault};
 
 use super::{
     values::{LOAD, MARK, Walk, load, set, tree},
@@ -12,7 +12,7 @@ use super::{
 use crate::{
     Command, Message, Scope,
     aggregate::{Answer, KeyId, Value},
-    cluster::{ClusterRef, View},
+    cluster::View,
 };
 
 /// The nodes below a cluster.

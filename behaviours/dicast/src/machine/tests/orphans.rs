@@ -3,15 +3,10 @@
 
 use std::{cell::Cell, collections::BTreeMap, rc::Rc, time::Duration};
 
-use opus_core::{Contact, Input, NodeId, pack::Few, testing::LinkFault};
+use opus_core::{ClusterRef, Contact, Input, NodeId, pack::Few, testing::LinkFault};
 
 use super::world::World;
-use crate::{
-    Message,
-    cluster::{ClusterRef, View},
-    state::Doubt,
-    wire::Hello,
-};
+use crate::{Message, cluster::View, state::Doubt, wire::Hello};
 
 /// Enough for three levels.
 const NODES: u32 = 160;

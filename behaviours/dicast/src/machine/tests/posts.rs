@@ -2,14 +2,11 @@
 
 use std::{collections::BTreeSet, f64::consts::TAU, time::Duration};
 
-use opus_core::{NodeId, Rng, Seed, seed::test_seed};
+use opus_core::{ClusterRef, NodeId, Rng, Seed, seed::test_seed};
 use rand::RngExt;
 
 use super::world::World;
-use crate::{
-    Command, Config,
-    cluster::{ClusterRef, Seat},
-};
+use crate::{Command, Config, cluster::Seat};
 
 /// Round a middle, at so many microseconds from it, and one in the middle.
 fn ring(middle: (i32, i32), radius_us: f64, around: u32) -> impl Iterator<Item = (i32, i32)> {

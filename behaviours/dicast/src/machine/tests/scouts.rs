@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use opus_core::{
-    Contact, Input, Machine, NodeId, Output, Seed, Time, pack::Few, testing::contract,
+    ClusterRef, Contact, Input, Machine, NodeId, Output, Seed, Time, pack::Few, testing::contract,
 };
-
-use opus_model::Position;
+use opus_model::{Place, Position};
 
 use crate::{
     Command, Config, Dicast, Event, Message,
-    cluster::{Ancestor, ClusterRef, Place, Roster, Seat, View, tests::seat},
+    cluster::{Ancestor, Roster, Seat, View, tests::seat},
     wire::{Join, Places, Welcome},
 };
 

@@ -3,16 +3,13 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use opus_core::{
-    Contact, NodeId, Seed,
+    ClusterRef, Contact, NodeId, Seed,
     testing::{LinkFault, Net},
 };
 use opus_model::Position;
 use rand::RngExt;
 
-use crate::{
-    Command, Config, Dicast, Event, Message,
-    cluster::{ClusterRef, View},
-};
+use crate::{Command, Config, Dicast, Event, Message, cluster::View};
 
 /// A step in which measurements are answered.
 const STEP: Duration = Duration::from_millis(50);

@@ -45,7 +45,7 @@ fn helper_answers_once_attached_and_refuses_beyond_its_limit() {
     assert_eq!(answers(&net), []);
     edges(&mut net, overlay, 2, Some(0), &[]);
     assert_eq!(answers(&net), [None]);
-    ask(&mut net, crate::spec::overlay_of("b", &owner_of(&OWNER)));
+    ask(&mut net, opus_apps::overlay_of("b", &owner_of(&OWNER)));
     assert_eq!(answers(&net), [None, Some(Why::Busy)]);
     assert!(net.machine(node(0)).members(overlay).is_empty());
 }

@@ -6,6 +6,7 @@ use std::{
     rc::Rc,
 };
 
+use opus_apps::overlay_of;
 use opus_core::testing::LinkFault;
 use opus_model::{Coordinate, utility::Curve};
 
@@ -15,7 +16,6 @@ use super::{
 };
 use crate::{
     senders::{Edition, LISTS_MAX},
-    spec::overlay_of,
     wire::{EPOCH_MAX, SENDERS_MAX},
 };
 

@@ -3,12 +3,13 @@
 use std::{cell::Cell, rc::Rc};
 
 use opus_core::{pack::Few, testing::LinkFault};
+use opus_model::Class;
 use opus_probe::{
     delay::Quantiles,
     ring::Word,
     state::{LinkState, LinkStates, Told},
 };
-use opus_relay::{Class, FlowId};
+use opus_relay::FlowId;
 
 use super::*;
 use crate::{CellNews, plans::Job, wire::Enlistment};

@@ -189,7 +189,7 @@ fn turning_the_knob_attaches_nothing_anew() {
     }
     assert_eq!(
         turns(&net, 0),
-        [1_100, 2_000, crate::spec::KNOB_MILLI_DEFAULT]
+        [1_100, 2_000, opus_apps::KNOB_MILLI_DEFAULT]
     );
     assert_eq!((others(&net, 0), others(&net, 1)), before);
     assert_eq!(state(&net, 0, overlay), AppState::Rooted);

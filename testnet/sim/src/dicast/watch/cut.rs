@@ -1,13 +1,11 @@
 //! A cut that parts the network: what each side is told of itself, and how it becomes one again.
 
 use opus_core::Time;
-use opus_site::{
-    Status,
-    dicast::{
-        Scope,
-        aggregate::{KeyId, Value},
-    },
+use opus_dicast::{
+    Scope,
+    aggregate::{KeyId, Value},
 };
+use opus_stack::Status;
 
 use super::Watch;
 use crate::{

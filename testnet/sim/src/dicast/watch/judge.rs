@@ -2,13 +2,11 @@
 
 use std::time::Duration;
 
-use opus_site::{
-    Status,
-    dicast::{
-        Scope,
-        aggregate::{Answer, KeyId, Value},
-    },
+use opus_dicast::{
+    Scope,
+    aggregate::{Answer, KeyId, Value},
 };
+use opus_stack::Status;
 
 use super::{PAST_MAX, Watch, Workload};
 use crate::{

@@ -1,7 +1,7 @@
 //! Agents that lie, and whether they are found; and those that were deposed though they did not.
 
 use opus_core::NodeId;
-use opus_site::Status;
+use opus_stack::Status;
 
 use super::Watch;
 use crate::{dicast::history::percentile, driver::Driver};

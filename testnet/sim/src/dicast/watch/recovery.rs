@@ -1,9 +1,7 @@
 //! Restarts of public nodes: how soon after the last one every node counts all members again.
 
-use opus_site::{
-    Status,
-    dicast::{Scope, aggregate::KeyId},
-};
+use opus_dicast::{Scope, aggregate::KeyId};
+use opus_stack::Status;
 
 use super::Watch;
 use crate::driver::Driver;

@@ -1,6 +1,6 @@
 //! Who sits where: each live node in one cluster of level 1, and none for long without.
 
-use opus_site::Status;
+use opus_stack::Status;
 
 use super::Watch;
 use crate::{dicast::Moment, driver::Driver, hierarchy::Hierarchy};

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use opus_site::{Status, dicast::label::Label};
+use opus_dicast::label::Label;
+use opus_stack::Status;
 
 use super::Watch;
 use crate::{driver::Driver, hierarchy::Hierarchy};

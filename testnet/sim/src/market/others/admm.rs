@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 
-use opus_market::replay::{Demand, Scene};
+use crate::market::replay::{Demand, Scene};
 
 /// Penalties on what differs, of which the best is told; values are about 1 a slot.
 const PENALTIES: [f64; 4] = [0.03, 0.1, 0.3, 1.0];

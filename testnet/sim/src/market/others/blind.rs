@@ -1,7 +1,8 @@
 //! Policies that know how much is asked for, and not what it is worth.
 
 use opus_core::Seed;
-use opus_model::{allocate::Row, instance::Instance, terms::split};
+use opus_model::terms::split;
+use opus_optimum::{allocate::Row, instance::Instance};
 use rand::seq::SliceRandom;
 
 /// Who has what by a policy; equal seeds give equal allotments.

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use opus_core::{Contact, Input, Machine, Output, pack::Few};
+use opus_core::{ClusterRef, Contact, Input, Machine, Output, pack::Few};
 
 use super::{
     calm::{self, Calm},
     formed,
     scene::{Act, Scene, id_of},
 };
-use crate::{Dicast, Message, cluster::ClusterRef, machine::Timer, wire::Hello};
+use crate::{Dicast, Message, machine::Timer, wire::Hello};
 
 fn machine(calm: &Calm, node: u8) -> (Dicast, opus_core::Time) {
     let node = calm.scene.node(node).unwrap();

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use opus_core::NodeId;
+use opus_core::{ClusterRef, LEVELS_MAX, NodeId};
 
 use super::scene::{Broken, Scene, id_of, index_of};
 use crate::{
     Dicast, Scope,
     aggregate::{KeyId, Value},
-    cluster::{ClusterRef, LEVELS_MAX, Roster, SEATS_MAX, View},
+    cluster::{Roster, SEATS_MAX, View},
     machine::{ASKED_MAX, CHECKS_MAX, FAR_MAX, FORMERS_MAX},
     state::{Phase, Post},
 };

@@ -3,10 +3,10 @@
 
 use std::{rc::Rc, time::Duration};
 
-use opus_core::{NodeId, codec};
+use opus_core::{ClusterRef, NodeId, codec};
 
 use super::scene::{Broken, Flight, Scene, What, index_of};
-use crate::{Message, cluster::ClusterRef};
+use crate::Message;
 
 impl Scene {
     pub(super) fn rtt_us(&self, from: u8, to: u8) -> Option<u32> {

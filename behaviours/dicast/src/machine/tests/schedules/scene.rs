@@ -7,11 +7,13 @@ use std::{
     time::Duration,
 };
 
-use opus_core::{Contact, Input, Machine, NodeId, Output, Seed, Time, codec, testing::contract};
+use opus_core::{
+    ClusterRef, Contact, Input, Machine, NodeId, Output, Seed, Time, codec, testing::contract,
+};
 use opus_model::Position;
 
 use super::{digest, judge, network::is_apart};
-use crate::{Command, Config, Dicast, Event, Message, cluster::ClusterRef};
+use crate::{Command, Config, Dicast, Event, Message};
 
 /// Outputs of one input, at most: ten for each peer and level of six nodes in three levels.
 const OUTPUTS_MAX: usize = 192;

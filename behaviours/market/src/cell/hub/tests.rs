@@ -1,0 +1,251 @@
+//! What a hub tells those below, without a clock or a network.
+
+use opus_model::Position;
+
+use super::*;
+use crate::{
+    Money,
+    exchange::wire::{PRICES, Price, Prices, Quote, RATES},
+};
+
+fn listed(cell: u64, version: u64) -> Listed {
+    Listed {
+        price: Price {
+            cell: Cell(cell),
+            agent: id(cell),
+            epoch: 1,
+            fixed: [Money(1); RATES],
+            quote: Quote {
+                version,
+                reserve: Money(1),
+                asks: Prices([Money(i64::try_from(cell).unwrap()); PRICES]),
+                free: Slots(1),
+                leaves: None,
+                liked: crate::exchange::wire::Savings::default(),
+            },
+        },
+        place: Place::default(),
+        near: false,
+        slots: Slots(4),
+        silent: 0,
+    }
+}
+
+fn id(cell: u64) -> NodeId {
+    NodeId::from_index(u32::try_from(cell).unwrap())
+}
+
+fn report(cell: u64, version: u64, epoch: Option<u64>) -> Report {
+    Report {
+        level: 1,
+        begins: false,
+        cells: Few(vec![listed(cell, version)]),
+        sums: epoch.map(|epoch| Sums {
+            epoch,
+            utility: 2.0,
+            bounds: [3.0; RATES],
+            cells: 1,
+            of: 1,
+        }),
+        demand: Few(vec![Demand { app: 9, slots: 1.5 }]),
+        spent: Few(vec![Spent {
+            app: 9,
+            slots: 1.0,
+            cost: 0.5,
+        }]),
+    }
+}
+
+fn seats(cells: u8) -> Vec<(NodeId, u8)> {
+    (0..cells).map(|cell| (id(cell.into()), cell)).collect()
+}
+
+fn hub(cells: u8) -> Hub {
+    let mut hub = Hub::new(2);
+    hub.seat(&seats(cells));
+    for cell in 0..u64::from(cells) {
+        hub.on_report(id(cell), report(cell, 1, None));
+    }
+    hub
+}
+
+#[test]
+fn each_hears_of_all_others_once_and_then_of_changes_alone() {
+    let mut hub = hub(40);
+    let boards = hub.boards(|_| true);
+    let to_first: Vec<_> = boards.iter().filter(|(to, _)| *to == id(0)).collect();
+    assert_eq!(to_first.len(), 2, "39 cells do not fit into one");
+    assert!(to_first[0].1.fresh && !to_first[1].1.fresh);
+    assert!(to_first.iter().all(|(_, board)| {
+        let mut cells = board.cells.0.iter();
+        cells.all(|listed| listed.near && listed.price.cell != Cell(0))
+    }));
+    assert_eq!(hub.boards(|_| true), []);
+    hub.on_report(id(3), report(3, 2, None));
+    let boards = hub.boards(|_| true);
+    assert_eq!(boards.len(), 39);
+    assert!(boards.iter().all(|(_, board)| board.cells.0.len() == 1));
+    hub.seat(&seats(39));
+    let boards = hub.boards(|_| true);
+    let over = |board: &Board| board.gone.0 == [Cell(39)] && board.ended.0 == [id(39)];
+    assert!(boards.len() == 39 && boards.iter().all(|(_, board)| over(board)));
+    // Another agent speaks for the last one.
+    let heir = (id(50), 38);
+    hub.seat(&[&seats(38)[..], &[heir]].concat());
+    let boards = hub.boards(|_| true);
+    let mut others = boards.iter().filter(|(to, _)| *to != heir.0);
+    let lives = |board: &Board| board.gone.0 == [Cell(38)] && board.ended.0.is_empty();
+    assert!(others.all(|(_, board)| lives(board)));
+    // Who was away hears all again.
+    hub.greet_again(id(5));
+    let boards = hub.boards(|_| true);
+    assert!(boards.len() == 2 && boards[0].1.fresh);
+}
+
+#[test]
+fn prices_alone_change_no_distance() {
+    let board = |cells: &[Listed], gone: &[Cell]| Board {
+        cells: Few(cells.to_vec()),
+        gone: Few(gone.to_vec()),
+        ..Board::default()
+    };
+    let at = |x_ms: i32, version| Listed {
+        place: Place::at(Position([x_ms * 1_000, 0, 0], 0, 10)),
+        ..listed(1, version)
+    };
+    let mut cells = BTreeMap::new();
+    assert!(take(&mut cells, &board(&[at(0, 1)], &[])), "a new cell");
+    assert!(!take(&mut cells, &board(&[at(0, 2)], &[])));
+    assert_eq!(cells[&Cell(1)].price.quote.version, 2);
+    assert!(take(&mut cells, &board(&[at(90, 3)], &[])), "it has moved");
+    assert!(take(&mut cells, &board(&[], &[Cell(1)])), "it is gone");
+    assert!(cells.is_empty());
+}
+
+#[test]
+fn a_name_that_nobody_bears_any_more_has_ended() {
+    let ended = |hub: &mut Hub| -> Vec<Vec<NodeId>> {
+        let boards = hub.boards(|_| true);
+        boards.into_iter().map(|(_, board)| board.ended.0).collect()
+    };
+    let renamed = |agent, cell| {
+        let mut report = report(agent, 2, None);
+        report.cells.0[0].price.cell = Cell(cell);
+        report
+    };
+    let mut hub = hub(4);
+    ended(&mut hub);
+    // The agent of the last cell died with most of its nodes: the others begin anew.
+    let heir = (id(50), 3);
+    hub.seat(&[&seats(3)[..], &[heir]].concat());
+    assert!(ended(&mut hub).iter().all(Vec::is_empty));
+    hub.on_report(heir.0, renamed(50, 77));
+    assert_eq!(ended(&mut hub), vec![vec![id(3)]; 4]);
+    // Of a cluster that parts the larger half keeps the name, and may say so later.
+    let half = (id(60), 4);
+    hub.seat(&[&seats(3)[..], &[heir, half]].concat());
+    hub.on_report(id(2), renamed(2, 78));
+    hub.on_report(half.0, renamed(60, 2));
+    assert!(ended(&mut hub).iter().all(Vec::is_empty));
+}
+
+#[test]
+fn sums_tell_how_many_are_in_them() {
+    let mut hub = hub(3);
+    for cell in 0..2 {
+        hub.on_report(id(cell), report(cell, 2, Some(4)));
+    }
+    assert!(!hub.is_summed(4));
+    let sums = hub.sums(4);
+    assert_eq!((sums.utility, sums.cells, sums.of), (4.0, 2, 3));
+    hub.on_report(id(2), report(2, 2, Some(4)));
+    assert!(hub.is_summed(4));
+    assert_eq!(hub.demand_below(), [Demand { app: 9, slots: 4.5 }]);
+    let spent = hub.spent_below();
+    assert_eq!((spent[0].slots, spent[0].cost), (3.0, 1.5));
+    let verdict = Verdict {
+        epoch: 4,
+        ..Verdict::default()
+    };
+    let replicas = (9, Few(vec![Cell(1)]));
+    hub.judge(verdict, vec![(9, Slots(5))], vec![replicas.clone()]);
+    let boards = hub.boards(|id| id != self::id(0));
+    let before = boards.iter().map(|(_, board)| board.demand.0[0].1);
+    let total = 4.5;
+    let among = |before| Among {
+        before,
+        end: before + 1.5,
+        total,
+    };
+    assert_eq!(before.collect::<Vec<_>>(), [among(1.5), among(3.0)]);
+    let mut fits = boards.iter().map(|(_, board)| &board.fits.0);
+    assert!(fits.all(|fits| *fits == [(9, Slots(5))]));
+    let mut told = boards.iter().map(|(_, board)| &board.replicas.0);
+    assert!(told.all(|told| *told == [replicas.clone()]));
+    // The last cell is gone: the others share the row at once.
+    assert!(hub.seat(&seats(2)));
+    hub.deal_again();
+    let boards = hub.boards(|_| true);
+    let mut ends = boards.iter().map(|(_, board)| board.demand.0[0].1.total);
+    assert!(boards.len() == 2 && ends.all(|total| (total - 3.0).abs() < 1e-6));
+}
+
+/// Cells elsewhere that all ask the same.
+fn equal(cells: std::ops::Range<u64>, ask: i64, version: u64) -> Vec<Listed> {
+    let equal = cells.map(|cell| {
+        let mut listed = listed(cell, version);
+        listed.price.quote.asks = Prices([Money(ask); PRICES]);
+        listed
+    });
+    equal.collect()
+}
+
+/// Who hears of which cells elsewhere.
+fn far(boards: &[(NodeId, Board)]) -> BTreeMap<NodeId, Vec<Cell>> {
+    let mut far: BTreeMap<_, Vec<Cell>> = BTreeMap::new();
+    for (to, board) in boards {
+        let cells = board.cells.0.iter().filter(|listed| !listed.near);
+        far.entry(*to)
+            .or_default()
+            .extend(cells.map(|listed| listed.price.cell));
+    }
+    far
+}
+
+#[test]
+fn of_equal_cells_elsewhere_each_hears_of_others() {
+    let mut hub = hub(8);
+    let board = |cells| Board {
+        cells: Few(cells),
+        ..Board::default()
+    };
+    for cells in [100..130, 130..160] {
+        hub.on_board(&board(equal(cells, 1_000, 1)));
+    }
+    let first = far(&hub.boards(|_| true));
+    assert!(first.len() == 8 && first.values().all(|cells| cells.len() == FAR_MAX));
+    let all: std::collections::BTreeSet<_> = first.values().flatten().collect();
+    assert!(
+        all.len() > 2 * FAR_MAX,
+        "{} of 60 are known to anybody",
+        all.len()
+    );
+    // Who asks a little less is no reason to hear of others; who asks half is.
+    hub.on_board(&board(equal(130..160, 800, 2)));
+    let knows = |to: &NodeId, cell: &Cell| first[to].contains(cell);
+    let news = far(&hub.boards(|_| true));
+    assert!(
+        news.iter()
+            .all(|(to, cells)| cells.iter().all(|cell| knows(to, cell)))
+    );
+    hub.on_board(&board(equal(130..160, 500, 3)));
+    let news = far(&hub.boards(|_| true));
+    assert!(
+        news.values()
+            .all(|cells| cells.iter().all(|cell| cell.0 >= 130))
+    );
+    assert!(
+        news.iter()
+            .any(|(to, cells)| cells.iter().any(|cell| !knows(to, cell)))
+    );
+}

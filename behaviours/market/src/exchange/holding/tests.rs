@@ -1,0 +1,160 @@
+//! What a pair would pay, and for how much it leaves.
+
+use opus_core::{NodeId, Time};
+use proptest::prelude::*;
+
+use super::*;
+use crate::exchange::wire::{PRICES, Price, Quote};
+
+const HERE: Cell = Cell(1);
+const THERE: Cell = Cell(2);
+
+/// Two cells; a slot in the second loses 10 more by delay. Both ask `asks`.
+fn holding(marginals: &[i64], asks: [i64; 2]) -> (Holding, Views) {
+    let mut views = Views::new(4);
+    for (cell, ask) in [HERE, THERE].into_iter().zip(asks) {
+        let quote = Quote {
+            version: 1,
+            reserve: Money(1),
+            asks: Prices([Money(ask); PRICES]),
+            free: crate::exchange::wire::Slots(1),
+            leaves: None,
+            liked: crate::exchange::wire::Savings::default(),
+        };
+        views.on_price(
+            Time(1),
+            &Price {
+                cell,
+                agent: NodeId::from_index(0),
+                epoch: 0,
+                fixed: [Money::ZERO; crate::exchange::wire::RATES],
+                quote,
+            },
+        );
+    }
+    let costs = vec![(HERE, Money(5)), (THERE, Money(15))];
+    let table = Table {
+        marginals: marginals.into(),
+        floor: 0,
+        raise: Money::ZERO,
+    };
+    (Holding::new(table, costs), views)
+}
+
+#[test]
+fn a_pair_leaves_for_what_its_last_slot_is_worth_or_for_the_way_elsewhere() {
+    let (mut holding, views) = holding(&[100, 80, 60], [1, 20]);
+    holding.buy(2);
+    holding.arrive(HERE, 2);
+    // The second slot is worth 80 less a delay of 5; a slot there costs 20 and 10 more delay.
+    assert_eq!(
+        holding.exits(HERE, &views),
+        Prices([Money(75), Money(30), Money(30)])
+    );
+    holding.toll = Money(7);
+    assert_eq!(
+        holding.exits(HERE, &views),
+        Prices([Money(82), Money(37), Money(37)])
+    );
+}
+
+#[test]
+fn beside_a_pending_drop_the_next_slot_is_priced() {
+    let (mut holding, views) = holding(&[100, 80], [1, 20]);
+    holding.buy(2);
+    holding.arrive(HERE, 2);
+    holding.dropping = 1;
+    assert_eq!(
+        holding.exits(HERE, &views),
+        Prices([Money(95), Money(30), Money(30)])
+    );
+    holding.bind(HERE, 2);
+    assert_eq!(holding.exits(HERE, &views), Prices::NEVER, "all are bound");
+}
+
+#[test]
+fn who_said_that_it_gives_nothing_says_so_when_it_does_again() {
+    let (mut holding, views) = holding(&[100, 80], [1, 20]);
+    let least = Change::any();
+    holding.buy(1);
+    holding.arrive(HERE, 1);
+    assert_eq!(holding.news(&views, least).len(), 1);
+    holding.bind(HERE, 1);
+    holding.has_told(HERE, Prices::NEVER);
+    assert_eq!(holding.news(&views, least), []);
+    holding.unbind(HERE, 1);
+    assert_eq!(holding.news(&views, least).len(), 1);
+}
+
+#[test]
+fn what_is_bought_counts_at_once_and_can_be_moved_once_it_is_there() {
+    let (mut holding, views) = holding(&[100, 80, 60], [1, 20]);
+    holding.buy(2);
+    assert_eq!(holding.slots(), 2);
+    assert_eq!(holding.exits(HERE, &views), Prices::NEVER);
+    holding.arrive(HERE, 1);
+    holding.miss(1);
+    assert_eq!((holding.slots(), holding.held_in(HERE)), (1, 1));
+}
+
+#[test]
+fn who_breaks_a_promise_takes_no_more_than_it_promised_and_only_for_a_while() {
+    let (mut holding, _) = holding(&[100, 80, 60], [1, 20]);
+    let (by, other) = (Cell(7), Cell(8));
+    holding.begin_round(10, 7);
+    holding.buy(3);
+    holding.arrive(HERE, 1);
+    holding.arrive_by_promise((HERE, by), 2);
+    assert_eq!(holding.held_in(HERE), 3);
+    let mut broken = |of| holding.break_promise(of, 9);
+    assert_eq!([(HERE, other), (THERE, by)].map(&mut broken), [0, 0]);
+    assert_eq!([(HERE, by), (HERE, by)].map(&mut broken), [2, 0]);
+    holding.arrive_by_promise((HERE, by), 2);
+    holding.begin_round(10 + PROMISE_ROUNDS, 13);
+    assert_eq!(holding.break_promise((HERE, by), 1), 1);
+    holding.begin_round(11 + PROMISE_ROUNDS, 14);
+    assert_eq!(holding.break_promise((HERE, by), 1), 0, "it stands by now");
+    holding.arrive_by_promise((HERE, by), 1);
+    holding.end_promises(HERE);
+    assert_eq!(holding.break_promise((HERE, by), 1), 0, "the cell has told");
+}
+
+#[test]
+fn nearer_cells_are_liked_and_a_cell_out_of_reach_is_never_worth_it() {
+    let (holding, _) = holding(&[100], [1, 1]);
+    assert_eq!(holding.liked(THERE), [(HERE, Money(10))]);
+    assert!(holding.liked(HERE).is_empty());
+    assert_eq!(holding.cost(Cell(9)), Money::MOST);
+}
+
+proptest! {
+    #[test]
+    fn utility_changes_by_what_each_step_says(
+        mut marginals in proptest::collection::vec(0..1_000_000_i64, 1..20),
+        steps in proptest::collection::vec((0..3_u8, any::<bool>()), 1..40),
+    ) {
+        marginals.sort_unstable_by(|a, b| b.cmp(a));
+        let (mut holding, _) = holding(&marginals, [1, 1]);
+        let reserve = |_| Money(3);
+        let mut known = 0_i128;
+        for (step, first) in steps {
+            let cell = if first { HERE } else { THERE };
+            let other = if first { THERE } else { HERE };
+            let held = holding.held_in(cell);
+            if step == 0 {
+                known += i128::from((holding.marginal(holding.slots() + 1)
+                    - holding.cost(cell) - Money(3)).0);
+                holding.buy(1);
+                holding.arrive(cell, 1);
+            } else if held > 0 && step == 1 {
+                known -= i128::from((holding.loss(cell, 0) - Money(3)).0);
+                holding.drop_from(cell, 1);
+            } else if held > 0 {
+                known += i128::from((holding.cost(cell) - holding.cost(other)).0);
+                holding.leave(cell, 1);
+                holding.arrive(other, 1);
+            }
+            prop_assert_eq!(holding.utility(reserve), known);
+        }
+    }
+}

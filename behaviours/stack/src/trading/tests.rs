@@ -1,0 +1,323 @@
+//! Small markets on a real hierarchy, in virtual time.
+
+use std::time::Duration;
+
+use opus_apps::{Kind, Spec};
+use opus_core::{Contact, NodeId, OverlayId, Seed, seed::test_seed, testing::Net};
+use opus_market::{
+    Money, Pair,
+    cell::{AppTerms, Command, Config, Event, Trader, Verdict},
+};
+use opus_model::{availability::Consistency, grant::Grant};
+
+use super::{Trading, TradingCommand, TradingEvent};
+
+const SLOTS: u32 = 4;
+
+struct Market {
+    net: Net<Trading>,
+    seed: u64,
+}
+
+fn terms(scale: f64) -> Box<AppTerms> {
+    let mut spec = Spec::new("app", Kind::Service, 1).unwrap();
+    spec.sla.curve.scale = scale;
+    spec.sla.drain_ms = 1_000;
+    Box::new(AppTerms::of(&spec, &Grant::open(0)).0)
+}
+
+impl Market {
+    /// `seats`: the least size of a cell; the largest is three times as much, less one.
+    fn start(nodes: u32, seats: usize, default: u64) -> Self {
+        let seed = test_seed(default);
+        let derived = Seed::new(seed);
+        let machine = |index: u32| {
+            let id = NodeId::from_index(index);
+            let config = Config {
+                slots: SLOTS,
+                // Nobody's clock is right.
+                clock_ms: 1_000_000_000 + 777_777 * u64::from(index),
+                ..Config::default()
+            };
+            let dicast = opus_dicast::Config {
+                size_min: seats,
+                ..opus_dicast::Config::default()
+            };
+            let seed = derived.derive("node", index.into());
+            let probe = opus_probe::Config::default();
+            let me = Contact::bare(id);
+            (id, Trading::new(probe, dicast, config, me, &seed, 1))
+        };
+        // Sites of eight nodes each, 40 ms apart.
+        let delay = |a: NodeId, b: NodeId| {
+            let far = a.index() / 8 != b.index() / 8;
+            Duration::from_millis(if far { 20 } else { 1 })
+        };
+        let mut net = Net::new((0..nodes).map(machine)).with_delay(delay);
+        let first = Contact::bare(NodeId::from_index(0));
+        for index in 0..nodes {
+            let id = NodeId::from_index(index);
+            let mut seeds = Vec::new();
+            if index > 0 {
+                seeds.push(first.clone());
+                net.connect(id, first.id);
+            }
+            let start = opus_dicast::Command::Start { id: 1, seeds };
+            net.command(id, TradingCommand::Dicast(start));
+        }
+        Self { net, seed }
+    }
+
+    /// Everybody knows an application of this number, worth `scale`.
+    fn offer(&mut self, number: u64, scale: f64) {
+        self.offer_as(number, &terms(scale));
+    }
+
+    fn offer_as(&mut self, number: u64, terms: &AppTerms) {
+        for id in self.net.ids() {
+            let command = Command::App {
+                app: OverlayId(number),
+                terms: Some(Box::new(terms.clone())),
+            };
+            self.net.command(id, TradingCommand::Trader(command));
+        }
+    }
+
+    fn want(&mut self, node: u32, number: u64, slots: f64) {
+        let app = OverlayId(number);
+        let demand = Command::Demand { app, slots };
+        let id = NodeId::from_index(node);
+        self.net.command(id, TradingCommand::Trader(demand));
+    }
+
+    fn run(&mut self, seconds: u64) {
+        self.net.run_for(Duration::from_secs(seconds));
+    }
+
+    fn traders(&self) -> impl Iterator<Item = &Trader> {
+        let ids = self.net.ids().into_iter();
+        ids.map(|id| self.net.machine(id).trader())
+    }
+
+    /// Slots of all nodes that this application has.
+    fn has(&self, number: u64) -> u32 {
+        let tenants = self.traders().flat_map(Trader::tenants);
+        let own = tenants.filter(|(Pair { app, .. }, _)| app.0 == number);
+        own.map(|(_, slots)| slots).sum()
+    }
+
+    fn cells(&self) -> usize {
+        let leads = self.traders().filter(|trader| trader.market().is_some());
+        leads.count()
+    }
+
+    /// Cells in which this application has slots.
+    fn places(&self, number: u64) -> usize {
+        let markets = self.traders().filter_map(Trader::market);
+        let has = |market: &&opus_market::exchange::Market| {
+            market.book().any(|(pair, _)| pair.app.0 == number)
+        };
+        markets.filter(has).count()
+    }
+
+    /// No node has promised more slots than it has, and what the books say is what nodes do.
+    fn check(&self) {
+        for trader in self.traders() {
+            let (slots, taken) = trader.slots();
+            assert!(taken <= slots, "seed {}: {taken} of {slots}", self.seed);
+        }
+        let books = self.traders().filter_map(Trader::market);
+        let sold: u32 = books
+            .flat_map(opus_market::exchange::Market::book)
+            .map(|(_, n)| n)
+            .sum();
+        let held: u32 = self
+            .traders()
+            .flat_map(Trader::tenants)
+            .map(|(_, n)| n)
+            .sum();
+        assert_eq!(sold, held, "seed {}", self.seed);
+    }
+}
+
+#[test]
+fn an_application_gets_the_slots_that_its_users_need() {
+    let mut market = Market::start(8, 16, 1);
+    market.offer(1, 1.0);
+    market.run(20);
+    market.want(3, 1, 5.0);
+    market.run(5);
+    assert_eq!(market.has(1), 5, "seed {}", market.seed);
+    let trader = market.net.machine(NodeId::from_index(5)).trader();
+    assert_eq!(trader.price(), Money(1_000), "free slots cost the reserve");
+    market.run(20);
+    let trader = market.net.machine(NodeId::from_index(5)).trader();
+    let verdict = trader.verdict().unwrap();
+    assert_eq!(verdict.gap(), Some(0.0), "{verdict:?}");
+    market.want(3, 1, 0.0);
+    market.run(70);
+    assert_eq!(market.has(1), 0, "seed {}", market.seed);
+}
+
+#[test]
+fn slots_go_to_whom_they_are_worth_most_and_who_loses_some_hears_it_ahead() {
+    let mut market = Market::start(8, 16, 2);
+    market.offer(1, 0.5);
+    market.offer(2, 1.0);
+    market.run(20);
+    market.want(3, 1, 40.0);
+    market.run(5);
+    assert_eq!(market.has(1), 32, "seed {}", market.seed);
+    market.want(4, 2, 20.0);
+    market.run(5);
+    assert_eq!(
+        (market.has(1), market.has(2)),
+        (12, 20),
+        "seed {}",
+        market.seed
+    );
+    market.check();
+    let noticed = market.net.events.iter().map(|(_, _, event)| match event {
+        TradingEvent::Trader(Event::Notice { slots, after, .. }) => {
+            assert_eq!(*after, Duration::from_secs(1));
+            *slots
+        }
+        TradingEvent::Trader(_) | TradingEvent::Dicast(_) => 0,
+    });
+    assert_eq!(noticed.sum::<u32>(), 20);
+}
+
+#[test]
+fn who_has_a_budget_keeps_as_many_slots_as_it_pays() {
+    let mut market = Market::start(8, 16, 4);
+    let mut limited = terms(1.0);
+    limited.budget = Some(5.2);
+    market.offer(1, 0.5);
+    market.offer_as(2, &limited);
+    market.run(20);
+    market.want(3, 1, 40.0);
+    market.want(4, 2, 20.0);
+    market.run(30);
+    // The other one would pay half a unit for each.
+    let has = (market.has(1), market.has(2));
+    assert_eq!(has, (22, 10), "seed {}", market.seed);
+    market.want(3, 1, 0.0);
+    market.run(50);
+    assert_eq!(market.has(2), 20, "seed {}: slots are cheap", market.seed);
+}
+
+#[test]
+fn a_budget_below_the_price_of_a_slot_buys_none_for_good() {
+    let mut market = Market::start(8, 16, 5);
+    let mut limited = terms(1.0);
+    limited.budget = Some(0.3);
+    market.offer(1, 0.5);
+    market.offer_as(2, &limited);
+    market.run(20);
+    market.want(3, 1, 40.0);
+    market.want(4, 2, 20.0);
+    market.run(40);
+    for _ in 0..40 {
+        market.run(1);
+        let has = (market.has(1), market.has(2));
+        assert_eq!(has, (32, 0), "seed {}", market.seed);
+    }
+}
+
+/// Two levels of clusters, users at three sites.
+#[test]
+fn replicas_that_have_to_agree_are_near_each_other_and_stay() {
+    let mut market = Market::start(24, 4, 6);
+    let mut agreeing = terms(1.0);
+    agreeing.consistency = Consistency::All;
+    market.offer(1, 1.0);
+    market.offer_as(2, &agreeing);
+    market.run(60);
+    for node in [0, 8, 16] {
+        market.want(node, 1, 2.0);
+        market.want(node, 2, 2.0);
+    }
+    market.run(120);
+    let cells = market.cells();
+    assert!(cells >= 3, "seed {}: {cells}", market.seed);
+    let placed = (market.places(1), market.places(2));
+    assert!(
+        placed.0 >= 2 && placed.1 == 1,
+        "seed {}: {placed:?}",
+        market.seed
+    );
+    for _ in 0..12 {
+        market.run(10);
+        let has = (market.has(2), market.places(2));
+        assert_eq!(has, (6, 1), "seed {}", market.seed);
+    }
+    market.check();
+}
+
+#[test]
+fn a_new_agent_goes_on_with_what_the_leases_say() {
+    for (nodes, wanted) in [(3, 7), (8, 20), (14, 40)] {
+        let mut market = Market::start(nodes, 16, 3);
+        market.offer(1, 1.0);
+        market.run(40);
+        market.want(1, 1, wanted.into());
+        market.run(5);
+        let mut agents = market.net.ids().into_iter();
+        let agent = agents.find(|&id| market.net.machine(id).trader().market().is_some());
+        let agent = agent.unwrap();
+        let lost = market.net.machine(agent).trader().slots().1;
+        let case = format!("seed {}, {nodes} nodes", market.seed);
+        // Its users are not at the one who dies.
+        if agent == NodeId::from_index(1) {
+            market.want(2, 1, wanted.into());
+            market.run(1);
+        }
+        market.net.crash(agent);
+        for _ in 0..30 {
+            market.run(1);
+            assert!(market.has(1) >= wanted - lost, "{case}");
+        }
+        assert_eq!(market.has(1), wanted, "{case}");
+        assert_eq!(market.cells(), 1, "{case}");
+        market.check();
+        let noticed = market.net.events.iter().any(|(_, _, event)| {
+            let notice = |event: &Event| matches!(event, Event::Notice { .. });
+            matches!(event, TradingEvent::Trader(event) if notice(event))
+        });
+        assert!(!noticed, "{case}: nobody else loses a slot");
+    }
+}
+
+#[test]
+fn users_of_a_full_cell_get_slots_of_the_next() {
+    let mut market = Market::start(40, 3, 4);
+    market.offer(1, 1.0);
+    market.run(90);
+    assert!(market.cells() > 4, "{}", market.cells());
+    market.want(3, 1, 100.0);
+    market.run(15);
+    assert_eq!(market.has(1), 100, "seed {}", market.seed);
+    market.check();
+    market.run(30);
+    let traders = market.traders().filter_map(Trader::verdict);
+    let gaps: Vec<_> = traders.map(Verdict::gap).collect();
+    let small = |gap: &Option<f64>| gap.is_some_and(|gap| gap < 0.01);
+    assert!(gaps.len() == 40 && gaps.iter().all(small), "{gaps:?}");
+}
+
+#[test]
+fn a_ceiling_holds_over_all_cells_and_is_used() {
+    let mut market = Market::start(40, 3, 5);
+    let mut few = terms(1.0);
+    few.terms.ceiling = Some(3);
+    market.offer_as(1, &few);
+    market.run(90);
+    assert!(market.cells() > 4, "{}", market.cells());
+    for node in 0..40 {
+        market.want(node, 1, 1.0);
+    }
+    // Each cell takes all of it until it has heard of the others.
+    market.run(60);
+    assert_eq!(market.has(1), 3, "seed {}", market.seed);
+    market.check();
+}

@@ -1,0 +1,336 @@
+//! Who gets which slot: the allotment of the greatest total utility, exactly.
+//!
+//! Every pair (application, region) has a falling table of what further slots are worth
+//! ([`terms`](opus_model::terms)), every cell a number of slots, and a slot loses a fixed amount by
+//! its delay. That is a minimum cost flow with convex costs: whole slots lose nothing against
+//! fractions of them, and there are prices at which everybody has what it wants. [`Market`] keeps
+//! both, an allotment and prices that prove it. When a pair wants one slot more than its price
+//! allows, the cheapest chain of trades is found that gives it one: somebody moves to another cell,
+//! whose tenant moves on, until a slot was idle or the last was worth less than the first gains.
+//! When a slot is idle but has a price, the chain is found that pays most for it. Prices move by
+//! what the chain cost, and nothing else changes: after a shift in demand the work is in proportion
+//! to the shift.
+//!
+//! Chains are searched among cells, not pairs. What it costs to move a slot from one cell to
+//! another, to give one up there, or to take one more does not depend on prices; so the cheapest of
+//! all tenants is kept for each (`ways`, `takers`), and found again only where tenants change.
+//!
+//! Any prices bound the optimum from above ([`Market::bound`]), so who has prices and an allotment
+//! knows how far it may be off, without knowing the optimum.
+//!
+//! Weaknesses: equal neighbours are searched one by one, so thousands of cells at the same delay
+//! and the same price take long. Costs that depend on whole nodes, or that scale value by delay,
+//! are not of this kind.
+//!
+//! Source: Opus 3.2; successive shortest paths with potentials: Edmonds, Karp 1972, Tomizawa 1971;
+//! prices as certificate: Shapley, Shubik 1971, "The assignment game".
+
+mod auction;
+mod chain;
+mod choice;
+mod costs;
+mod marks;
+mod offers;
+mod prices;
+mod reasons;
+mod report;
+mod search;
+mod takers;
+mod trade;
+mod ways;
+
+use thiserror::Error;
+
+use self::{
+    chain::Chain,
+    marks::Marks,
+    offers::Offers,
+    search::{Search, id},
+    takers::Taker,
+    ways::Ways,
+};
+pub use self::{
+    reasons::CellReason,
+    report::{Floor, Row},
+};
+use opus_model::{
+    money::{Micro, micro},
+    terms::{Part, Table},
+};
+
+use crate::instance::{DEMAND_MAX, Instance, InstanceError};
+
+/// Entries of all marginal tables: half a gibibyte.
+pub const ENTRIES_MAX: usize = 1 << 26;
+
+/// Above every price and every bid, and so far below the largest number that some can be added.
+const NEVER: Micro = Micro::MAX / 4;
+
+/// An instance with an allotment, and prices that say how good it is.
+#[derive(Debug)]
+pub struct Market {
+    instance: Instance,
+    offers: Offers,
+    cells: Vec<Cell>,
+    /// What a slot of each cell costs, not below its reserve.
+    asks: Vec<Micro>,
+    reserve_min: Micro,
+    /// Those that ever wanted something.
+    pairs: Vec<Pair>,
+    /// Region and application of each pair.
+    places: Vec<(u32, u32)>,
+    /// Which pairs a region has, by application.
+    of_region: Vec<Vec<u32>>,
+    /// What each pair bids for one slot more: beside `pairs`, because it is read of all pairs of a
+    /// region at once.
+    next: Vec<Micro>,
+    /// What each pair bids for the last slot that it has.
+    last: Vec<Micro>,
+    /// What it costs an application to start a slot that it did not begin with.
+    fees: Vec<Micro>,
+    /// What a slot of each application loses per millisecond: beside `instance`, as it is read with
+    /// `next`.
+    delay_costs: Vec<f64>,
+    /// Whether anybody pays such a fee.
+    charged: bool,
+    /// Those whose bids changed since takers were rated.
+    changed: Marks,
+    /// Those that have other slots than they began with, if that costs anything.
+    moved: Marks,
+    /// Who would pay most for a slot of each cell.
+    takers: Vec<Taker>,
+    /// What it costs to free a slot of each cell.
+    ways: Vec<Ways>,
+    /// Where in a list of ways the one to each cell is, while the list is made.
+    at: Vec<u32>,
+    /// How far prices can have moved against each other, all in all.
+    drift: Micro,
+    search: Search,
+    chain: Chain,
+}
+
+/// A cell and its tenants.
+#[derive(Clone, Debug)]
+struct Cell {
+    /// Idle slots.
+    free: u32,
+    reserve: Micro,
+    /// Pairs that have slots here, or had some before.
+    tenants: Vec<Tenant>,
+}
+
+/// A pair in a cell.
+#[derive(Clone, Copy, Debug)]
+struct Tenant {
+    pair: u32,
+    region: u32,
+    app: u32,
+    /// What the delay costs a slot.
+    delay: Micro,
+}
+
+/// What an application has for one region.
+#[derive(Clone, Debug)]
+struct Pair {
+    table: Table,
+    total: u32,
+    held: Vec<Held>,
+}
+
+/// Slots of a pair in one cell.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Held {
+    cell: u32,
+    slots: u32,
+    /// Those that it began with: up to so many no move is paid for.
+    before: u32,
+    /// What the delay costs a slot.
+    delay: Micro,
+}
+
+/// Why an instance cannot be allocated. Nothing is kept.
+#[derive(Clone, Debug, PartialEq, Error)]
+pub enum MarketError {
+    /// The instance is wrong.
+    #[error(transparent)]
+    Instance(#[from] InstanceError),
+    /// Demand in too small units.
+    #[error(
+        "more than {ENTRIES_MAX} slots are worth something to somebody; count demand and slots in \
+         larger units"
+    )]
+    TooLarge,
+}
+
+impl Market {
+    /// Nobody has anything yet, and every slot costs its reserve. Errors: [`MarketError`].
+    pub fn new(instance: Instance) -> Result<Self, MarketError> {
+        instance.check()?;
+        let (apps, regions) = (instance.apps.len(), instance.regions.len());
+        let cells: Vec<Cell> = instance.cells.iter().map(Cell::new).collect();
+        let mut market = Self {
+            offers: Offers::new(&instance),
+            reserve_min: instance.reserve_min(),
+            asks: cells.iter().map(|cell| cell.reserve).collect(),
+            pairs: Vec::new(),
+            places: Vec::new(),
+            of_region: vec![Vec::new(); regions],
+            next: Vec::new(),
+            last: Vec::new(),
+            fees: vec![0; apps],
+            delay_costs: instance.apps.iter().map(|app| app.delay_cost).collect(),
+            charged: false,
+            changed: Marks::default(),
+            moved: Marks::default(),
+            takers: cells.iter().map(|cell| Taker::none(cell.reserve)).collect(),
+            ways: vec![Ways::new(); cells.len()],
+            at: vec![0; cells.len()],
+            drift: 0,
+            search: Search::new(cells.len()),
+            chain: Chain::default(),
+            instance,
+            cells,
+        };
+        let parts: Vec<Vec<Part>> = (0..apps).map(|app| market.instance.parts(app)).collect();
+        let (least, mut entries) = (market.reserve_min, 0);
+        for region in 0..regions {
+            for (app, parts) in parts.iter().enumerate() {
+                let table = market.instance.table(app, region, parts[region], least);
+                entries += table.len();
+                if entries > ENTRIES_MAX {
+                    return Err(MarketError::TooLarge);
+                }
+                market.replace(app, region, table);
+            }
+        }
+        Ok(market)
+    }
+
+    /// The instance, with the demand of the present.
+    pub const fn instance(&self) -> &Instance {
+        &self.instance
+    }
+
+    /// The marginal table of an application in a region, if any slot is worth something there.
+    pub fn table(&self, app: usize, region: usize) -> Option<&Table> {
+        let table = &self.pairs[self.find(app, region)?].table;
+        (!table.is_empty()).then_some(table)
+    }
+
+    /// Another demand of an application in a region, in slots; 0 or more. Panics out of range.
+    ///
+    /// What it has beyond its new worth is idle until [`solve`](Self::solve).
+    pub fn demand(&mut self, app: usize, region: usize, demand: f64) {
+        self.instance.regions[region].demand[app] = demand.clamp(0.0, DEMAND_MAX);
+        let terms = &self.instance.apps[app].terms;
+        let least = self.reserve_min;
+        // Floors and ceilings are split over all regions.
+        if terms.floor > 0 || terms.ceiling.is_some() {
+            for (region, part) in self.instance.parts(app).into_iter().enumerate() {
+                let table = self.instance.table(app, region, part, least);
+                self.replace(app, region, table);
+            }
+        } else {
+            let table = self.instance.table(app, region, Part::default(), least);
+            self.replace(app, region, table);
+        }
+    }
+
+    fn find(&self, app: usize, region: usize) -> Option<usize> {
+        let pairs = self.of_region.get(region)?;
+        let at = pairs.binary_search_by_key(&app, |&pair| self.place(pair as usize).1);
+        at.ok().map(|at| pairs[at] as usize)
+    }
+
+    fn replace(&mut self, app: usize, region: usize, table: Table) {
+        let pair = match self.find(app, region) {
+            Some(pair) => {
+                self.pairs[pair].table = table;
+                pair
+            }
+            None if table.is_empty() => return,
+            None => self.add(app, region, table),
+        };
+        self.gain(pair, 0);
+        self.settle(pair);
+    }
+
+    fn add(&mut self, app: usize, region: usize, table: Table) -> usize {
+        let pair = self.pairs.len();
+        let of_region = &self.of_region[region];
+        let at = of_region.partition_point(|&pair| self.place(pair as usize).1 < app);
+        self.of_region[region].insert(at, id(pair));
+        self.places.push((id(region), id(app)));
+        self.pairs.push(Pair {
+            table,
+            total: 0,
+            held: Vec::new(),
+        });
+        self.next.push(-NEVER);
+        self.last.push(NEVER);
+        self.changed.grow();
+        self.moved.grow();
+        pair
+    }
+
+    /// A pair has so many slots more.
+    fn gain(&mut self, pair: usize, slots: u32) {
+        let of = &mut self.pairs[pair];
+        of.total += slots;
+        let bid = |at: usize| of.table.bid(at).unwrap_or(-NEVER);
+        self.next[pair] = bid(of.total as usize);
+        self.last[pair] = match of.total {
+            0 => NEVER,
+            total => bid(total as usize - 1),
+        };
+        for held in &self.pairs[pair].held {
+            self.ways[held.cell as usize].is_giver_stale = true;
+        }
+        self.changed.add(pair);
+    }
+
+    fn lose(&mut self, pair: usize, slots: u32) {
+        self.pairs[pair].total -= slots;
+        self.gain(pair, 0);
+    }
+
+    /// Goes on from the present allotment to the optimum. Work grows with what is to change.
+    pub fn solve(&mut self) {
+        if self.pairs.iter().all(|pair| pair.total == 0) {
+            self.open();
+        }
+        loop {
+            self.buy_all();
+            self.sell_all();
+            if !self.widen() {
+                return;
+            }
+        }
+    }
+}
+
+impl Cell {
+    fn new(cell: &crate::instance::Cell) -> Self {
+        Self {
+            // More than all tables together have entries.
+            free: u32::try_from(cell.slots).unwrap_or(u32::MAX),
+            reserve: micro(cell.reserve),
+            tenants: Vec::new(),
+        }
+    }
+}
+
+impl Held {
+    /// Whether the last of the slots was started here.
+    const fn is_new(&self) -> bool {
+        self.slots > self.before
+    }
+
+    /// Whether the next slot would be one that it began with.
+    const fn returns(&self) -> bool {
+        self.slots < self.before
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,205 @@
+//! A first allotment and prices that are nearly right, fast: all pairs bid against each other.
+//!
+//! Who wants a slot goes to the cell that is cheapest for it, and offers so much that the second
+//! cheapest would be no better, and a step more. The lowest bidder there loses its slot and bids
+//! again. Large steps come to prices soon, small ones to the right prices; so the steps shrink, and
+//! each auction begins a little below the prices of the one before. What is left to do is exact
+//! ([`trade`](super::trade)), and little.
+//!
+//! Source: Bertsekas, Castañon 1989, "The auction algorithm for the transportation problem".
+
+use std::{
+    cmp::Reverse,
+    collections::{BinaryHeap, VecDeque},
+};
+
+use opus_model::money::{Micro, micro};
+
+use super::{Market, NEVER, offers::Offer, search::id};
+
+/// The step of the first auction, and how much smaller each is than the one before; as shares of
+/// the highest value of a slot. Measured on 1,000 cells and 200 applications: 0.4 s, of which the
+/// exact rest takes a quarter.
+const STEP_FIRST: Micro = 32;
+const STEP_SHRINKS: Micro = 4;
+const AUCTIONS: u32 = 6;
+
+/// By how many of its steps an auction may end above the right prices. Prices that are too low are
+/// mended faster than those that are too high.
+const STEPS_ABOVE: Micro = 2;
+
+/// By how many steps prices are fitted to the tenants, and how often at most.
+const STEPS_FITTED: Micro = 4;
+const FITS_MAX: u32 = 20;
+
+/// Bids of one auction for each slot that is wanted: more are a war of many for few that are all
+/// alike, which the exact search ends sooner.
+const BIDS_MAX: usize = 64;
+
+/// Who has the slots of a cell, the lowest bid first: (price, pair, slots).
+type Tenants = BinaryHeap<Reverse<(Micro, u32, u32)>>;
+
+impl Market {
+    /// Begins an empty market with what some auctions give.
+    pub(super) fn open(&mut self) {
+        let worth = self
+            .pairs
+            .iter()
+            .filter_map(|pair| pair.table.worth().first());
+        let highest = worth.copied().max().unwrap_or(0);
+        let mut step = highest / STEP_FIRST * STEP_SHRINKS;
+        for auction in 1..=AUCTIONS {
+            step = (step / STEP_SHRINKS).max(1);
+            let cells = self.auction(step);
+            self.discover(Self::least);
+            for (ask, cell) in self.asks.iter_mut().zip(&self.cells) {
+                *ask = (*ask - STEPS_ABOVE * step).max(cell.reserve);
+            }
+            if auction == AUCTIONS {
+                self.move_in(cells);
+            } else {
+                self.clear(&cells);
+            }
+        }
+        self.fit(step);
+        self.forget_all_ways();
+        for pair in 0..self.pairs.len() {
+            self.settle(pair);
+        }
+    }
+
+    /// Lowers prices by some steps where that lets tenants stay: where cells differ by less than
+    /// the auction could tell, all their tenants would else change for nothing.
+    fn fit(&mut self, step: Micro) {
+        let lowest: Vec<Micro> = (self.asks.iter().zip(&self.cells))
+            .map(|(ask, cell)| (ask - STEPS_FITTED * step).max(cell.reserve))
+            .collect();
+        for _ in 0..FITS_MAX {
+            let mut is_fit = true;
+            for pair in 0..self.pairs.len() {
+                if self.pairs[pair].total == 0 {
+                    continue;
+                }
+                let least = self.least(pair);
+                for held in &self.pairs[pair].held {
+                    let cell = held.cell as usize;
+                    let most = (least - held.delay).max(lowest[cell]);
+                    if self.asks[cell] > most {
+                        self.asks[cell] = most;
+                        is_fit = false;
+                    }
+                }
+            }
+            if is_fit {
+                return;
+            }
+        }
+    }
+
+    /// Forgets who won what.
+    fn clear(&mut self, cells: &[Tenants]) {
+        for (cell, tenants) in self.cells.iter_mut().zip(cells) {
+            let sold = tenants.iter().map(|Reverse((.., slots))| slots);
+            cell.free += sold.sum::<u32>();
+        }
+        for pair in 0..self.pairs.len() {
+            // Most have nothing, and to look what they have takes long.
+            if self.last[pair] < NEVER {
+                self.lose(pair, self.pairs[pair].total);
+            }
+        }
+    }
+
+    /// Lets all bid until nobody wants more. Leaves the prices at the cells.
+    fn auction(&mut self, step: Micro) -> Vec<Tenants> {
+        let mut cells: Vec<Tenants> = vec![Tenants::new(); self.cells.len()];
+        let mut waiting: VecDeque<u32> = (0..id(self.pairs.len()))
+            .filter(|&pair| self.next[pair as usize] > -NEVER)
+            .collect();
+        let mut bids = waiting.len().saturating_mul(BIDS_MAX);
+        while let Some(pair) = waiting.pop_front() {
+            while bids > 0 && self.bid(pair as usize, step, &mut cells, &mut waiting) {
+                bids -= 1;
+            }
+        }
+        cells
+    }
+
+    /// One bid of a pair. Returns whether it made one.
+    fn bid(
+        &mut self,
+        pair: usize,
+        step: Micro,
+        cells: &mut [Tenants],
+        waiting: &mut VecDeque<u32>,
+    ) -> bool {
+        let Some((cell, cost, second)) = self.two_cheapest(pair) else {
+            return false;
+        };
+        let most = self.next[pair];
+        if most <= cost {
+            return false;
+        }
+        let raise = second.min(most) - cost + step;
+        let wanted = self.pairs[pair].wanted((cost + raise).min(most));
+        let price = self.asks[cell] + raise;
+        let tenants = &mut cells[cell];
+        let slots = if self.cells[cell].free > 0 {
+            let slots = wanted.min(self.cells[cell].free);
+            self.cells[cell].free -= slots;
+            slots
+        } else if let Some(Reverse((_, loser, had))) = tenants.pop() {
+            let slots = wanted.min(had);
+            if had > slots {
+                tenants.push(Reverse((self.asks[cell], loser, had - slots)));
+            }
+            self.lose(loser as usize, slots);
+            waiting.push_back(loser);
+            slots
+        } else {
+            return false;
+        };
+        self.gain(pair, slots);
+        tenants.push(Reverse((price, id(pair), slots)));
+        if self.cells[cell].free == 0 {
+            let lowest = tenants.peek().map_or(0, |Reverse((price, ..))| *price);
+            self.asks[cell] = lowest.max(self.asks[cell]);
+        }
+        true
+    }
+
+    /// The cheapest cell for a pair, what a slot costs there, and what it costs in the second.
+    fn two_cheapest(&self, pair: usize) -> Option<(usize, Micro, Micro)> {
+        let (region, app) = self.place(pair);
+        let delay_cost = self.delay_costs[app];
+        let cost =
+            |offer: &Offer| micro(delay_cost * offer.delay_ms) + self.asks[offer.other as usize];
+        let (mut best, mut second) = (None, Micro::MAX);
+        for offer in &self.offers.to[region] {
+            let cost = cost(offer);
+            match best {
+                Some((_, least)) if cost >= least => second = second.min(cost),
+                _ => {
+                    second = best.map_or(second, |(_, least)| least);
+                    best = Some((offer.other as usize, cost));
+                }
+            }
+        }
+        best.map(|(cell, least)| (cell, least, second))
+    }
+
+    /// Writes down who won what.
+    fn move_in(&mut self, cells: Vec<Tenants>) {
+        for (cell, tenants) in cells.into_iter().enumerate() {
+            let mut won: Vec<(u32, u32)> = tenants
+                .into_iter()
+                .map(|Reverse((_, pair, slots))| (pair, slots))
+                .collect();
+            won.sort_unstable();
+            for same in won.chunk_by(|a, b| a.0 == b.0) {
+                let slots = same.iter().map(|(_, slots)| slots).sum();
+                self.hold(same[0].0 as usize, cell, slots);
+            }
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! What slots cost a pair, all included, and how many it wants.
+
+use opus_model::money::{Micro, micro};
+
+use super::{Market, NEVER, Pair, offers::Offer};
+
+impl Market {
+    /// What a pair saves beside delay and price if it gives up a slot, by whether it was started
+    /// for it.
+    pub(super) fn saved(&self, pair: usize, is_new: bool) -> Micro {
+        if is_new {
+            self.fees[self.place(pair).1]
+        } else {
+            0
+        }
+    }
+
+    /// What the cheapest further slot costs a pair, all included.
+    pub(super) fn least(&self, pair: usize) -> Micro {
+        let (region, app) = self.place(pair);
+        let delay_cost = self.delay_costs[app];
+        let cost = |offer: &Offer| {
+            micro(delay_cost * offer.delay_ms) + self.asks[offer.other as usize] + self.fees[app]
+        };
+        let offered = self.offers.to[region].iter().map(cost);
+        let held = self.pairs[pair].held.iter().filter(|held| held.returns());
+        let back = held.map(|held| held.delay + self.asks[held.cell as usize]);
+        offered.chain(back).min().unwrap_or(NEVER)
+    }
+
+    /// Region and application of a pair.
+    pub(super) fn place(&self, pair: usize) -> (usize, usize) {
+        let (region, app) = self.places[pair];
+        (region as usize, app as usize)
+    }
+}
+
+impl Pair {
+    /// How many further slots it bids at least `least` for.
+    pub(super) fn wanted(&self, least: Micro) -> u32 {
+        let bids = (self.total as usize..).map_while(|at| self.table.bid(at));
+        super::search::id(bids.take_while(|&bid| bid >= least).count())
+    }
+
+    /// How many further slots are worth as much as the next, at least 1.
+    pub(super) fn equal_next(&self) -> u32 {
+        let next = self.table.bid(self.total as usize).unwrap_or(NEVER);
+        self.wanted(next).max(1)
+    }
+
+    /// How many of its last slots are worth the same.
+    pub(super) fn equal_last(&self) -> u32 {
+        let mut bids = (0..self.total as usize).rev().map(|at| self.table.bid(at));
+        let last = bids.next();
+        super::search::id(bids.take_while(|&bid| Some(bid) == last).count() + 1)
+    }
+}

@@ -1,0 +1,78 @@
+//! Why the allotment is as it is, for one application.
+
+use opus_model::{
+    money::Micro,
+    terms::Part,
+    why::{Place, Reason, Want},
+};
+
+use super::{
+    Market, NEVER,
+    search::{Step, id},
+    takers::NOBODY,
+};
+
+/// What an application has to do with a cell.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CellReason {
+    /// Why it has slots there or none, for the region that lacks least.
+    pub reason: Reason,
+    /// The application that would have a slot less if somebody took one more; `None` if one is
+    /// idle, or there is no cell.
+    pub loses: Option<usize>,
+}
+
+impl Market {
+    /// Why an application has slots in each cell or none, and what one more would take.
+    ///
+    /// `prices`: of [`prices`](Self::prices). Panics if `app` is out of range. Nothing changes.
+    pub fn why(&mut self, app: usize, prices: &[Micro]) -> Vec<CellReason> {
+        let parts = self.instance.parts(app);
+        (0..self.cells.len())
+            .map(|cell| {
+                let regions = parts.iter().enumerate();
+                let reasons = regions
+                    .map(|(region, &part)| self.reason(app, region, part, cell, prices[cell]));
+                CellReason {
+                    reason: Reason::of_all(reasons).unwrap_or(Reason::NO_CELL),
+                    loses: self.loser(cell),
+                }
+            })
+            .collect()
+    }
+
+    fn reason(&self, app: usize, region: usize, part: Part, cell: usize, price: Micro) -> Reason {
+        let of = &self.instance.apps[app];
+        let pair = self.find(app, region).map(|pair| &self.pairs[pair]);
+        let is_alive = self.instance.cells[cell].slots > 0;
+        let want = Want {
+            worth: &of.worth,
+            terms: &of.terms,
+            part,
+            demand: self.instance.regions[region].demand[app],
+            slots: pair.map_or(0, |pair| pair.total.into()),
+        };
+        let place = Place {
+            held: pair.map_or(0, |pair| pair.held(cell).slots.into()),
+            delay_cost: self
+                .instance
+                .delay_cost(app, region, cell)
+                .filter(|_| is_alive),
+            price,
+        };
+        Reason::new(&want, &place)
+    }
+
+    /// Who would lose least if somebody took one slot more in a cell, its tenants moving on as is
+    /// cheapest.
+    fn loser(&mut self, cell: usize) -> Option<usize> {
+        if self.instance.cells[cell].slots == 0 {
+            return None;
+        }
+        self.search.restart();
+        let (pair, from) = (NOBODY, id(cell));
+        self.search.reach(cell, 0, Step { pair, from });
+        let (_, giver) = self.cheapest_end(&mut { NEVER })?;
+        giver.map(|pair| self.place(pair).1)
+    }
+}

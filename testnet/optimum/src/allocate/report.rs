@@ -1,0 +1,189 @@
+//! What an allotment is worth, what it can be worth at most, and where it begins.
+
+use std::collections::BTreeMap;
+
+use opus_model::money::{Micro, SLOT_MAX, micro};
+
+use super::{Market, offers::Offer};
+use crate::instance::App;
+
+/// Seconds in which a move must have earned what it cost.
+const MOVE_EARNS_S: f64 = 600.0;
+
+/// Slots of one cell that an application has for one region.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Row {
+    /// Position of the application.
+    pub app: usize,
+    /// Position of the region.
+    pub region: usize,
+    /// Position of the cell.
+    pub cell: usize,
+    /// How many, at least 1.
+    pub slots: u32,
+}
+
+/// What became of the floor of an application.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Floor {
+    /// Position of the application.
+    pub app: usize,
+    /// Slots that it should have.
+    pub asked: u64,
+    /// How many of them it has.
+    pub met: u64,
+}
+
+impl Market {
+    /// Begins with an earlier allotment instead of none, and with its prices.
+    ///
+    /// `rows` that are not possible any more are left out. `prices`: by cell, with the reserve;
+    /// any, but the nearer they are to the right ones, the less is to do. `eps`: as of
+    /// [`charge_moves`](Self::charge_moves). Panics if a position is out of range.
+    pub fn restore(&mut self, rows: &[Row], prices: &[Micro], eps: Micro) {
+        for ((ask, cell), &price) in self.asks.iter_mut().zip(&self.cells).zip(prices) {
+            *ask = price.min(SLOT_MAX).max(cell.reserve);
+        }
+        self.forget_all_ways();
+        for row in rows {
+            self.give(row);
+        }
+        self.charge_moves(eps);
+        self.discover(Self::least);
+        for pair in 0..self.pairs.len() {
+            self.settle(pair);
+        }
+    }
+
+    /// From here on a slot moves only if that gains more than `eps` and, in ten minutes, what the
+    /// move costs its application. With 0 and without such costs all goes on to the optimum.
+    pub fn charge_moves(&mut self, eps: Micro) {
+        let fee = |app: &App| {
+            let earned = micro(app.move_cost / MOVE_EARNS_S);
+            eps.saturating_add(earned).min(SLOT_MAX)
+        };
+        let fees: Vec<Micro> = self.instance.apps.iter().map(fee).collect();
+        self.charged = fees.iter().any(|&fee| fee > 0);
+        if fees == self.fees {
+            // Nobody else has other slots than it began with.
+            while let Some(pair) = self.moved.pop() {
+                self.begin(pair);
+            }
+            return;
+        }
+        self.fees = fees;
+        self.moved.clear();
+        for pair in 0..self.pairs.len() {
+            self.begin(pair);
+        }
+        for cell in 0..self.cells.len() {
+            self.takers[cell].is_stale = true;
+        }
+        // With lower fees others want to move.
+        for pair in 0..self.pairs.len() {
+            self.settle(pair);
+        }
+    }
+
+    /// What a pair has is what it began with.
+    fn begin(&mut self, pair: usize) {
+        let mut all = std::mem::take(&mut self.pairs[pair].held);
+        all.retain_mut(|held| {
+            let cell = held.cell as usize;
+            held.before = if self.charged { held.slots } else { 0 };
+            self.forget_ways(cell);
+            if held.slots == 0 {
+                self.leave(pair, cell);
+            }
+            held.slots > 0
+        });
+        self.pairs[pair].held = all;
+        self.changed.add(pair);
+    }
+
+    fn give(&mut self, row: &Row) {
+        let delay_ms = self.instance.delay_ms[row.region * self.cells.len() + row.cell];
+        let slots = row.slots.min(self.cells[row.cell].free);
+        if slots == 0 || !delay_ms.is_finite() {
+            return;
+        }
+        let Some(pair) = self.find(row.app, row.region) else {
+            return;
+        };
+        let offer = Offer::new(&self.instance, row.region, super::search::id(row.cell));
+        self.offer(row.region, offer);
+        let had = self.pairs[pair].held(row.cell).slots;
+        self.hold(pair, row.cell, had + slots);
+        self.gain(pair, slots);
+        self.cells[row.cell].free -= slots;
+    }
+
+    /// Who has what, by application, region and cell.
+    pub fn rows(&self) -> Vec<Row> {
+        let mut rows: Vec<Row> = (self.pairs.iter().zip(&self.places))
+            .flat_map(|(pair, &(region, app))| {
+                let held = pair.held.iter().filter(|held| held.slots > 0);
+                held.map(move |held| Row {
+                    app: app as usize,
+                    region: region as usize,
+                    cell: held.cell as usize,
+                    slots: held.slots,
+                })
+            })
+            .collect();
+        rows.sort_unstable();
+        rows
+    }
+
+    /// What all slots are worth, less their delay and the reserves, per second.
+    pub fn utility(&self) -> i128 {
+        let mut sum = 0;
+        for pair in &self.pairs {
+            let worth = &pair.table.worth()[..pair.total as usize];
+            sum += worth.iter().map(|&worth| i128::from(worth)).sum::<i128>();
+            for held in &pair.held {
+                let cost = held.delay + self.cells[held.cell as usize].reserve;
+                sum -= i128::from(cost) * i128::from(held.slots);
+            }
+        }
+        sum
+    }
+
+    /// What no allotment that meets all floors can exceed: everybody buys freely at these prices,
+    /// and the cells keep what they earn.
+    ///
+    /// `prices`: by cell, with the reserve, not below it; those of dead cells do not matter. At the
+    /// prices of the optimum it is the optimum. Source: Lagrangian duality.
+    pub fn bound(&self, prices: &[Micro]) -> i128 {
+        let earned = self.instance.cells.iter().zip(&self.cells).zip(prices);
+        let mut sum: i128 = earned
+            .map(|((cell, of), &price)| i128::from(price - of.reserve) * i128::from(cell.slots))
+            .sum();
+        self.each_cheapest(prices, |pair, cost| {
+            let table = &self.pairs[pair].table;
+            let (floor, rest) = table.worth().split_at(table.floor());
+            let forced = floor.iter().map(|&worth| i128::from(worth - cost));
+            let bought = rest.iter().take_while(|&&worth| worth > cost);
+            let bought = bought.map(|&worth| i128::from(worth - cost));
+            sum += forced.sum::<i128>() + bought.sum::<i128>();
+        });
+        sum
+    }
+
+    /// Applications with a floor, and how much of it they have.
+    pub fn floors(&self) -> Vec<Floor> {
+        let mut floors: BTreeMap<usize, Floor> = (self.instance.apps.iter().enumerate())
+            .filter(|(_, of)| of.terms.floor > 0)
+            .map(|(app, of)| {
+                let (asked, met) = (of.terms.floor, 0);
+                (app, Floor { app, asked, met })
+            })
+            .collect();
+        for (pair, (_, app)) in self.pairs.iter().zip(&self.places) {
+            if let Some(floor) = floors.get_mut(&(*app as usize)) {
+                floor.met += pair.table.floor().min(pair.total as usize) as u64;
+            }
+        }
+        floors.into_values().collect()
+    }
+}

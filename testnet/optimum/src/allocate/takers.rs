@@ -1,0 +1,102 @@
+//! Who would pay most for a slot of each cell: the bid that was refused.
+//!
+//! It does not depend on prices. One is kept for each cell, and looked for again only when whoever
+//! made it bids less.
+
+use opus_model::money::{Micro, micro};
+
+use super::{Market, search::id};
+
+/// Nobody: the slot stays idle, which is worth its reserve.
+pub(super) const NOBODY: u32 = u32::MAX;
+
+/// The highest refused bid for a slot of a cell, less the delay.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Taker {
+    pub(super) bid: Micro,
+    pub(super) pair: u32,
+    pub(super) is_stale: bool,
+}
+
+impl Taker {
+    pub(super) const fn none(reserve: Micro) -> Self {
+        Self {
+            bid: reserve,
+            pair: NOBODY,
+            is_stale: true,
+        }
+    }
+}
+
+impl Market {
+    /// Makes all takers right again, after pairs have changed.
+    pub(super) fn rate_takers(&mut self) {
+        // Who is looked for again anyway needs no comparison.
+        let is_many = self.changed.len() > self.pairs.len() / 8;
+        while let Some(pair) = self.changed.pop() {
+            if !is_many {
+                self.rate(pair);
+            }
+        }
+        for cell in 0..self.cells.len() {
+            if is_many || self.takers[cell].is_stale {
+                self.takers[cell] = self.taker(cell);
+            }
+        }
+    }
+
+    /// Compares a pair with the takers of all cells that are offered to it.
+    fn rate(&mut self, pair: usize) {
+        let (region, app) = self.place(pair);
+        let (delay_cost, next) = (self.delay_costs[app], self.next[pair] - self.fees[app]);
+        for offer in &self.offers.to[region] {
+            let bid = next - micro(delay_cost * offer.delay_ms);
+            self.takers[offer.other as usize].compare(bid, id(pair));
+        }
+        if self.moved.has(pair) {
+            for held in self.pairs[pair].held.iter().filter(|held| held.returns()) {
+                let bid = self.next[pair] - held.delay;
+                self.takers[held.cell as usize].compare(bid, id(pair));
+            }
+        }
+    }
+
+    /// Looks for the taker of a cell among all pairs.
+    fn taker(&self, cell: usize) -> Taker {
+        let mut best = Taker {
+            is_stale: false,
+            ..Taker::none(self.cells[cell].reserve)
+        };
+        for offer in &self.offers.by[cell] {
+            for &pair in &self.of_region[offer.other as usize] {
+                let next = self.next[pair as usize];
+                if next <= best.bid {
+                    continue;
+                }
+                let (_, app) = self.place(pair as usize);
+                let delay = micro(self.delay_costs[app] * offer.delay_ms);
+                best.compare(next - delay - self.fees[app], pair);
+            }
+        }
+        if self.charged {
+            for tenant in &self.cells[cell].tenants {
+                let pair = tenant.pair as usize;
+                if self.moved.has(pair) && self.pairs[pair].held(cell).returns() {
+                    best.compare(self.next[pair] - tenant.delay, tenant.pair);
+                }
+            }
+        }
+        best
+    }
+}
+
+impl Taker {
+    /// Takes a higher bid. A lower one of the same pair may be beneath another's.
+    fn compare(&mut self, bid: Micro, pair: u32) {
+        if bid > self.bid {
+            (self.bid, self.pair) = (bid, pair);
+        } else if pair == self.pair && bid < self.bid {
+            self.is_stale = true;
+        }
+    }
+}

@@ -1,0 +1,301 @@
+//! An instance of the market: who wants slots, where they are, and how far they are apart.
+//!
+//! Plain data, as a file or a view of the network gives it. [`Instance::check`] says what is wrong
+//! with it; what passes can be priced and allocated ([`Market`](crate::allocate::Market)).
+//!
+//! Source: Opus 3.2: "a matrix of allotments from j system resources across i customers".
+
+use opus_model::{
+    money::{Micro, SLOT_MAX, micro, value},
+    terms::{Part, TIER_MAX, Table, Terms, Worth},
+    utility::CurveError,
+};
+use thiserror::Error;
+
+/// Applications, regions or cells.
+pub const ROWS_MAX: usize = 20_000;
+
+/// Pairs of an application and a region, and of a region and a cell.
+pub const PAIRS_MAX: usize = 25_000_000;
+
+/// Slots that a region can demand: some more than there are processors.
+pub const DEMAND_MAX: f64 = 1e18;
+
+/// Applications, regions that demand slots for them, and cells that have slots.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Instance {
+    /// Applications.
+    pub apps: Vec<App>,
+    /// Regions: where demand comes from.
+    pub regions: Vec<Region>,
+    /// Cells: where slots are.
+    pub cells: Vec<Cell>,
+    /// From each region to each cell, row-major, `regions * cells` values, milliseconds; infinite
+    /// where slots of the cell cannot serve the region.
+    pub delay_ms: Vec<f64>,
+}
+
+/// An application.
+#[derive(Clone, Debug, PartialEq)]
+pub struct App {
+    /// What people call it.
+    pub name: String,
+    /// What service is worth to it.
+    pub worth: Worth,
+    /// Floor and ceilings.
+    pub terms: Terms,
+    /// What a slot loses per millisecond to its region; a value, 0 or more.
+    pub delay_cost: f64,
+    /// What it costs to start a slot somewhere else; a value, 0 or more.
+    pub move_cost: f64,
+}
+
+/// A region.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Region {
+    /// What people call it.
+    pub name: String,
+    /// The cell whose agent trades for it.
+    pub home: usize,
+    /// Slots' worth of requests of each application, 0 or more.
+    pub demand: Vec<f64>,
+}
+
+/// A cell.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Cell {
+    /// What people call it.
+    pub name: String,
+    /// How many slots it has; 0 if it is dead.
+    pub slots: u64,
+    /// What a slot must be worth for it to be given away; a value, 0 or more.
+    pub reserve: f64,
+}
+
+/// What is wrong with an instance.
+#[derive(Clone, Debug, PartialEq, Error)]
+pub enum InstanceError {
+    /// There is more than a table can hold.
+    #[error("{count} {what}; at most {most} are possible")]
+    TooMany {
+        /// Of what.
+        what: &'static str,
+        /// How many.
+        count: usize,
+        /// How many there may be.
+        most: usize,
+    },
+    /// Rows and columns do not fit together.
+    #[error("{whose} has {count} {what}, but there are {right} {of}; give one for each")]
+    Length {
+        /// Whose list it is.
+        whose: String,
+        /// What is listed.
+        what: &'static str,
+        /// How many are.
+        count: usize,
+        /// How many should be.
+        right: usize,
+        /// For each of what.
+        of: &'static str,
+    },
+    /// An application's curve is none that the market can work with.
+    #[error("app {app:?}: {curve}")]
+    Curve {
+        /// Its name.
+        app: String,
+        /// What is wrong.
+        curve: CurveError,
+    },
+    /// A number is outside its range.
+    #[error("{whose}: {what} is {}; give {range}", short(*.value))]
+    Number {
+        /// Whose it is.
+        whose: String,
+        /// What it is.
+        what: String,
+        /// What was given.
+        value: f64,
+        /// What is possible.
+        range: String,
+    },
+    /// A region is at home in no cell.
+    #[error("region {region:?}: home is {home}, which is no cell; cells are 0 to {}", cells - 1)]
+    Home {
+        /// Its name.
+        region: String,
+        /// What was given.
+        home: usize,
+        /// Number of cells, above 0.
+        cells: usize,
+    },
+}
+
+impl Instance {
+    /// Whether everything is in its range and every list as long as it should be. Errors:
+    /// [`InstanceError`], the first in order of applications, regions, delays, cells.
+    pub fn check(&self) -> Result<(), InstanceError> {
+        self.check_sizes()?;
+        for app in &self.apps {
+            app.check()?;
+        }
+        for region in &self.regions {
+            region.check(self)?;
+        }
+        let width = self.cells.len().max(1);
+        let is_delay = |delay_ms: f64| delay_ms >= 0.0;
+        if let Some(at) = self.delay_ms.iter().position(|&ms| !is_delay(ms)) {
+            let region = &self.regions[at / width].name;
+            let whose = format!("region {region:?}");
+            let what = format!("delay to cell {}", at % width);
+            return number(whose, what, self.delay_ms[at], f64::INFINITY);
+        }
+        for cell in &self.cells {
+            let whose = format!("cell {:?}", cell.name);
+            number(whose, "reserve".to_owned(), cell.reserve, value_max())?;
+        }
+        Ok(())
+    }
+
+    fn check_sizes(&self) -> Result<(), InstanceError> {
+        let (apps, regions, cells) = (self.apps.len(), self.regions.len(), self.cells.len());
+        let counts = [
+            ("apps", apps, ROWS_MAX),
+            ("regions", regions, ROWS_MAX),
+            ("cells", cells, ROWS_MAX),
+            ("pairs of app and region", apps * regions, PAIRS_MAX),
+            ("pairs of region and cell", regions * cells, PAIRS_MAX),
+        ];
+        if let Some(&(what, count, most)) = counts.iter().find(|(_, count, most)| count > most) {
+            return Err(InstanceError::TooMany { what, count, most });
+        }
+        if self.delay_ms.len() != regions * cells {
+            return Err(InstanceError::Length {
+                whose: "delay_ms".to_owned(),
+                what: "values",
+                count: self.delay_ms.len(),
+                right: regions * cells,
+                of: "pairs of region and cell",
+            });
+        }
+        Ok(())
+    }
+
+    /// What a slot costs an application beside its price, if it is `delay_ms` from its region;
+    /// `None` if it cannot serve it.
+    pub fn delay_cost(&self, app: usize, region: usize, cell: usize) -> Option<Micro> {
+        let delay_ms = self.delay_ms[region * self.cells.len() + cell];
+        delay_ms
+            .is_finite()
+            .then(|| micro(self.apps[app].delay_cost * delay_ms))
+    }
+
+    /// The least reservation price of all cells; 0 without any.
+    pub fn reserve_min(&self) -> Micro {
+        let reserves = self.cells.iter().map(|cell| micro(cell.reserve));
+        reserves.min().unwrap_or(0)
+    }
+
+    /// The part of each region in an application's floor and ceiling. Panics out of range.
+    pub fn parts(&self, app: usize) -> Vec<Part> {
+        let demand: Vec<f64> = self.regions.iter().map(|of| of.demand[app]).collect();
+        self.apps[app].terms.parts(&demand)
+    }
+
+    /// The marginal table of an application in a region.
+    ///
+    /// `part`: of [`parts`](Self::parts); `least`: [`reserve_min`](Self::reserve_min). Panics
+    /// out of range.
+    pub fn table(&self, app: usize, region: usize, part: Part, least: Micro) -> Table {
+        let (of, demand) = (&self.apps[app], self.regions[region].demand[app]);
+        Table::new(&of.worth, &of.terms, part, demand, least)
+    }
+}
+
+impl App {
+    fn check(&self) -> Result<(), InstanceError> {
+        self.worth
+            .curve
+            .check()
+            .map_err(|curve| InstanceError::Curve {
+                app: self.name.clone(),
+                curve,
+            })?;
+        let whose = || format!("app {:?}", self.name);
+        let steepest = self.worth.curve.gain(f64::INFINITY);
+        number(
+            whose(),
+            "its greatest value".to_owned(),
+            steepest,
+            value_max(),
+        )?;
+        number(
+            whose(),
+            "delay_cost".to_owned(),
+            self.delay_cost,
+            value_max(),
+        )?;
+        number(whose(), "move_cost".to_owned(), self.move_cost, value_max())?;
+        let tier = f64::from(self.terms.tier);
+        number(whose(), "tier".to_owned(), tier, f64::from(TIER_MAX))
+    }
+}
+
+impl Region {
+    fn check(&self, instance: &Instance) -> Result<(), InstanceError> {
+        let whose = format!("region {:?}", self.name);
+        let (apps, cells) = (instance.apps.len(), instance.cells.len());
+        if self.demand.len() != apps {
+            return Err(InstanceError::Length {
+                whose,
+                what: "demands",
+                count: self.demand.len(),
+                right: apps,
+                of: "apps",
+            });
+        }
+        if cells > 0 && self.home >= cells {
+            return Err(InstanceError::Home {
+                region: self.name.clone(),
+                home: self.home,
+                cells,
+            });
+        }
+        for (app, &demand) in instance.apps.iter().zip(&self.demand) {
+            let what = format!("demand for {:?}", app.name);
+            number(whose.clone(), what, demand, DEMAND_MAX)?;
+        }
+        Ok(())
+    }
+}
+
+fn value_max() -> f64 {
+    value(i128::from(SLOT_MAX))
+}
+
+/// Refuses what is not from 0 to `most`.
+fn number(whose: String, what: String, value: f64, most: f64) -> Result<(), InstanceError> {
+    if (0.0..=most).contains(&value) {
+        return Ok(());
+    }
+    let range = if most.is_finite() {
+        format!("0 to {}", short(most))
+    } else {
+        "0 or more".to_owned()
+    };
+    Err(InstanceError::Number {
+        whose,
+        what,
+        value,
+        range,
+    })
+}
+
+/// Without a row of zeros.
+fn short(value: f64) -> String {
+    if value.abs() < 1e15 {
+        value.to_string()
+    } else {
+        format!("{value:e}")
+    }
+}

@@ -1,0 +1,29 @@
+//! The optimum beside that of a linear program.
+
+mod market;
+
+use market::{
+    instance::{change, instance},
+    program::optimum,
+};
+use opus_model::money::value;
+use opus_optimum::allocate::Market;
+use rand::SeedableRng;
+use rand_xoshiro::Xoshiro256PlusPlus as Rng;
+
+#[test]
+fn at_first_and_after_each_change_the_utility_is_that_of_the_linear_program() {
+    for size in [(3, 4, 1.0), (12, 5, 1.0), (30, 8, 0.5)] {
+        let mut market = Market::new(instance(size)).expect("the instance is right");
+        let mut rng = Rng::seed_from_u64(1);
+        for step in 0..3 {
+            market.solve();
+            let (ours, best) = (value(market.utility()), optimum(&market, usize::MAX));
+            assert!(
+                (ours / best - 1.0).abs() < 1e-6,
+                "{size:?}, {step}: {ours}, {best}"
+            );
+            change(&mut market, &mut rng);
+        }
+    }
+}

@@ -1,0 +1,555 @@
+//! Many agents and the network between them, in virtual time: one machine a cell.
+//!
+//! Messages take as long as [`Weather`] says, may be lost, doubled, or overtake each other; prices
+//! are heard late. All that was traded comes out as a log that [`super::replay`] can check.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use opus_core::{Deadline, Input, Machine, NodeId, Output, OverlayId, Rng, Seed, Time};
+use opus_market::{
+    Cell, Money, Pair, Region,
+    exchange::{
+        Certificate, Command, Config, Event, Lead, Market, Message, Moved, Standing,
+        wire::{Price, RATES, Trade},
+    },
+};
+use rand::RngExt;
+
+use super::replay::{Deed, Scene};
+
+/// What becomes of messages and prices on their way.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Weather {
+    /// One seed replays the run.
+    pub seed: u64,
+    /// Rounds by which prices are late, beside the one in which they are told.
+    pub staleness: u32,
+    /// Share of transmissions that are lost, of prices and of messages alike.
+    pub loss: f64,
+    /// Share of messages that arrive twice.
+    pub copies: f64,
+    /// How long a message takes at least.
+    pub delay: Duration,
+    /// How much longer it may take, by chance: so messages overtake each other.
+    pub jitter: Duration,
+}
+
+impl Default for Weather {
+    fn default() -> Self {
+        Self {
+            seed: 0,
+            staleness: 0,
+            loss: 0.0,
+            copies: 0.0,
+            delay: Duration::from_millis(20),
+            jitter: Duration::ZERO,
+        }
+    }
+}
+
+/// How many messages there were.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    /// Prices told, each to all agents.
+    pub prices: u64,
+    /// Messages between two agents, lost and doubled ones included.
+    pub trades: u64,
+    /// Those that were lost.
+    pub lost: u64,
+    /// How often a cell was taken for dead.
+    pub silent: u64,
+    /// How often an agent learned that a pair holds another number of slots.
+    pub mended: u64,
+    /// By kind, in the order of [`opus_market::exchange::wire::Body`].
+    pub kinds: [u64; 11],
+}
+
+/// What reaches an agent.
+#[derive(Clone, Debug)]
+enum Arrival {
+    Message {
+        from: NodeId,
+        to: NodeId,
+        message: Message,
+    },
+    Price(Price),
+}
+
+/// One machine a cell, and what is under way between them.
+#[derive(Debug)]
+pub struct Network {
+    weather: Weather,
+    config: Config,
+    rng: Rng,
+    now: Time,
+    sequence: u64,
+    arrivals: BTreeMap<(Time, u64), (usize, Arrival)>,
+    agents: Vec<Option<Market>>,
+    /// Who speaks for each cell, and how many did before.
+    nodes: Vec<NodeId>,
+    /// Leases of cells without an agent.
+    leases: BTreeMap<usize, Vec<(Pair, u32)>>,
+    /// Which side each cell is on; sides do not hear each other.
+    sides: Vec<u8>,
+    /// When each agent wants to be called.
+    due: Vec<Option<Time>>,
+    wake: BTreeSet<(Time, usize)>,
+    pairs: Vec<Pair>,
+    /// Index of each pair.
+    index: BTreeMap<Pair, usize>,
+    /// Trades that stand, in the order in which they were decided: when, how good.
+    stands: Vec<(Time, Trade, Money)>,
+    moves: BTreeMap<Trade, Vec<Moved>>,
+    counts: Counts,
+    certificates: BTreeMap<u64, Vec<Certificate>>,
+}
+
+impl Network {
+    /// The agents of `scene`, each with its book and its pairs; all have heard `prices`, one a
+    /// cell.
+    pub fn new(scene: &Scene, prices: &[Money], config: &Config, weather: Weather) -> Self {
+        let seed = Seed::new(weather.seed);
+        let count = scene.cells.len();
+        let agent = |index: usize| {
+            let rng = seed.derive("agent", index as u64).rng();
+            Market::new(node(index), config.clone(), rng)
+        };
+        let pair = |demand: &super::replay::Demand| Pair {
+            region: Region {
+                cell: cell(demand.home),
+                part: demand.region,
+            },
+            app: OverlayId(demand.app.into()),
+        };
+        let pairs: Vec<_> = scene.pairs.iter().map(pair).collect();
+        let mut network = Self {
+            weather,
+            config: config.clone(),
+            rng: seed.derive("network", 0).rng(),
+            now: Time::ZERO,
+            sequence: 0,
+            arrivals: BTreeMap::new(),
+            agents: (0..count).map(|index| Some(agent(index))).collect(),
+            nodes: (0..count).map(node).collect(),
+            leases: BTreeMap::new(),
+            sides: vec![0; count],
+            due: vec![None; count],
+            wake: BTreeSet::new(),
+            index: pairs
+                .iter()
+                .enumerate()
+                .map(|(at, &pair)| (pair, at))
+                .collect(),
+            pairs,
+            stands: Vec::new(),
+            moves: BTreeMap::new(),
+            counts: Counts::default(),
+            certificates: BTreeMap::new(),
+        };
+        network.connect();
+        network.tell(scene, prices);
+        network.lead(scene);
+        network.value(scene);
+        network
+    }
+
+    fn connect(&mut self) {
+        let count = self.agents.len();
+        for at in 0..count {
+            for other in (0..count).filter(|&other| other != at) {
+                self.input(at, Input::Connected(node(other)));
+            }
+        }
+    }
+
+    fn lead(&mut self, scene: &Scene) {
+        let count = scene.cells.len();
+        let mut books = vec![Vec::new(); count];
+        let mut held = vec![Vec::new(); count];
+        for &(pair, at, slots) in &scene.held {
+            books[at].push((self.pairs[pair], slots));
+            held[scene.pairs[pair].home].push((self.pairs[pair], cell(at), slots));
+        }
+        for (at, (book, held)) in books.into_iter().zip(held).enumerate() {
+            let lead = Lead {
+                cell: cell(at),
+                clock_ms: 0,
+                book,
+                held: Some(held),
+            };
+            self.command(at, Command::Lead(lead));
+        }
+    }
+
+    /// Tells each agent what its cell offers, and what slots are worth to its pairs.
+    pub fn value(&mut self, scene: &Scene) {
+        for (at, &(slots, reserve)) in scene.cells.iter().enumerate() {
+            self.command(at, Command::Slots { slots, reserve });
+        }
+        for pair in 0..scene.pairs.len() {
+            self.table(scene, pair);
+        }
+    }
+
+    fn table(&mut self, scene: &Scene, at: usize) {
+        let demand = &scene.pairs[at];
+        let alive = demand.costs.iter();
+        let alive = alive.filter(|&&(cell, _)| scene.cells[cell].0 > 0);
+        let table = Command::Table {
+            id: at as u64,
+            pair: self.pairs[at],
+            marginals: Arc::clone(&demand.marginals),
+            floor: demand.floor,
+            raise: demand.raise,
+            costs: alive.map(|&(at, cost)| (cell(at), cost)).collect(),
+        };
+        self.command(demand.home, table);
+        let terms = Command::Terms {
+            id: at as u64,
+            pair: self.pairs[at],
+            toll: demand.toll,
+        };
+        self.command(demand.home, terms);
+    }
+
+    fn tell(&mut self, scene: &Scene, prices: &[Money]) {
+        let mut held = vec![0; scene.cells.len()];
+        for &(_, cell, slots) in &scene.held {
+            held[cell] += slots;
+        }
+        for (at, &(slots, reserve)) in scene.cells.iter().enumerate() {
+            let ask = if slots == 0 {
+                Money::NEVER
+            } else {
+                prices[at].max(reserve)
+            };
+            let price = Price {
+                cell: cell(at),
+                agent: node(at),
+                epoch: 0,
+                fixed: [ask; RATES],
+                quote: opus_market::exchange::wire::Quote {
+                    version: 0,
+                    reserve,
+                    asks: opus_market::exchange::wire::Prices(
+                        [ask; opus_market::exchange::wire::PRICES],
+                    ),
+                    free: opus_market::exchange::wire::Slots(slots.saturating_sub(held[at])),
+                    leaves: None,
+                    liked: opus_market::exchange::wire::Savings::default(),
+                },
+            };
+            for other in 0..self.agents.len() {
+                self.command(other, Command::Heard(price));
+            }
+        }
+    }
+
+    /// The present moment.
+    pub const fn now(&self) -> Time {
+        self.now
+    }
+
+    /// Messages so far.
+    pub const fn counts(&self) -> Counts {
+        self.counts
+    }
+
+    /// The agent of a cell dies. Its nodes live, and keep their leases.
+    pub fn crash(&mut self, at: usize) {
+        if let Some(agent) = self.agents[at].take() {
+            self.leases.insert(at, agent.book().collect());
+        }
+        self.wake.retain(|&(_, of)| of != at);
+        self.due[at] = None;
+    }
+
+    /// Another node takes the post of a dead agent. It knows the leases of its cell, and what slots
+    /// are worth to its pairs; not what these hold elsewhere.
+    pub fn succeed(&mut self, at: usize, scene: &Scene) {
+        let Some(book) = self.leases.remove(&at) else {
+            return;
+        };
+        let count = self.agents.len();
+        let before = self.nodes[at].index() as usize / count;
+        let next = at + count * (before + 1);
+        self.nodes[at] = node(next);
+        let rng = Seed::new(self.weather.seed).derive("agent", next as u64);
+        self.agents[at] = Some(Market::new(node(next), self.config.clone(), rng.rng()));
+        for other in (0..count).filter(|&other| other != at) {
+            self.input(at, Input::Connected(self.nodes[other]));
+            self.input(other, Input::Connected(node(next)));
+        }
+        let lead = Lead {
+            cell: cell(at),
+            clock_ms: u64::try_from((self.now - Time::ZERO).as_millis()).unwrap_or(0),
+            book,
+            held: None,
+        };
+        self.command(at, Command::Lead(lead));
+        let (slots, reserve) = scene.cells[at];
+        self.command(at, Command::Slots { slots, reserve });
+        for pair in (0..scene.pairs.len()).filter(|&pair| scene.pairs[pair].home == at) {
+            self.table(scene, pair);
+        }
+    }
+
+    /// Cells on different sides do not hear each other from here on.
+    pub fn part(&mut self, sides: Vec<u8>) {
+        self.sides = sides;
+    }
+
+    /// Lets all trades come to their end, and begins no others.
+    pub fn finish(&mut self) {
+        for at in 0..self.agents.len() {
+            self.command(at, Command::Pause(true));
+        }
+        self.run(4);
+    }
+
+    /// Runs so many rounds.
+    pub fn run(&mut self, rounds: u32) {
+        self.run_until(self.now + self.config.round * rounds);
+    }
+
+    /// Runs everything before `end`.
+    pub fn run_until(&mut self, end: Time) {
+        loop {
+            let arrival = self.arrivals.first_key_value().map(|(&(at, _), _)| at);
+            let timer = self.wake.first().map(|&(at, _)| at);
+            let next = arrival.into_iter().chain(timer).min();
+            let Some(next) = next.filter(|&next| next < end) else {
+                self.now = end;
+                return;
+            };
+            self.now = next;
+            if arrival == Some(next) {
+                self.arrive();
+            } else if let Some(&(_, at)) = self.wake.first() {
+                if let Some(agent) = &mut self.agents[at] {
+                    agent.handle_timeout(next);
+                }
+                self.drain(at);
+            }
+        }
+    }
+
+    fn arrive(&mut self) {
+        let Some((_, (at, arrival))) = self.arrivals.pop_first() else {
+            return;
+        };
+        match arrival {
+            Arrival::Message { from, to, message } => {
+                if self.nodes[at] == to {
+                    self.input(at, Input::Received { from, message });
+                }
+            }
+            Arrival::Price(price) => self.command(at, Command::Heard(price)),
+        }
+    }
+
+    /// Gives a command to the agent of a cell.
+    pub fn command(&mut self, at: usize, command: Command) {
+        self.input(at, Input::Command(command));
+    }
+
+    fn input(&mut self, at: usize, input: Input<Command, Message>) {
+        if let Some(agent) = &mut self.agents[at] {
+            agent.handle(self.now, input);
+            self.drain(at);
+        }
+    }
+
+    fn drain(&mut self, at: usize) {
+        while let Some(output) = self.agents[at].as_mut().and_then(Machine::poll_output) {
+            match output {
+                Output::Send { to, message, .. } => self.send(at, to, &message),
+                Output::Event(event) => self.on_event(at, &event),
+                Output::Dial(_) | Output::Release(_) | Output::Penalise(..) => {}
+            }
+        }
+        let due = self.agents[at].as_ref().and_then(Machine::poll_timeout);
+        let due = due.map(|Deadline { at, .. }| at);
+        if due != self.due[at] {
+            if let Some(old) = self.due[at] {
+                self.wake.remove(&(old, at));
+            }
+            self.due[at] = due;
+            self.wake.extend(due.map(|due| (due, at)));
+        }
+    }
+
+    fn send(&mut self, at: usize, to: NodeId, message: &Message) {
+        let count = self.agents.len();
+        let at_other = to.index() as usize % count;
+        if self.nodes[at_other] != to || self.sides[at] != self.sides[at_other] {
+            return;
+        }
+        self.counts.trades += 1;
+        self.counts.kinds[message.body.kind() as usize] += 1;
+        let copies = 1 + usize::from(self.rng.random_bool(self.weather.copies));
+        for copy in 0..copies {
+            self.counts.trades += u64::from(copy > 0);
+            if self.rng.random_bool(self.weather.loss) {
+                self.counts.lost += 1;
+                continue;
+            }
+            let jitter = u64::try_from(self.weather.jitter.as_micros()).unwrap_or(0);
+            let jitter = Duration::from_micros(self.rng.random_range(0..=jitter));
+            let (from, message) = (self.nodes[at], message.clone());
+            let arrival = Arrival::Message { from, to, message };
+            self.schedule(self.weather.delay + jitter, at_other, arrival);
+        }
+    }
+
+    fn schedule(&mut self, delay: Duration, to: usize, arrival: Arrival) {
+        self.sequence += 1;
+        let key = (self.now + delay, self.sequence);
+        self.arrivals.insert(key, (to, arrival));
+    }
+
+    fn on_event(&mut self, at: usize, event: &Event) {
+        match *event {
+            Event::Priced(price) => {
+                self.counts.prices += 1;
+                let late = self.config.round * self.weather.staleness + self.weather.delay;
+                for other in (0..self.agents.len()).filter(|&other| other != at) {
+                    if self.sides[at] == self.sides[other]
+                        && !self.rng.random_bool(self.weather.loss)
+                    {
+                        self.schedule(late, other, Arrival::Price(price));
+                    }
+                }
+            }
+            Event::Traded { trade, gain } => self.stands.push((self.now, trade, gain)),
+            Event::Moved(moved) => self.moves.entry(moved.trade).or_default().push(moved),
+            Event::Certified(certificate) => {
+                let of = self.certificates.entry(certificate.epoch).or_default();
+                of.push(certificate);
+            }
+            Event::Mended { .. } => self.counts.mended += 1,
+            Event::Silent(_) => self.counts.silent += 1,
+            Event::Refused { .. } | Event::Unserved { .. } => {}
+        }
+    }
+
+    /// All trades that were decided before `end`, in the order of the decisions. Those of the last
+    /// moments before are complete only some rounds later.
+    pub fn deeds(&self, end: Time) -> Vec<Deed> {
+        let round = self.config.round.as_micros();
+        let decided = self.stands.iter().filter(|(at, ..)| *at < end);
+        let deed = |&(at, trade, verified): &(Time, Trade, Money)| {
+            let moves = self.moves.get(&trade).into_iter().flatten();
+            let moves = moves.map(|moved| {
+                let place = |cell: Option<Cell>| cell.map(index);
+                let pair = self.index[&moved.pair];
+                (pair, place(moved.from), place(moved.to), moved.slots)
+            });
+            Deed {
+                round: u32::try_from(u128::from(at.as_micros()) / round).unwrap_or(0) + 1,
+                verified,
+                gain: 0,
+                moves: moves.collect(),
+            }
+        };
+        decided.map(deed).collect()
+    }
+
+    /// How many trades were carried out in part: somebody gave slots up or moved, and the buyer,
+    /// whose agent lives, never got any, because another agent died. Who died itself left what it
+    /// had decided to the cells.
+    pub fn torn(&self) -> usize {
+        let lives = |trade: &Trade| {
+            let at = index(trade.cell);
+            self.agents[at].is_some() && self.nodes[at] == node(at)
+        };
+        let is_torn = |trade: &Trade| {
+            let moves = self.moves.get(trade);
+            moves.is_some_and(|moves| moves.iter().all(|moved| moved.pair.home() != trade.cell))
+        };
+        let stands = self.stands.iter().map(|(_, trade, _)| trade);
+        stands
+            .filter(|trade| lives(trade) && is_torn(trade))
+            .count()
+    }
+
+    /// The certificates that all agents contributed to: epoch, utility, upper bound, price by cell.
+    pub fn certificates(&self) -> Vec<(u64, i128, i128, Vec<Money>)> {
+        let full = self.certificates.iter();
+        let full = full.filter(|(_, parts)| parts.len() == self.agents.len());
+        let sum = |(&epoch, parts): (&u64, &Vec<Certificate>)| {
+            let utility = parts.iter().map(|part| part.utility).sum();
+            let bound = |at: usize| parts.iter().map(|part| part.bounds[at]).sum::<i128>();
+            let least = (0..RATES).min_by_key(|&at| bound(at)).unwrap_or(0);
+            let prices = parts.iter().map(|part| part.prices[least]).collect();
+            (epoch, utility, bound(least), prices)
+        };
+        full.map(sum).collect()
+    }
+
+    /// What the agents believe: pair, cell, slots; rising.
+    pub fn held(&self) -> Vec<(usize, usize, u32)> {
+        let agents = self.agents.iter().flatten();
+        let held = agents.flat_map(Market::held);
+        let mut held: Vec<_> = held
+            .map(|(pair, cell, slots)| (self.index[&pair], index(cell), slots))
+            .collect();
+        held.sort_unstable();
+        held
+    }
+
+    /// Where slots may arrive by trades that are under way: pair, cell.
+    pub fn coming(&self) -> BTreeSet<(usize, usize)> {
+        let agents = self.agents.iter().flatten();
+        let coming = agents.flat_map(Market::coming);
+        coming
+            .map(|(pair, cell)| (self.index[&pair], index(cell)))
+            .collect()
+    }
+
+    /// What the books of the cells say: pair, cell, slots; rising.
+    pub fn books(&self) -> Vec<(usize, usize, u32)> {
+        let agents = self.agents.iter().enumerate();
+        let mut held: Vec<_> = agents
+            .filter_map(|(at, agent)| Some((at, agent.as_ref()?)))
+            .flat_map(|(at, agent)| agent.book().map(move |(pair, slots)| (pair, at, slots)))
+            .map(|(pair, at, slots)| (self.index[&pair], at, slots))
+            .collect();
+        held.sort_unstable();
+        held
+    }
+
+    /// Why a pair of `scene` has what it has, as its agent knows it. `None`: nobody speaks for it.
+    pub fn explain(&self, scene: &Scene, pair: usize) -> Option<Standing> {
+        let agent = self.agents[scene.pairs[pair].home].as_ref()?;
+        agent.explain(self.pairs[pair])
+    }
+
+    /// What each cell asks for a slot, at its agent.
+    pub fn asks(&mut self) -> Vec<Money> {
+        let agents = self.agents.iter_mut();
+        agents
+            .map(|agent| {
+                agent
+                    .as_mut()
+                    .map_or(Money::NEVER, |agent| agent.quote().asks.last())
+            })
+            .collect()
+    }
+}
+
+fn node(index: usize) -> NodeId {
+    NodeId::from_index(u32::try_from(index).unwrap_or(u32::MAX))
+}
+
+fn index(cell: Cell) -> usize {
+    usize::try_from(cell.0).unwrap_or(usize::MAX)
+}
+
+const fn cell(index: usize) -> Cell {
+    Cell(index as u64)
+}

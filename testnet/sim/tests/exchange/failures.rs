@@ -1,0 +1,220 @@
+//! Agents die in the middle of trades, and networks part: no slot is sold twice, and the market
+//! finds back.
+
+use std::time::Duration;
+
+use crate::common::{best, difference, scene, worth};
+use opus_core::OverlayId;
+use opus_market::{
+    Cell, Pair, Region,
+    exchange::{Command, Config, Lead},
+};
+use opus_sim::market::{
+    exchange::{Network, Weather},
+    replay::Scene,
+};
+
+fn network(scene: &Scene, seed: u64) -> Network {
+    let prices: Vec<_> = scene.cells.iter().map(|&(_, reserve)| reserve).collect();
+    let weather = Weather {
+        seed,
+        loss: 0.02,
+        ..Weather::default()
+    };
+    Network::new(scene, &prices, &Config::default(), weather)
+}
+
+/// Runs, and looks ten times a second whether a cell has more tenants than slots.
+fn run(network: &mut Network, scene: &Scene, rounds: u32) {
+    for _ in 0..rounds * 10 {
+        network.run_until(network.now() + Duration::from_millis(100));
+        let mut used = vec![0; scene.cells.len()];
+        for (_, cell, slots) in network.books() {
+            used[cell] += slots;
+        }
+        let over = used
+            .iter()
+            .zip(&scene.cells)
+            .position(|(used, (slots, _))| used > slots);
+        assert_eq!(over, None, "oversold at {:?}", network.now());
+    }
+}
+
+/// In the end both sides know the same, and it is nearly the best there is.
+fn agrees(network: &mut Network, scene: &Scene) {
+    network.finish();
+    let differ = difference(&network.held(), &network.books());
+    assert_eq!(differ, [Vec::new(), Vec::new()], "regions and cells agree");
+    let (held, top) = (worth(scene, &network.held()), best(scene, &network.held()));
+    assert!(held * 1_000 >= top * 998, "{held} of {top}");
+}
+
+#[test]
+fn a_dead_agent_in_the_middle_of_trades_loses_no_lease_and_sells_no_slot_twice() {
+    for seed in 0..8 {
+        let scene = scene(seed, 10, 4);
+        let mut network = network(&scene, seed);
+        // Trades are under way: the first round began at 0 to 300 ms.
+        let now = network.now();
+        network.run_until(now + Duration::from_millis(350 + 25 * seed));
+        let dead = [1, 5];
+        for at in dead {
+            network.crash(at);
+        }
+        run(&mut network, &scene, 3);
+        for at in dead {
+            network.succeed(at, &scene);
+        }
+        // While anybody is in doubt, cells and regions compare their counts each round.
+        run(&mut network, &scene, 10);
+        network.finish();
+        let differ = difference(&network.held(), &network.books());
+        assert_eq!(differ, [Vec::new(), Vec::new()], "an epoch is enough");
+        for at in 0..scene.cells.len() {
+            network.command(at, Command::Pause(false));
+        }
+        run(&mut network, &scene, 10);
+        agrees(&mut network, &scene);
+    }
+}
+
+#[test]
+fn both_sides_of_a_partition_trade_on_and_are_one_market_once_it_heals() {
+    let scene = scene(3, 10, 4);
+    let mut network = network(&scene, 3);
+    run(&mut network, &scene, 8);
+    let before = worth(&scene, &network.held());
+    network.part((0..10).map(|at| u8::from(at % 5 < 2)).collect());
+    run(&mut network, &scene, 50);
+    assert!(network.counts().silent > 0, "the other side is missed");
+    network.part(vec![0; 10]);
+    run(&mut network, &scene, 40);
+    agrees(&mut network, &scene);
+    assert!(worth(&scene, &network.held()) * 100 >= before * 99);
+}
+
+#[test]
+fn a_network_may_part_at_any_moment_of_a_trade() {
+    for seed in 0..30 {
+        let scene = scene(seed, 10, 4);
+        let mut network = network(&scene, seed);
+        run(&mut network, &scene, 2);
+        let now = network.now();
+        network.run_until(now + Duration::from_millis(37 * seed));
+        network.part((0..10).map(|at| u8::from(at % 3 == 0)).collect());
+        run(&mut network, &scene, 8);
+        network.part(vec![0; 10]);
+        run(&mut network, &scene, 24);
+        network.finish();
+        let differ = difference(&network.held(), &network.books());
+        assert_eq!(differ, [Vec::new(), Vec::new()], "seed {seed}");
+    }
+}
+
+#[test]
+fn who_never_comes_back_keeps_no_slot_and_no_promise() {
+    for seed in 0..30 {
+        let scene = scene(seed, 10, 4);
+        let mut network = network(&scene, seed);
+        let now = network.now();
+        network.run_until(now + Duration::from_millis(340 + 10 * seed));
+        let dead = [1, 5];
+        for at in dead {
+            network.crash(at);
+        }
+        // Their leases last for 30 rounds, and cells look for such once an epoch.
+        run(&mut network, &scene, 50);
+        let lives = |at: usize| !dead.contains(&at);
+        let kept = network.books().into_iter();
+        let kept: Vec<_> = kept
+            .filter(|&(pair, cell, _)| lives(cell) && !lives(scene.pairs[pair].home))
+            .collect();
+        assert_eq!(kept, [], "seed {seed}");
+    }
+}
+
+/// As agents have it: cells are named by their places.
+fn pair_of(scene: &Scene, pair: usize) -> Pair {
+    let demand = &scene.pairs[pair];
+    Pair {
+        region: Region {
+            cell: Cell(demand.home as u64),
+            part: demand.region,
+        },
+        app: OverlayId(demand.app.into()),
+    }
+}
+
+#[test]
+fn an_order_for_slots_that_are_not_there_is_given_up_soon() {
+    const GIVE: usize = 3;
+    let mut scene = scene(2, 6, 3);
+    let prices: Vec<_> = scene.cells.iter().map(|&(_, reserve)| reserve).collect();
+    // Nobody uses it, so that its agent gives back what it takes for its own.
+    scene.pairs[0].marginals = [].into();
+    // Whoever waits for an answer until a cell counts as silent waits long.
+    let patient = Config {
+        silent_rounds: 30,
+        ..Config::default()
+    };
+    let mut network = Network::new(&scene, &prices, &patient, Weather::default());
+    run(&mut network, &scene, 20);
+    let home = scene.pairs[0].home;
+    network.command(
+        home,
+        Command::Inherited {
+            pair: pair_of(&scene, 0),
+            cell: Cell((home as u64 + 1) % 6),
+            slots: 3,
+        },
+    );
+    let before = network.counts().kinds[GIVE];
+    run(&mut network, &scene, 15);
+    let gives = network.counts().kinds[GIVE] - before;
+    // Ten a second, for two rounds, and once more should the cell count later.
+    assert!((1..60).contains(&gives), "{gives}");
+    agrees(&mut network, &scene);
+}
+
+#[test]
+fn a_region_hears_at_once_of_slots_that_are_gone_with_their_node() {
+    let scene = scene(2, 10, 4);
+    let mut network = network(&scene, 2);
+    run(&mut network, &scene, 20);
+    network.finish();
+    let rows = network.books().into_iter();
+    let away = rows.filter(|&(pair, cell, _)| scene.pairs[pair].home != cell);
+    let away: Vec<_> = away.collect();
+    assert!(!away.is_empty(), "nobody has slots elsewhere");
+    for &(at, cell, slots) in &away {
+        let pair = pair_of(&scene, at);
+        network.command(cell, Command::Lost { pair, slots });
+    }
+    // What is lost comes again after 100 ms.
+    run(&mut network, &scene, 1);
+    let differ = difference(&network.held(), &network.books());
+    assert_eq!(differ, [Vec::new(), Vec::new()]);
+}
+
+#[test]
+fn a_cell_whose_agent_speaks_for_another_one_now_is_no_more() {
+    let scene = scene(4, 10, 4);
+    let mut network = network(&scene, 4);
+    run(&mut network, &scene, 20);
+    let away = |network: &Network| {
+        let rows = network.held().into_iter();
+        let rows = rows.filter(|&(pair, cell, _)| scene.pairs[pair].home != cell);
+        rows.map(|(_, cell, _)| cell).collect::<Vec<_>>()
+    };
+    let renamed = *away(&network).first().expect("some have slots elsewhere");
+    let lead = Lead {
+        cell: Cell(100),
+        clock_ms: 20_000,
+        book: Vec::new(),
+        held: Some(Vec::new()),
+    };
+    network.command(renamed, Command::Lead(lead));
+    run(&mut network, &scene, 20);
+    let counted = away(&network).contains(&renamed);
+    assert!(!counted, "others count slots that are not there");
+}

@@ -1,0 +1,359 @@
+//! Peers that say anything at any time: the machine stays within its limits and its contract.
+
+use std::{sync::Arc, time::Duration};
+
+use opus_core::{
+    Input, Machine, NodeId, Output, OverlayId, Rng, Seed, Time,
+    codec::{decode_wire, encode},
+    pack::{self, Few},
+    testing::{contract, test_seed},
+};
+use opus_market::{
+    Cell, Money, Pair, Region,
+    exchange::{
+        Command, Config, Event, Lead, Market, Message,
+        wire::{
+            Bid, Body, Commit, Exit, Exits, Give, Gone, Origin, PRICES, Prepare, Price, Prices,
+            Quote, RATES, Renew, SAVINGS_MAX, Savings, Slots, Trade, Vote, Why,
+        },
+    },
+};
+use rand::RngExt;
+
+type Heard = (Time, Input<Command, Message>);
+
+const CELLS: u64 = 4;
+const SLOTS: u32 = 12;
+
+fn node(cell: u64) -> NodeId {
+    NodeId::from_index(u32::try_from(cell).expect("few cells"))
+}
+
+fn pair(rng: &mut Rng) -> Pair {
+    let cell = Cell(rng.random_range(0..CELLS));
+    Pair {
+        region: Region { cell, part: 0 },
+        app: OverlayId(rng.random_range(0..3)),
+    }
+}
+
+fn money(rng: &mut Rng) -> Money {
+    let odd = [i64::MIN, i64::MAX, 0, -1, Money::MOST.0, Money::NEVER.0];
+    match rng.random_range(0..20) {
+        at @ 0..6 => Money(odd[at]).clamped(),
+        _ => Money(rng.random_range(-1_000..2_000_000)),
+    }
+}
+
+fn slots(rng: &mut Rng) -> Slots {
+    let odd = rng.random_bool(0.1);
+    Slots(if odd { 1 << 24 } else { rng.random_range(0..6) })
+}
+
+/// Whatever may come: cells twice, in any order, and as many as there may be.
+fn savings(rng: &mut Rng) -> Savings {
+    let count = rng.random_range(0..=SAVINGS_MAX);
+    let cells =
+        (0..count).flat_map(|_| [rng.random_range(1..=u8::MAX), rng.random(), rng.random()]);
+    let bytes: Vec<u8> = cells.chain([0]).collect();
+    pack::from_bytes(&bytes).expect("it ends")
+}
+
+fn prices(rng: &mut Rng) -> Prices {
+    Prices(std::array::from_fn::<_, PRICES, _>(|_| money(rng)))
+}
+
+fn bid(rng: &mut Rng) -> Bid {
+    let mut values: Vec<_> = (0..rng.random_range(0..16)).map(|_| money(rng)).collect();
+    values.sort_unstable_by(|one, other| other.cmp(one));
+    Bid {
+        trade: Trade {
+            cell: Cell(rng.random_range(0..CELLS)),
+            serial: rng.random(),
+        },
+        pair: pair(rng),
+        values: Few(values),
+        stop: money(rng),
+        hops: rng.random_range(0..2),
+        path: Few((0..rng.random_range(0..4)).map(|_| pair(rng)).collect()),
+        origin: rng.random_bool(0.3).then(|| Origin {
+            cell: Cell(rng.random_range(0..CELLS)),
+            reserve: money(rng),
+        }),
+    }
+}
+
+fn vote(rng: &mut Rng) -> Vote {
+    let mut costs: Vec<_> = (0..rng.random_range(0..16)).map(|_| money(rng)).collect();
+    costs.sort_unstable();
+    Vote {
+        costs: Few(costs),
+        why: [Why::Short, Why::Busy, Why::Gone, Why::Epoch][rng.random_range(0..4)],
+        quote: rng.random_bool(0.5).then(|| Quote {
+            version: rng.random_range(0..1 << 34),
+            reserve: money(rng),
+            asks: prices(rng),
+            free: Slots(rng.random_range(0..9)),
+            leaves: rng.random_bool(0.5).then(|| pair(rng)),
+            liked: savings(rng),
+        }),
+        exits: rng.random_bool(0.5).then(|| prices(rng)),
+    }
+}
+
+fn body(rng: &mut Rng) -> Body {
+    let to = rng.random_bool(0.5).then(|| pair(rng));
+    let counts = |rng: &mut Rng| (pair(rng), rng.random_bool(0.8).then(|| slots(rng)));
+    match rng.random_range(0..13) {
+        0 => Body::Exits(Exits {
+            wish: money(rng),
+            exits: Few(vec![Exit {
+                pair: pair(rng),
+                exits: prices(rng),
+                liked: Few(vec![(Cell(rng.random_range(0..CELLS)), money(rng))]),
+            }]),
+        }),
+        1 | 2 => Body::Bid(Box::new(bid(rng))),
+        3 => Body::Prepare(Box::new(Prepare {
+            bid: bid(rng),
+            holder: pair(rng),
+        })),
+        4 => Body::Give(Give {
+            pair: pair(rng),
+            to,
+            slots: slots(rng),
+        }),
+        5 => Body::Renew(Renew {
+            round: rng.random_range(0..40),
+            after: to,
+            last: rng.random_bool(0.7),
+            counts: Few((0..rng.random_range(0..4)).map(|_| counts(rng)).collect()),
+        }),
+        6 | 7 => Body::Vote(Box::new(vote(rng))),
+        8 => Body::Commit(Commit {
+            slots: slots(rng),
+            exits: prices(rng),
+        }),
+        9 => Body::Done(Few(vec![(pair(rng), slots(rng))])),
+        10 => Body::Abort,
+        11 => Body::Gone(Gone {
+            pair: pair(rng),
+            slots: slots(rng),
+            given: rng
+                .random_bool(0.5)
+                .then(|| Cell(rng.random_range(0..CELLS))),
+        }),
+        _ => Body::Outcome,
+    }
+}
+
+/// Numbers that the machine itself uses, as a rule: it counts from its first term on.
+fn serial(rng: &mut Rng) -> u64 {
+    let near = (1 << 32) + rng.random_range(0..400);
+    if rng.random_bool(0.9) {
+        near
+    } else {
+        rng.random()
+    }
+}
+
+fn said(rng: &mut Rng) -> Input<Command, Message> {
+    let cell = rng.random_range(1..CELLS);
+    let message = Message {
+        cell: Cell(cell),
+        serial: serial(rng),
+        floor: if rng.random_bool(0.9) { 0 } else { serial(rng) },
+        body: body(rng),
+    };
+    let message = decode_wire(&encode(&message)).expect("it is lawful, if mad");
+    let from = node(cell);
+    Input::Received { from, message }
+}
+
+fn price(rng: &mut Rng, cell: u64, version: u64) -> Price {
+    Price {
+        cell: Cell(cell),
+        agent: node(cell),
+        epoch: rng.random_range(0..4),
+        fixed: std::array::from_fn::<_, RATES, _>(|_| money(rng)),
+        quote: Quote {
+            version,
+            reserve: money(rng),
+            asks: prices(rng),
+            free: Slots(1),
+            leaves: None,
+            liked: savings(rng),
+        },
+    }
+}
+
+/// An agent with pairs, neighbours that it knows, and then whatever they say.
+fn inputs(seed: u64, many: usize) -> Vec<Heard> {
+    let mut rng = Seed::new(seed).derive("hostile", 0).rng();
+    let lead = Lead {
+        cell: Cell(0),
+        clock_ms: 0,
+        book: Vec::new(),
+        held: Some(Vec::new()),
+    };
+    let reserve = Money(1_000);
+    let slots = SLOTS;
+    let mut commands = vec![Command::Lead(lead), Command::Slots { slots, reserve }];
+    for cell in 1..CELLS {
+        commands.push(Command::Heard(price(&mut rng, cell, 1)));
+    }
+    for app in 0..3 {
+        commands.push(Command::Table {
+            id: app,
+            pair: Pair {
+                region: Region::default(),
+                app: OverlayId(app),
+            },
+            marginals: Arc::from([900_000, 500_000, 300_000, 100_000, 50_000]),
+            floor: 1,
+            raise: Money(5_000_000),
+            costs: (0..CELLS).map(|cell| (Cell(cell), Money(10))).collect(),
+        });
+    }
+    let mut inputs: Vec<Heard> = (1..CELLS)
+        .map(|at| (Time::ZERO, Input::Connected(node(at))))
+        .collect();
+    inputs.extend(
+        commands
+            .into_iter()
+            .map(|command| (Time::ZERO, Input::Command(command))),
+    );
+    let mut now = Time::ZERO;
+    for at in 0..many {
+        now = now + Duration::from_millis(rng.random_range(0..60));
+        let input = match rng.random_range(0..40) {
+            0 => {
+                let cell = rng.random_range(1..CELLS);
+                Input::Command(Command::Heard(price(&mut rng, cell, at as u64)))
+            }
+            1 => Input::Disconnected(node(rng.random_range(1..CELLS))),
+            2 => Input::Connected(node(rng.random_range(1..CELLS))),
+            _ => said(&mut rng),
+        };
+        inputs.push((now, input));
+    }
+    inputs
+}
+
+fn machine(seed: u64) -> Market {
+    Market::new(node(0), Config::default(), Seed::new(seed).rng())
+}
+
+#[test]
+fn whatever_peers_say_the_contract_holds() {
+    let first = test_seed(0);
+    for seed in first..first + 20 {
+        let log = contract::check(|| machine(seed), &inputs(seed, 600));
+        assert!(log.len() > 100, "seed {seed}: it answers");
+    }
+}
+
+#[test]
+fn whatever_peers_say_no_slot_is_sold_twice() {
+    let first = test_seed(100);
+    for seed in first..first + 20 {
+        let mut market = machine(seed);
+        for (now, input) in inputs(seed, 1_500) {
+            while let Some(due) = market.poll_timeout().filter(|due| due.at <= now) {
+                market.handle_timeout(due.at);
+                while market.poll_output().is_some() {}
+            }
+            market.handle(now, input);
+            let mut outputs = 0;
+            while let Some(output) = market.poll_output() {
+                outputs += 1;
+                assert!(!matches!(output, Output::Event(Event::Refused { .. })));
+            }
+            assert!(outputs < 400, "seed {seed}: {outputs} answers to one input");
+            let sold: u32 = market.book().map(|(_, slots)| slots).sum();
+            assert!(
+                sold <= SLOTS,
+                "seed {seed}: {sold} of {SLOTS} slots at {now:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn whoever_was_to_be_given_what_is_not_there_hears_that_it_never_comes() {
+    let mut market = machine(1);
+    for (now, input) in inputs(1, 0) {
+        market.handle(now, input);
+    }
+    let of = |cell| Pair {
+        region: Region {
+            cell: Cell(cell),
+            part: 0,
+        },
+        app: OverlayId(1),
+    };
+    let (pair, to, slots) = (of(1), of(2), Slots(3));
+    let message = Message {
+        cell: pair.home(),
+        serial: 1 << 32,
+        floor: 0,
+        body: Body::Give(Give {
+            pair,
+            to: Some(to),
+            slots,
+        }),
+    };
+    let from = node(1);
+    market.handle(Time::ZERO, Input::Received { from, message });
+    let mut told = Vec::new();
+    while let Some(due) = market
+        .poll_timeout()
+        .filter(|due| due.at < Time::from_secs(4))
+    {
+        market.handle_timeout(due.at);
+        while let Some(output) = market.poll_output() {
+            if let Output::Send { to, message, .. } = output
+                && let Body::Gone(gone) = message.body
+            {
+                told.push((to, gone));
+            }
+        }
+    }
+    let gone = Gone {
+        pair: to,
+        slots,
+        given: Some(pair.home()),
+    };
+    assert_eq!(told.first(), Some(&(node(2), gone)));
+}
+
+#[test]
+fn nobody_takes_slots_away_by_not_giving_any() {
+    let mut market = machine(1);
+    let pair = Pair {
+        region: Region::default(),
+        app: OverlayId(1),
+    };
+    let at = Cell(1);
+    for (now, input) in inputs(1, 0) {
+        market.handle(now, input);
+    }
+    let (cell, slots) = (at, 5);
+    let inherited = Command::Inherited { pair, cell, slots };
+    market.handle(Time::ZERO, Input::Command(inherited));
+    let mut left = |serial, given| {
+        let slots = Slots(3);
+        let message = Message {
+            cell: at,
+            serial,
+            floor: 0,
+            body: Body::Gone(Gone { pair, slots, given }),
+        };
+        let from = node(1);
+        market.handle(Time::ZERO, Input::Received { from, message });
+        market.held().map(|(.., slots)| slots).sum::<u32>()
+    };
+    let first = 1 << 32;
+    assert_eq!(left(first, Some(Cell(2))), 5, "it promised nothing");
+    assert_eq!(left(first + 1, None), 2, "the cell itself has lost them");
+}
