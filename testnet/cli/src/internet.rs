@@ -4,8 +4,7 @@ use std::{ffi::OsString, path::PathBuf, process::ExitCode};
 
 use clap::Args;
 use opus_netns::{CASES, Case, Options};
-
-use crate::{live, say::Say};
+use opus_report::console::Say;
 
 /// Options of `internet`.
 #[derive(Args, Debug)]
@@ -45,7 +44,7 @@ pub(crate) fn run(args: &InternetArgs) -> anyhow::Result<ExitCode> {
         log: args.log.clone(),
     };
     if args.inside {
-        return live(opus_netns::run_inside(&options));
+        return opus_lab::run_live(opus_netns::run_inside(&options));
     }
     opus_netns::run(&options, |case| inside(case, &options))
 }

@@ -6,14 +6,20 @@
 //! Exit 0: the lab's bytes are within the ratio; 1: they are not, or there was no tree of all; 2: a
 //! flag is not usable, and nothing ran.
 
+mod compare;
+#[cfg(test)]
+mod tests;
+
 use std::{fs, io::Write, path::PathBuf, process::ExitCode, time::Duration};
 
 use anyhow::Context;
 use clap::Args;
 use opus_core::Seed;
-use opus_lab::{Beside, LabConfig, Rest, beside};
+use opus_lab::LabConfig;
 use opus_sim::{DicastOutcome, DicastScenario, run_dicast};
 use serde::Serialize;
+
+use self::compare::{Beside, Rest, beside};
 
 /// The scenario whose figure stands beside both: loads walk in it, and datagrams are lost.
 const SCENARIO: &str = include_str!("../../scenarios/dicast-10k.toml");

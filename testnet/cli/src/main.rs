@@ -2,16 +2,12 @@
 
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
 mod chain;
-mod chart;
-mod demo;
 mod figures;
 #[cfg(target_os = "linux")]
 mod internet;
 mod lab_dicast;
 mod lab_overlay;
-mod picture;
 mod run;
-mod say;
 mod scale;
 mod up;
 
@@ -19,6 +15,7 @@ use std::{alloc::System, io::Write, path::Path, process::ExitCode};
 
 use cap::Cap;
 use clap::{Parser, Subcommand};
+use opus_lab::run_live;
 
 /// Counts the bytes that are in use: what a node takes is what is free once it is dropped. The
 /// allocator is that of `opus-node`, or its memory would be another's.
@@ -35,7 +32,7 @@ struct Args {
 #[derive(Subcommand)]
 enum Verb {
     /// Twenty nodes, three applications, a crowd, a crash; ends by itself with summary and report.
-    Demo(demo::DemoArgs),
+    Demo(opus_demo::DemoArgs),
     /// Starts nodes in this process, each with a socket for opus-node and for programs.
     Up(up::UpArgs),
     /// Kills a node of a running `up`, as a power cut does.
@@ -70,10 +67,10 @@ fn main() -> ExitCode {
         .with_writer(std::io::stderr)
         .init();
     let result = match Args::parse().verb {
-        Verb::Demo(args) => live(demo::run(&args)),
-        Verb::Up(args) => live(up::run(&args)),
-        Verb::Kill(args) => live(up::tell("kill", &args)),
-        Verb::Restart(args) => live(up::tell("restart", &args)),
+        Verb::Demo(args) => run_live(opus_demo::run(&args)),
+        Verb::Up(args) => run_live(up::run(&args)),
+        Verb::Kill(args) => run_live(up::tell("kill", &args)),
+        Verb::Restart(args) => run_live(up::tell("restart", &args)),
         Verb::Chain => chain::run(),
         Verb::Scale(args) => scale::run(&args),
         Verb::LabDicast(args) => lab_dicast::run(&args),
@@ -88,15 +85,4 @@ fn main() -> ExitCode {
         drop(writeln!(std::io::stderr(), "opus-testnet: {error:#}"));
         ExitCode::FAILURE
     })
-}
-
-/// Runs in real time, on all cores.
-fn live(command: impl Future<Output = anyhow::Result<ExitCode>>) -> anyhow::Result<ExitCode> {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()?;
-    let result = runtime.block_on(command);
-    // Nodes may hold tasks that never end by themselves.
-    runtime.shutdown_background();
-    result
 }

@@ -11,13 +11,12 @@ use clap::Args;
 use opus_core::Seed;
 use opus_lab::{Lab, LabConfig};
 use opus_model::Matrix;
+use opus_report::console::Say;
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
     net::{UnixListener, UnixStream},
     task::JoinHandle,
 };
-
-use crate::say::Say;
 
 /// Name of the socket by which `kill` and `restart` reach a running `up`.
 const CONTROL: &str = "control.sock";

@@ -9,20 +9,20 @@
 //! up a machine; losses are only late, as on real streams; what depends on the system's clock or
 //! on other threads does not follow virtual time.
 
-mod beside;
 mod bytes;
 mod config;
 mod datagrams;
 mod emulated;
 mod lab;
+mod live;
 mod mesh;
 mod tree;
 
 pub use crate::{
-    beside::{Beside, BesideError, LabRate, Rest, SimRate, beside},
     bytes::{Counted, LabBytes},
     config::{LabConfig, LabError},
     emulated::{EmulatedStream, EmulatedTransport, OnLinks, Wires},
     lab::{Door, Lab},
+    live::run_live,
     tree::{TreeReport, TreeView},
 };

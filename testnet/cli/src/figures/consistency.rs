@@ -9,12 +9,11 @@ use std::{path::PathBuf, process::ExitCode};
 
 use anyhow::Context;
 use clap::Args;
+use opus_report::console::put;
 use opus_sim::{
     ConsistencyExpect, ConsistencyOutcome, ConsistencyRow, ConsistencyScenario, ConsistencyWorld,
     run_consistency,
 };
-
-use crate::say::put;
 
 /// Options of the figure.
 #[derive(Args, Debug)]

@@ -14,6 +14,7 @@ use std::{
 use anyhow::Context;
 use clap::Args;
 use opus_model::last;
+use opus_report::console::put;
 
 use super::{
     plot::{Line, Plot, Stroke},
@@ -21,10 +22,7 @@ use super::{
     series::{Point, Series, cost_csv, rdp_csv},
     worlds::{Extent, GRAPHS, Worlds, transit_stub, ts600},
 };
-use crate::{
-    run::{USAGE, complain, data_folder},
-    say::put,
-};
+use crate::run::{USAGE, complain, data_folder};
 
 /// Options of Figure 2.
 #[derive(Args, Debug)]

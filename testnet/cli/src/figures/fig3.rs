@@ -14,9 +14,8 @@ use opus_model::{
     money::{Micro, value},
     terms::{Part, Table, Terms},
 };
+use opus_report::console::put;
 use opus_sim::market::{CLIMBERS, Climber};
-
-use crate::say::put;
 
 /// Options of Figure 3.
 #[derive(Args, Debug)]

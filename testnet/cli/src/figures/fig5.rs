@@ -8,9 +8,8 @@ use std::{path::PathBuf, process::ExitCode};
 
 use anyhow::Context;
 use clap::Args;
+use opus_report::console::put;
 use opus_sim::{Figure5, RelayExpect, RelayScenario, Row, Trial, run_relay};
-
-use crate::say::put;
 
 /// Options of Figure 5.
 #[derive(Args, Debug)]

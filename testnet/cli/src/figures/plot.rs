@@ -3,7 +3,7 @@
 //! Infinity has a place of its own at the right, beyond a break of the axis; what leads there is
 //! thin, since nothing was measured between.
 
-use crate::say::put;
+use opus_report::console::put;
 
 /// Size of the picture without its legend.
 const WIDTH: f64 = 720.0;

@@ -1,9 +1,9 @@
 //! One way to build overlays, over all worlds and knobs: a line of Figure 2 in each of its panels.
 
 use opus_model::{Stretch, Tree, lower_bound};
+use opus_report::console::put;
 
 use super::worlds::World;
-use crate::say::put;
 
 /// Where Figure 2 is sampled; denser where it bends.
 pub(super) const ALPHAS: [f64; 15] = [

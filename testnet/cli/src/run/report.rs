@@ -2,6 +2,10 @@
 
 use opus_lab::{TreeReport, TreeView};
 use opus_model::{Stretch, Tree, last, mst};
+use opus_report::{
+    chart::{Line, chart},
+    picture,
+};
 use opus_sim::{
     Outcome, Spread,
     outcome::Row,
@@ -10,10 +14,6 @@ use opus_sim::{
 };
 
 use super::Plan;
-use crate::{
-    chart::{Line, chart},
-    picture,
-};
 
 pub(super) const STYLE: &str = "\
 body{font:15px/1.5 sans-serif;max-width:60em;margin:2em auto;color:#222}\

@@ -6,7 +6,6 @@
     reason = "helpers of tests fail by panic"
 )]
 
-mod bytes;
 mod cell;
 mod common;
 mod complete;

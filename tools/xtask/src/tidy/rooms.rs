@@ -80,7 +80,7 @@ const fn room(
 }
 
 /// The direction table.
-pub(super) const ROOMS: [Room; 26] = [
+pub(super) const ROOMS: [Room; 28] = [
     room("opus-core", "behaviours/core", Kind::Pure, &[]),
     room("opus-model", "behaviours/model", Kind::Pure, &["opus-core"]),
     room(
@@ -233,10 +233,30 @@ pub(super) const ROOMS: [Room; 26] = [
             "opus-probe",
             "opus-relay",
             "opus-samples",
-            "opus-sim",
             "opus-site",
-            "opus-stack",
             "opus-swarm",
+        ],
+    ),
+    room(
+        "opus-report",
+        "testnet/report",
+        Kind::Network,
+        &["opus-lab", "opus-model"],
+    ),
+    room(
+        "opus-demo",
+        "testnet/demo",
+        Kind::Network,
+        &[
+            "opus-apps",
+            "opus-core",
+            "opus-ipc",
+            "opus-lab",
+            "opus-model",
+            "opus-net",
+            "opus-node",
+            "opus-report",
+            "opus-samples",
         ],
     ),
     room("opus-netns", "testnet/netns", Kind::Plain, &["opus-ipc"]),
@@ -247,16 +267,22 @@ pub(super) const ROOMS: [Room; 26] = [
         &[
             "opus-apps",
             "opus-core",
+            "opus-demo",
+            "opus-dicast",
             "opus-ipc",
             "opus-lab",
+            "opus-market",
             "opus-model",
             "opus-net",
             "opus-netns",
             "opus-node",
             "opus-optimum",
             "opus-relay",
+            "opus-report",
             "opus-samples",
             "opus-sim",
+            "opus-site",
+            "opus-stack",
             "opus-swarm",
         ],
     ),

@@ -1,13 +1,13 @@
 //! The report of a scenario of the hierarchy: one HTML file without scripts, pictures inside.
 
 use anyhow::Context;
+use opus_report::{
+    chart::{Line, chart},
+    console::put,
+};
 use opus_sim::{DicastOutcome, DicastScenario, Moment};
 
 use super::super::report::{STYLE, escaped};
-use crate::{
-    chart::{Line, chart},
-    say::put,
-};
 
 /// The report over all runs, each with its pictures. Errors: a figure is not finite.
 pub(super) fn html(scenario: &DicastScenario, runs: &[&DicastOutcome]) -> anyhow::Result<String> {

@@ -3,10 +3,10 @@
 use std::f64::consts::TAU;
 
 use super::Map;
-use crate::say::put;
+use crate::console::put;
 
 /// Colours of applications, in their order; the rest of a pie is idle.
-pub(crate) const APPS: [&str; 3] = ["#1f5f99", "#c0392b", "#4c9f70"];
+pub const APPS: [&str; 3] = ["#1f5f99", "#c0392b", "#4c9f70"];
 const IDLE: &str = "#e3e7ec";
 const DEAD: &str = "#ffffff";
 const RADIUS: f64 = 17.0;
@@ -15,7 +15,7 @@ const HALF: f64 = 320.0;
 
 /// The map with a pie for each node; `slots` are those of each node: what each application has, and
 /// all. `None`: it is dead.
-pub(crate) fn pies(map: &Map, slots: &[Option<([u32; 3], u32)>]) -> String {
+pub fn pies(map: &Map, slots: &[Option<([u32; 3], u32)>]) -> String {
     let side = 2.0 * HALF;
     let mut svg = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"{:.0} {:.0} {side:.0} {side:.0}\" \

@@ -10,6 +10,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use opus_core::{Contact, Time};
 use opus_dicast as dicast;
+use opus_lab::{Counted, Lab, LabBytes, LabConfig, LabError};
 use opus_market::cell as trader;
 use opus_model::money::value;
 use opus_net::Network;
@@ -24,8 +25,6 @@ use opus_site::summary::{LOOK, Publisher, Summary, Trade};
 use opus_stack::Status;
 use rand::seq::index;
 use serde::Serialize;
-
-use crate::{Counted, Lab, LabBytes, LabConfig, LabError};
 
 /// What a site with the default settings publishes while nobody wants anything of it.
 fn idle_site() -> Summary {
@@ -43,71 +42,71 @@ fn idle_site() -> Summary {
 
 /// How long to wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rest {
+pub(super) struct Rest {
     /// At most until all nodes count all.
-    pub form_max: Duration,
+    pub(super) form_max: Duration,
     /// From then until the counting begins.
-    pub settle: Duration,
+    pub(super) settle: Duration,
     /// The counting.
-    pub window: Duration,
+    pub(super) window: Duration,
 }
 
 /// Per node and second, at rest. Bytes unless named otherwise.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-pub struct LabRate {
+pub(super) struct LabRate {
     /// Virtual seconds until all nodes counted all.
-    pub formed_s: f64,
+    pub(super) formed_s: f64,
     /// Over the links, below the upgrade: all that is sent.
-    pub links: f64,
+    pub(super) links: f64,
     /// Messages of dicast with their lengths, above yamux and Noise.
-    pub dicast: f64,
+    pub(super) dicast: f64,
     /// Messages of the probe.
-    pub probe: f64,
+    pub(super) probe: f64,
     /// Messages of overlay and site.
-    pub others: f64,
+    pub(super) others: f64,
     /// Number of messages of dicast and probe.
-    pub messages: f64,
+    pub(super) messages: f64,
     /// Number of pieces on the links: about the packets with a payload.
-    pub writes: f64,
+    pub(super) writes: f64,
     /// Number of connections that a node dialled.
-    pub dials: f64,
+    pub(super) dials: f64,
     /// Connected peers of a node at the end, the mean.
-    pub peers: f64,
+    pub(super) peers: f64,
 }
 
 /// Per node and second, at rest. Bytes unless named otherwise.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-pub struct SimRate {
+pub(super) struct SimRate {
     /// Virtual seconds until all nodes counted all.
-    pub formed_s: f64,
+    pub(super) formed_s: f64,
     /// Sent, by the simulator's rule.
-    pub sent: f64,
+    pub(super) sent: f64,
     /// Of it: bodies of messages of dicast and probe.
-    pub bodies: f64,
+    pub(super) bodies: f64,
     /// Of it: 28 for each datagram.
-    pub headers: f64,
+    pub(super) headers: f64,
     /// Of it: 2,500 for each side of a dial.
-    pub dials: f64,
+    pub(super) dials: f64,
     /// Number of messages.
-    pub messages: f64,
+    pub(super) messages: f64,
 }
 
 /// Both, and how they compare.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-pub struct Beside {
+pub(super) struct Beside {
     /// Nodes of each.
-    pub nodes: usize,
+    pub(super) nodes: usize,
     /// Real nodes.
-    pub lab: LabRate,
+    pub(super) lab: LabRate,
     /// The simulator.
-    pub sim: SimRate,
+    pub(super) sim: SimRate,
     /// All bytes on the lab's links over those that the simulator counts.
-    pub ratio: f64,
+    pub(super) ratio: f64,
 }
 
 /// Why there are no figures.
 #[derive(Debug, thiserror::Error)]
-pub enum BesideError {
+pub(super) enum BesideError {
     /// The lab could not start. Nothing runs.
     #[error(transparent)]
     Lab(#[from] LabError),
@@ -129,7 +128,7 @@ pub enum BesideError {
 /// Measures both, one after the other. Needs a runtime with a paused clock.
 ///
 /// Errors: [`BesideError`].
-pub async fn beside(config: LabConfig, rest: Rest) -> Result<Beside, BesideError> {
+pub(super) async fn beside(config: LabConfig, rest: Rest) -> Result<Beside, BesideError> {
     let nodes = config.topology.len();
     let sim = simulated(&config, rest)?;
     let lab = measured(config, rest).await?;

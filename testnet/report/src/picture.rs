@@ -8,18 +8,18 @@ mod map;
 mod pies;
 mod places;
 
-pub(crate) use self::{
+pub use self::{
     map::{Map, caption},
     pies::{APPS, pies},
 };
-use crate::say::put;
+use crate::console::put;
 
 /// Half the side of the picture, and the radius of the farthest node.
 const HALF: f64 = 260.0;
 const RADIUS: f64 = 225.0;
 
 /// A drawn tree; `marked` are the nodes to draw as struck.
-pub(crate) fn tree(report: &TreeReport, marked: &[usize]) -> String {
+pub fn tree(report: &TreeReport, marked: &[usize]) -> String {
     let delays = report.tree.delays_ms(&report.matrix);
     let farthest = delays.iter().copied().fold(1.0, f64::max);
     let places = places(report, &delays, farthest);

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use opus_core::Seed;
-use opus_lab::{LabConfig, Rest, beside};
+use opus_lab::LabConfig;
 
-use crate::common::seed;
+use super::compare::{Rest, beside};
 
 #[tokio::test(start_paused = true)]
 async fn at_rest_a_node_sends_at_most_two_and_a_half_times_what_the_simulator_says() {
-    let seed = seed(7);
+    let seed = std::env::var("OPUS_SEED").map_or(7, |text| text.parse().unwrap());
     // With fewer nodes the pings to the neighbours of the mesh, which a large network has no more
     // of, are most of the bytes.
     let config = LabConfig::wide_area(60, Seed::new(seed)).unwrap();

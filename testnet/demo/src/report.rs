@@ -1,13 +1,13 @@
 //! The demo's summary and its HTML report.
 
 use opus_lab::TreeReport;
+use opus_report::{
+    chart::{Line, chart},
+    console::put,
+    picture,
+};
 
 use super::{Counted, Figures, Moment};
-use crate::{
-    chart::{Line, chart},
-    picture,
-    say::put,
-};
 
 /// In the order of a moment's slots.
 const APPS: [&str; 3] = ["ticker", "lowloss", "kv"];

@@ -21,6 +21,7 @@ use anyhow::Context;
 use clap::Args;
 use opus_apps::{App, Component};
 use opus_lab::TreeReport;
+use opus_report::console::Say;
 use opus_samples::{
     kv,
     lowloss::{self, Stream},
@@ -34,7 +35,6 @@ use self::{
     stage::Stage,
     story::{Moment, Story},
 };
-use crate::say::Say;
 
 /// The demo ends by itself: before this, or it has failed.
 const LIMIT: Duration = Duration::from_secs(58);
@@ -62,7 +62,7 @@ const STREAM: Stream = Stream {
 
 /// Options of the demo.
 #[derive(Args, Debug)]
-pub(crate) struct DemoArgs {
+pub struct DemoArgs {
     /// Number of nodes.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(8..=200))]
     nodes: u16,
@@ -100,7 +100,7 @@ pub(crate) struct Figures {
 }
 
 /// Runs the demo.
-pub(crate) async fn run(args: &DemoArgs) -> anyhow::Result<ExitCode> {
+pub async fn run(args: &DemoArgs) -> anyhow::Result<ExitCode> {
     let say = Say::start();
     let figures = timeout(LIMIT, play(args, &say))
         .await

@@ -7,7 +7,7 @@ use opus_lab::TreeReport;
 use opus_model::{Stretch, lower_bound};
 
 use super::places::Places;
-use crate::say::put;
+use crate::console::put;
 
 /// Half the side of the picture, and of what nodes fill of it.
 const HALF: f64 = 320.0;
@@ -27,7 +27,7 @@ const TOLERANCE: f64 = 1.001;
 
 /// A map on which several trees of the same nodes can be drawn.
 #[derive(Debug)]
-pub(crate) struct Map {
+pub struct Map {
     /// By node, as reports number them.
     nodes: Vec<usize>,
     places: Places,
@@ -36,7 +36,7 @@ pub(crate) struct Map {
 
 impl Map {
     /// The map of the members of `report`.
-    pub(crate) fn new(report: &TreeReport) -> Self {
+    pub fn new(report: &TreeReport) -> Self {
         let places = Places::of(&report.matrix).centred();
         let reach = |&(x, y): &(f64, f64)| x.abs().max(y.abs());
         let farthest = places.points.iter().map(reach).fold(1e-3, f64::max);
@@ -49,7 +49,7 @@ impl Map {
 
     /// Draws a tree of these nodes; `marked` are those to draw as struck. A node that is not on the
     /// map stands at its parent's place.
-    pub(crate) fn tree(&self, report: &TreeReport, alpha: f64, marked: &[usize]) -> String {
+    pub fn tree(&self, report: &TreeReport, alpha: f64, marked: &[usize]) -> String {
         let count = report.members.len();
         let points = self.points(report);
         let mut svg = format!(
@@ -226,7 +226,7 @@ fn colour(rdp: f64, alpha: f64) -> &'static str {
 }
 
 /// Cost, what it is measured by, and delays, in a sentence.
-pub(crate) fn caption(report: &TreeReport, alpha: f64) -> String {
+pub fn caption(report: &TreeReport, alpha: f64) -> String {
     let cost = report.cost_ms();
     let rdp = report.tree.rdp(&report.matrix);
     let few = (2..=BOUND_MAX).contains(&report.matrix.len());

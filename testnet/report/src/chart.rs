@@ -1,6 +1,6 @@
 //! Lines over time, as SVG.
 
-use crate::say::put;
+use crate::console::put;
 
 /// Size of a chart.
 const WIDTH: f64 = 520.0;
@@ -11,13 +11,13 @@ const COLOURS: [&str; 4] = ["#1f5f99", "#c0392b", "#4c9f70", "#8e6c3a"];
 
 /// One line: its name, and points of a second and a value; where there is none it breaks.
 #[derive(Debug)]
-pub(crate) struct Line<'a> {
-    pub(crate) name: &'a str,
-    pub(crate) points: Vec<(f64, Option<f64>)>,
+pub struct Line<'a> {
+    pub name: &'a str,
+    pub points: Vec<(f64, Option<f64>)>,
 }
 
 /// Appends a chart of up to four lines over one scale from 0.
-pub(crate) fn chart(html: &mut String, title: &str, lines: &[Line<'_>]) {
+pub fn chart(html: &mut String, title: &str, lines: &[Line<'_>]) {
     let points = || lines.iter().flat_map(|line| &line.points);
     let values = points().filter_map(|point| point.1);
     let top = values.filter(|value| value.is_finite()).fold(0.0, f64::max);
