@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use opus_core::Seed;
+use opus_core::{Seed, testing::test_seed};
 use opus_lab::LabConfig;
 
 use super::compare::{Rest, beside};
 
 #[tokio::test(start_paused = true)]
 async fn at_rest_a_node_sends_at_most_two_and_a_half_times_what_the_simulator_says() {
-    let seed = std::env::var("OPUS_SEED").map_or(7, |text| text.parse().unwrap());
+    let seed = test_seed(7);
     // With fewer nodes the pings to the neighbours of the mesh, which a large network has no more
     // of, are most of the bytes.
     let config = LabConfig::wide_area(60, Seed::new(seed)).unwrap();
