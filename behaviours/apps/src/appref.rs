@@ -1,11 +1,11 @@
-//! How an application is named: `name.owner`.
+//! Application names of the form `name.owner`.
 
 use std::{fmt, str::FromStr};
 
 use data_encoding::BASE32_NOPAD;
 use opus_core::OverlayId;
 
-/// Letters of an owner's key: 32 bytes at 5 bits a letter.
+/// Length of an owner's key in base32: 32 bytes at 5 bits per character.
 const OWNER_LETTERS: usize = 52;
 
 /// `name.owner`: a name and its owner's ed25519 key in lower-case base32 without padding.
@@ -13,23 +13,23 @@ const OWNER_LETTERS: usize = 52;
 pub struct AppRef {
     /// 1 to 32 of a-z, 0-9 and `-`.
     pub name: String,
-    /// The owner's public key; `None` where the user named only the name.
+    /// The owner's public key, or `None` if the user gave only the name.
     pub owner: Option<[u8; 32]>,
 }
 
-/// A text does not name an application.
+/// Error from parsing an application reference.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AppRefError {
-    /// The part before the dot.
+    /// The part before the dot is invalid.
     #[error("{0}")]
     Name(String),
-    /// The part after the dot.
+    /// The part after the dot is invalid.
     #[error("the owner after the dot must be {OWNER_LETTERS} letters of a-z and 2-7")]
     Owner,
 }
 
 impl AppRef {
-    /// The full reference.
+    /// Creates a reference that includes the owner.
     pub fn new(name: &str, owner: [u8; 32]) -> Self {
         Self {
             name: name.to_owned(),
@@ -37,7 +37,8 @@ impl AppRef {
         }
     }
 
-    /// Whether `self`, which may lack the owner, means `full`.
+    /// Returns whether `self`, which may lack the owner, refers to `full`.
+    // RENAME-PUB means matches
     pub fn means(&self, full: &Self) -> bool {
         self.name == full.name && (self.owner.is_none() || self.owner == full.owner)
     }
@@ -69,7 +70,8 @@ impl FromStr for AppRef {
     }
 }
 
-/// The overlay of an application: the first 8 bytes of BLAKE3 over name, a zero byte and owner.
+/// Returns the overlay of an application: the first 8 bytes of the BLAKE3 hash of its name, a zero
+/// byte and its owner.
 pub fn overlay_of(name: &str, owner: &[u8; 32]) -> OverlayId {
     let mut hasher = blake3::Hasher::new();
     hasher.update(name.as_bytes());
@@ -81,8 +83,8 @@ pub fn overlay_of(name: &str, owner: &[u8; 32]) -> OverlayId {
 }
 
 fn parse_owner(text: &str) -> Result<[u8; 32], AppRefError> {
-    let lawful = |byte: u8| byte.is_ascii_lowercase() || (b'2'..=b'7').contains(&byte);
-    if text.len() != OWNER_LETTERS || !text.bytes().all(lawful) {
+    let is_base32 = |byte: u8| byte.is_ascii_lowercase() || (b'2'..=b'7').contains(&byte);
+    if text.len() != OWNER_LETTERS || !text.bytes().all(is_base32) {
         return Err(AppRefError::Owner);
     }
     BASE32_NOPAD

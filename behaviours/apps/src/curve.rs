@@ -1,7 +1,8 @@
-//! Utility curves of a spec: those of the market, which says what is wrong with them.
+//! Validation of the utility curve in a spec.
 //!
-//! A curve must be concave and must not fall, or giving slots by marginal value would not be
-//! optimal. A spec adds a limit to its size and asks for numbers that can be written down.
+//! A curve must be concave and non-decreasing, because otherwise allocating slots by marginal value
+//! is not optimal. `opus-model` checks that. A spec also limits the number of points and requires
+//! finite numbers.
 
 use opus_model::utility::{Curve, CurveError, Shape};
 

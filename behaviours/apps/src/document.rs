@@ -1,4 +1,4 @@
-//! The shape of a spec on paper: the TOML's tables, which are also the signed CBOR's maps.
+//! The serialized form of a spec. The TOML tables and the signed CBOR maps have the same keys.
 
 use data_encoding::HEXLOWER;
 use opus_model::utility::{Curve, Shape};
@@ -9,7 +9,7 @@ use super::{
     Sla, Spec, error::SpecError,
 };
 
-/// A spec as written. `None`: not written.
+/// An unvalidated spec. Omitted keys are `None`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Document {
     name: Option<String>,
@@ -265,7 +265,7 @@ fn parse_curve(table: &mut SlaTable) -> Result<Curve, SpecError> {
             return Err(SpecError::field("sla.curve", problem));
         }
     };
-    refuse_leftovers(table)?;
+    reject_unused_parameters(table)?;
     Ok(Curve {
         scale: table.scale.take().map_or(1.0, |num| num.0),
         cap: table.cap.take().map_or(shape.cap(), |num| num.0),
@@ -273,8 +273,8 @@ fn parse_curve(table: &mut SlaTable) -> Result<Curve, SpecError> {
     })
 }
 
-/// A parameter that the named curve does not have is a mistake of its owner.
-fn refuse_leftovers(table: &SlaTable) -> Result<(), SpecError> {
+/// Rejects parameters that the named curve does not take.
+fn reject_unused_parameters(table: &SlaTable) -> Result<(), SpecError> {
     let left = [
         ("sla.points", table.points.is_some()),
         ("sla.a", table.a.is_some()),
@@ -291,7 +291,7 @@ fn refuse_leftovers(table: &SlaTable) -> Result<(), SpecError> {
 fn write_curve(table: &mut SlaTable, curve: Curve) {
     table.curve = Some(curve.shape.name().to_owned());
     table.scale = Some(Num(curve.scale));
-    // Only points may go on for ever, and do where nothing is said.
+    // Only a piecewise linear curve can have an infinite cap, which is also its default.
     table.cap = curve.cap.is_finite().then_some(Num(curve.cap));
     match curve.shape {
         Shape::Pwl(points) => {
@@ -337,7 +337,7 @@ fn narrow(field: &str, value: Option<u64>) -> Result<Option<u32>, SpecError> {
 #[derive(Clone, Copy, Debug)]
 struct Num(f64);
 
-/// 2^53: up to here every whole f64 is one integer.
+/// 2^53, the largest magnitude up to which `f64` represents every integer exactly.
 const WHOLE_MAX: f64 = 9_007_199_254_740_992.0;
 
 impl Serialize for Num {
@@ -353,8 +353,8 @@ impl Serialize for Num {
 
 impl<'de> Deserialize<'de> for Num {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Visitor;
-        impl de::Visitor<'_> for Visitor {
+        struct NumVisitor;
+        impl de::Visitor<'_> for NumVisitor {
             type Value = Num;
 
             fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -373,6 +373,6 @@ impl<'de> Deserialize<'de> for Num {
                 Ok(Num(value))
             }
         }
-        deserializer.deserialize_any(Visitor)
+        deserializer.deserialize_any(NumVisitor)
     }
 }

@@ -1,34 +1,34 @@
-//! Why a spec is refused, in words for its owner.
+//! Errors from reading and validating a spec.
 
 use opus_core::Malformed;
 use opus_model::utility::CurveError;
 
-/// Why a spec is refused. Nothing was kept.
+/// The reason why a spec is invalid.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum SpecError {
-    /// Not TOML, or a value of another type.
+    /// The text is not valid TOML, or a value has the wrong type.
     #[error("{0}")]
     Toml(String),
-    /// Not the CBOR of a spec.
+    /// The bytes are not a CBOR-encoded spec.
     #[error(transparent)]
     Malformed(#[from] Malformed),
-    /// A key that no spec has.
+    /// The spec contains an unknown key.
     #[error("unknown key {key}; did you mean {nearest}?")]
     UnknownKey {
-        /// With its table: `sla.latencyms`.
+        /// Full path of the key, such as `sla.latencyms`.
         key: String,
-        /// The known key of that table which is closest in spelling.
+        /// The known key in the same table with the closest spelling.
         nearest: String,
     },
-    /// A value out of its range, or a needed one that is missing.
+    /// A value is out of range, or a required value is missing.
     #[error("{field} {problem}")]
     Field {
-        /// With its table.
+        /// Full path of the field.
         field: String,
-        /// What it must be.
+        /// The requirement that the value violates.
         problem: String,
     },
-    /// Points that are no curve of the market, with the first that show it.
+    /// The points do not form a valid utility curve. The error names the first offending points.
     #[error("sla.points: {0}")]
     Points(CurveError),
 }

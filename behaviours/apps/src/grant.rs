@@ -1,9 +1,11 @@
-//! What a network's authority lets an application claim: its owner puts the text into the spec.
+//! Grants: limits on an application's claims, signed by the network's authority.
 //!
-//! In a network without an authority all applications have the same weight, since anybody could
-//! write larger values. Nodes that know an authority believe it alone.
+//! The owner copies the text form of a grant into the spec. Nodes that are configured with an
+//! authority accept only its grants. Without an authority all applications have the same weight,
+//! because any owner could declare larger values.
 //!
-//! Source: Opus 2 and 3.2: priorities by service level agreements, set by who runs the utility.
+//! Source: Opus 2 and 3.2 (the operator of the utility sets priorities through service level
+//! agreements).
 
 use data_encoding::BASE32_NOPAD;
 use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
@@ -15,11 +17,11 @@ use opus_model::{grant::Grant, terms::TIER_MAX};
 
 use super::SpecError;
 
-/// Keeps a signature over a grant from being one over anything else.
+/// Domain separator of grant signatures.
 const DOMAIN: &[u8] = b"opus/grant/1";
-/// Most that a slot's worth of demand may count.
+/// Maximum value of one slot's worth of demand.
 const SCALE_MAX: f64 = 1e6;
-/// How many times that the first slots may count: as in an open network.
+/// Maximum value of the first slots, as a multiple of the scale. An open network uses the same.
 const STEEP: f64 = 8.0;
 
 /// A grant with the signature of an authority.
@@ -29,25 +31,26 @@ pub struct SignedGrant {
     signature: [u8; 64],
 }
 
-/// What an authority grants.
+/// The limits that an authority grants to one application.
 #[derive(Clone, Copy, Debug, PartialEq)]
+// RENAME-PUB Claim GrantClaim
 pub struct Claim {
-    /// Which application.
+    /// The application's overlay.
     pub app: OverlayId,
-    /// What serving one slot's worth of demand may count, a second; 1 in an open network.
+    /// Maximum value per second of serving one slot's worth of demand. An open network uses 1.
     pub scale: f64,
-    /// The strongest tier of its floor: 0 is the strongest.
+    /// The best tier that the floor may have, where 0 is the best.
     pub tier: u8,
-    /// The largest floor, slots.
+    /// Maximum floor, in slots.
     pub floor: u32,
-    /// Seconds since 1970 after which it does not count.
+    /// Expiry time, in seconds since the Unix epoch.
     pub until_s: u64,
 }
 
 type Packed = ((u64, f64), (u8, (u32, u64)));
 
 impl Claim {
-    /// Errors: a value is out of range; the text names it.
+    /// Checks that all values are in range. The error message names the invalid value.
     pub fn check(&self) -> Result<(), String> {
         if !(0.0..=SCALE_MAX).contains(&self.scale) {
             return Err(format!("the scale must be from 0 to {SCALE_MAX}"));
@@ -79,23 +82,25 @@ impl SignedGrant {
         Self { claim, signature }
     }
 
-    /// The text that an owner puts into the spec.
+    /// Returns the text form that an owner puts into the spec.
     pub fn text(&self) -> String {
         let bytes = [&self.signature[..], &self.claim.bytes()].concat();
         BASE32_NOPAD.encode(&bytes).to_ascii_lowercase()
     }
 
-    /// Reads the text; whether it is signed well, [`SignedGrant::limits`] says.
+    /// Parses the text form. [`SignedGrant::limits`] verifies the signature.
     ///
     /// Errors: [`SpecError`].
     pub fn parse(text: &str) -> Result<Self, SpecError> {
         let problem = "is not the text that `opus-node app grant` printed";
-        let no = || SpecError::field("grant", problem);
+        let invalid = || SpecError::field("grant", problem);
         let letters = text.to_ascii_uppercase();
-        let bytes = BASE32_NOPAD.decode(letters.as_bytes()).map_err(|_| no())?;
-        let (signature, claim) = bytes.split_first_chunk().ok_or_else(no)?;
+        let bytes = BASE32_NOPAD
+            .decode(letters.as_bytes())
+            .map_err(|_| invalid())?;
+        let (signature, claim) = bytes.split_first_chunk().ok_or_else(invalid)?;
         let ((app, scale), (tier, (floor, until_s))) =
-            from_bytes::<Packed>(claim).map_err(|_| no())?;
+            from_bytes::<Packed>(claim).map_err(|_| invalid())?;
         let claim = Claim {
             app: OverlayId(app),
             scale,
@@ -103,20 +108,23 @@ impl SignedGrant {
             floor,
             until_s,
         };
-        claim.check().map_err(|_| no())?;
+        claim.check().map_err(|_| invalid())?;
         Ok(Self {
             claim,
             signature: *signature,
         })
     }
 
-    /// Whether it does not count any more at `now_s` (seconds since 1970).
+    /// Returns whether the grant has expired at `now_s`, in seconds since the Unix epoch.
+    // RENAME-PUB is_over is_expired
     pub const fn is_over(&self, now_s: u64) -> bool {
         now_s >= self.claim.until_s
     }
 
-    /// What `app` may claim at `now_s` (seconds since 1970), if `authority` signed it for
-    /// `network`.
+    /// Returns the limits of `app` at `now_s`, in seconds since the Unix epoch.
+    ///
+    /// Returns `None` if the grant has expired, covers another application, or was not signed by
+    /// `authority` for `network`.
     pub fn limits(
         &self,
         app: OverlayId,
@@ -128,8 +136,8 @@ impl SignedGrant {
         let signature = Signature::from_bytes(&self.signature);
         key.verify_strict(&self.claim.message(network), &signature)
             .ok()?;
-        let counts = self.claim.app == app && !self.is_over(now_s);
-        counts.then_some(Grant {
+        let applies = self.claim.app == app && !self.is_over(now_s);
+        applies.then_some(Grant {
             scale: self.claim.scale,
             steep: STEEP,
             tier: self.claim.tier,
@@ -153,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_counts_for_its_application_and_time_and_by_its_authority() {
+    fn grant_is_bound_to_app_network_time_and_authority() {
         let secret = [3; 32];
         let authority = SigningKey::from_bytes(&secret).verifying_key().to_bytes();
         let grant = SignedGrant::sign(claim(), "main", &secret);
@@ -169,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_that_is_none_is_refused() {
+    fn rejects_malformed_text() {
         for text in ["", "abc", "1", &"a".repeat(200)] {
             let error = SignedGrant::parse(text).unwrap_err().to_string();
             assert!(error.contains("app grant"), "{text}: {error}");

@@ -1,5 +1,7 @@
-//! Unknown keys in an owner's TOML: refused with the nearest known one, since a misspelt
-//! `deadline_ms` would otherwise silently mean the default.
+//! Detection of unknown keys in a spec's TOML.
+//!
+//! A misspelt `deadline_ms` would otherwise silently select the default. The error suggests the
+//! closest known key.
 
 use toml::{Table, Value};
 
@@ -38,7 +40,7 @@ const SLA: &[&str] = &[
     "drain_ms",
 ];
 
-/// Refuses the first key that no spec has. Types are serde's task.
+/// Rejects the first unknown key. Serde checks the types later.
 pub(super) fn check(table: &Table) -> Result<(), SpecError> {
     check_table("", table, TOP)?;
     for (key, known) in [("components", COMPONENT), ("regions", REGION)] {
@@ -70,7 +72,7 @@ fn check_table(prefix: &str, table: &Table, known: &[&str]) -> Result<(), SpecEr
     })
 }
 
-/// Levenshtein's distance over bytes. Keys of a spec file are short.
+/// Levenshtein distance over bytes. The quadratic cost is acceptable because keys are short.
 fn distance(a: &str, b: &str) -> usize {
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, x) in a.bytes().enumerate() {

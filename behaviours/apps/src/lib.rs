@@ -1,12 +1,13 @@
-//! Applications: the spec that an owner writes as TOML, signs, and hands to any node.
+//! Application specs, which an owner writes as TOML, signs and deploys through any node.
 //!
-//! [`Spec`] is the checked form. It is read from TOML ([`Spec::from_toml`], unknown keys refused)
-//! or from the CBOR map that a signature covers ([`Spec::from_cbor`], unknown keys ignored, so that
-//! an older node carries a newer spec). [`SignedApp`] is that map with its owner and signature, and
-//! [`App`] what a node keeps after it verified one. Everything here is a function over plain data:
-//! the command line signs offline with it.
+//! [`Spec`] is the validated form. [`Spec::from_toml`] rejects unknown keys. [`Spec::from_cbor`]
+//! reads the map that a signature covers and ignores unknown keys, so that an older node can carry
+//! a newer spec. [`SignedApp`] is that map with its owner and signature. A node stores an [`App`]
+//! once it has verified the signature.
 //!
-//! Source: `docs/ipc.md`, "Applications"; the curves are those of the market.
+//! The crate has only functions over plain data, so the command line can sign specs offline.
+//!
+//! Source: `docs/ipc.md`, "Applications".
 
 #![forbid(unsafe_code)]
 
@@ -43,48 +44,52 @@ pub use self::{
     signed::{App, SignedApp, SignedError, owner_of},
 };
 
-/// Longest encoded spec, bytes: it travels whole in one message between sites.
+/// Maximum size of an encoded spec, in bytes. A spec must fit into one message between sites.
 pub const SPEC_BYTES_MAX: usize = 8 << 10;
-/// Most regions, components and points of a curve in one spec.
+/// Maximum number of regions, of components, and of curve points in one spec.
 pub const ROWS_MAX: usize = 64;
-/// 1.5: the tree then costs about 9 % over the spanning tree at a mean RDP of 1.14 (Opus 3.1).
+/// Default knob of a tree, in thousandths. At 1.5 the tree costs about 9 % more than the minimum
+/// spanning tree, with a mean RDP of 1.14 (Opus 3.1).
 pub const KNOB_MILLI_DEFAULT: u32 = 1_500;
-/// Frames of a timed application whose spec names no deadline, milliseconds.
+/// Default deadline of timed frames, in milliseconds.
 pub const DEADLINE_MS_DEFAULT: u32 = 1_000;
-/// What "in time" means where the spec does not say, milliseconds.
+/// Default latency bound, in milliseconds.
 pub const LATENCY_MS_DEFAULT: u32 = 250;
 
-/// 2: a spanner then costs about 1.3 times the spanning tree, at 1.5 it costs 2.5 times.
+/// Default knob of a spanner, in thousandths. At 2 a spanner costs about 1.3 times as much as the
+/// minimum spanning tree, and at 1.5 about 2.5 times.
 pub const KNOB_MILLI_MULTI_SENDER: u32 = 2_000;
 
 const MS_MAX: u32 = 600_000;
 const DRAIN_MS_MAX: u32 = 3_600_000;
 const SLOTS_MAX: u32 = 1_000_000;
 
-/// What an owner signed, checked: every value is in its range.
+/// A validated application spec.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(into = "Document", try_from = "Document")]
 pub struct Spec {
     /// 1 to 32 of a-z, 0-9 and `-`.
     pub name: String,
-    /// Who sends to whom.
+    /// Communication pattern.
     pub kind: Kind,
-    /// An update is higher; at least 1.
+    /// Version, starting at 1. An update must have a higher version.
     pub version: u64,
-    /// The owner ended the application: its attachments end, its spec stays as a tombstone.
+    /// Whether the owner has retired the application. Its attachments end, and the spec remains as
+    /// a tombstone.
     pub retired: bool,
-    /// What a slot of this application starts; at least one.
+    /// Programs that a slot of this application starts. Not empty.
     pub components: Vec<Component>,
-    /// Demand for a dry run only; real demand is measured.
+    /// Expected demand, used only in dry runs. Nodes measure the real demand.
     pub regions: Vec<Region>,
-    /// What the application promises and what that is worth.
+    /// Service level and utility.
     pub sla: Sla,
-    /// What the network's authority lets it claim.
+    /// Limits granted by the network's authority.
     pub grant: Option<SignedGrant>,
 }
 
-/// Who sends to whom.
+/// Communication pattern of an application.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+// RENAME-PUB Kind AppKind
 pub enum Kind {
     /// One source, many sinks.
     Multicast,
@@ -96,14 +101,14 @@ pub enum Kind {
     Service,
 }
 
-/// What a slot of the application starts.
+/// A program that a slot of the application starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Component {
-    /// The node's own forwarding.
+    /// The node's built-in frame forwarding.
     Relay,
-    /// A native program the operator allowed, by the BLAKE3 digest of its bytes.
+    /// A native program that the operator has approved, identified by its BLAKE3 digest.
     Native([u8; 32]),
-    /// A WebAssembly module, by the BLAKE3 digest of its bytes.
+    /// A WebAssembly module, identified by its BLAKE3 digest.
     Wasm([u8; 32]),
 }
 
@@ -116,43 +121,47 @@ pub struct Region {
     pub rate: f64,
 }
 
-/// What the application promises and what that is worth.
+/// The service level of an application and its utility.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Sla {
-    /// Value per second by the share in time.
+    /// Value per second as a function of the fraction served in time.
     pub curve: Curve,
-    /// Slower is not "in time", milliseconds.
+    /// Latency bound in milliseconds. Slower responses count as late.
     pub latency_ms: u32,
-    /// Share of frames per joined sink, 0 to 1; 1 is the complete class.
+    /// Fraction of frames that each joined sink must receive, 0 to 1. A value of 1 selects the
+    /// complete class.
     pub reliability: f64,
-    /// Older frames of the timed class are dropped, milliseconds.
+    /// Age in milliseconds at which frames of the timed class are dropped.
     pub deadline_ms: u32,
-    /// Slots bought before the market.
+    /// Slots that are allocated before the market runs.
     pub floor: u32,
-    /// Most slots, if the owner limits them.
+    /// Maximum number of slots.
     pub ceiling_slots: Option<u32>,
-    /// Highest price of a slot, if the owner limits it.
+    /// Maximum price of a slot.
     pub ceiling_price: Option<f64>,
-    /// Most that all slots together may cost a second, if the owner limits it.
+    /// Maximum cost of all slots together, per second.
     pub budget: Option<f64>,
-    /// 0 must stay up, to 3 best effort.
+    /// Priority, from 0 (must stay up) to 3 (best effort).
     pub tier: u8,
-    /// Limits the replicas of a service.
+    /// Consistency requirement, which limits the number of replicas of a service.
     pub consistency: Consistency,
-    /// LAST alpha or spanner k in thousandths, 1,000 to 16,000; `None`: the network turns it.
+    /// LAST alpha or spanner k in thousandths, 1,000 to 16,000. With `None` the root chooses it.
     pub knob_milli: Option<u32>,
-    /// Notice before a lease ends, milliseconds.
+    /// Notice period before a lease ends, in milliseconds.
     pub drain_ms: u32,
 }
 
 impl Spec {
-    /// Whether each source is one of many. Of the complete class one is heard, whatever the kind.
+    /// Returns whether several sources may send at once. The complete class has a single source,
+    /// whatever the kind.
+    // RENAME-PUB has_many has_many_senders
     pub fn has_many(&self) -> bool {
         let many = matches!(self.kind, Kind::MultiSender | Kind::Service);
         many && matches!(self.class(), Class::Timed { .. })
     }
 
-    /// The spec's utility and terms within the limits of `grant`, and the values that it reduced.
+    /// Returns the spec's utility and terms within the limits of `grant`, and the values that the
+    /// grant reduced.
     pub fn granted(&self, grant: &Grant) -> (Worth, Terms, Vec<Cut>) {
         let sla = &self.sla;
         let mut worth = Worth {
@@ -169,7 +178,7 @@ impl Spec {
         (worth, terms, cuts)
     }
 
-    /// A multicast application with the defaults of everything else.
+    /// Creates a spec with default values for all other fields.
     ///
     /// Errors: [`SpecError`] for a name or version out of range.
     pub fn new(name: &str, kind: Kind, version: u64) -> Result<Self, SpecError> {
@@ -187,9 +196,9 @@ impl Spec {
         Ok(spec)
     }
 
-    /// Reads the TOML that an owner writes.
+    /// Parses the TOML form.
     ///
-    /// Errors: [`SpecError`], which names the field; for an unknown key the nearest known one.
+    /// Errors: [`SpecError`], which names the field, and suggests a replacement for an unknown key.
     pub fn from_toml(text: &str) -> Result<Self, SpecError> {
         let table: toml::Table = text
             .parse()
@@ -200,7 +209,7 @@ impl Spec {
         document.try_into()
     }
 
-    /// Reads the CBOR map that a signature covers; unknown keys are ignored.
+    /// Decodes the CBOR map that a signature covers. Unknown keys are ignored.
     ///
     /// Errors: [`SpecError`].
     pub fn from_cbor(bytes: &[u8]) -> Result<Self, SpecError> {
@@ -208,8 +217,9 @@ impl Spec {
         document.try_into()
     }
 
-    /// The CBOR map with the TOML's keys, in the TOML's order, defaults written out; definite
-    /// lengths, whole numbers as integers.
+    /// Encodes the spec as a CBOR map with the keys and order of the TOML form.
+    ///
+    /// Defaults are written out, lengths are definite, and whole numbers are encoded as integers.
     ///
     /// Errors: [`SpecError`] when a value is out of range, NaN included.
     pub fn to_cbor(&self) -> Result<Vec<u8>, SpecError> {
@@ -224,8 +234,10 @@ impl Spec {
         Ok(bytes)
     }
 
-    /// The promise of this application's flows. What replicas of a service tell each other is
-    /// timed: of a complete flow there is one source.
+    /// Returns the delivery class of this application's flows.
+    ///
+    /// Traffic between the replicas of a service is always timed, because a complete flow has only
+    /// one source.
     pub fn class(&self) -> Class {
         if self.sla.reliability >= 1.0 && self.kind != Kind::Service {
             return Class::Complete;
@@ -235,7 +247,7 @@ impl Spec {
         }
     }
 
-    /// The knob in thousandths that the root sets: the spec's, else the default of its kind.
+    /// Returns the knob in thousandths: the spec's own, or else the default for its kind.
     pub fn knob_milli(&self) -> u32 {
         let default = match self.kind {
             Kind::MultiSender | Kind::Service => KNOB_MILLI_MULTI_SENDER,
@@ -244,7 +256,7 @@ impl Spec {
         self.sla.knob_milli.unwrap_or(default)
     }
 
-    /// Checks every value. Errors: [`SpecError`], which names the field.
+    /// Validates every field. Errors: [`SpecError`], which names the field.
     pub fn check(&self) -> Result<(), SpecError> {
         label("name", &self.name)?;
         if self.version == 0 {
@@ -307,8 +319,8 @@ impl Sla {
             ("sla.ceiling.price", self.ceiling_price),
             ("sla.ceiling.budget", self.budget),
         ];
-        for (field, most) in limits {
-            if most.is_some_and(|most| !most.is_finite() || most < 0.0) {
+        for (field, limit) in limits {
+            if limit.is_some_and(|limit| !limit.is_finite() || limit < 0.0) {
                 let problem = "must be a finite number of at least 0";
                 return Err(SpecError::field(field, problem));
             }
@@ -343,7 +355,7 @@ impl Default for Sla {
 }
 
 impl Kind {
-    /// All kinds, as ipc.md lists them.
+    /// All kinds, in the order of `docs/ipc.md`.
     pub const ALL: [Self; 4] = [
         Self::Multicast,
         Self::MultiSender,
@@ -351,7 +363,7 @@ impl Kind {
         Self::Service,
     ];
 
-    /// The name in specs and over IPC.
+    /// Returns the name used in specs and over IPC.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Multicast => "multicast",
@@ -370,12 +382,12 @@ const LIMITS: Limits = Limits {
     text_keys: true,
 };
 
-/// Checks a name of an application or region: one DNS label of at most 32 letters.
+/// Checks that an application or region name is a DNS label of at most 32 characters.
 fn label(field: &str, text: &str) -> Result<(), SpecError> {
-    let lawful = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     let problem = if text.is_empty() || text.len() > 32 {
         "must have 1 to 32 letters"
-    } else if !text.bytes().all(lawful) {
+    } else if !text.bytes().all(is_allowed) {
         "may only have a-z, 0-9 and -"
     } else if text.starts_with('-') || text.ends_with('-') {
         "must not begin or end with -"

@@ -1,4 +1,4 @@
-//! The signature of an owner over a spec, and what a node keeps of it.
+//! Signed specs and their verification.
 
 use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
 use opus_core::{Limits, Malformed, OverlayId, codec};
@@ -13,12 +13,13 @@ use super::{
 
 const FORMAT: &str = "opus-app";
 const VERSION: u8 = 1;
-/// Keeps a signature over a spec from being one over anything else.
+/// Domain separator of spec signatures.
 const DOMAIN: &[u8] = b"opus/app/1";
-/// Bytes of the frame around a spec: array head, name, version, heads, key and signature.
+/// Maximum size of the envelope around a spec: CBOR headers, format name, version, key and
+/// signature.
 const FRAME_BYTES_MAX: usize = 128;
 
-/// `["opus-app", 1, spec, owner, sig]`: a spec, byte for byte as its owner signed it.
+/// A spec exactly as its owner signed it, encoded as `["opus-app", 1, spec, owner, sig]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SignedApp {
     spec: Vec<u8>,
@@ -26,29 +27,29 @@ pub struct SignedApp {
     sig: [u8; 64],
 }
 
-/// An application whose signature was verified.
+/// An application with a verified signature.
 #[derive(Clone, Debug, PartialEq)]
 pub struct App {
-    /// `name.owner`.
+    /// Full name, including the owner.
     pub app: AppRef,
     /// Its overlay.
     pub overlay: OverlayId,
-    /// The checked spec.
+    /// The validated spec.
     pub spec: Spec,
-    /// What its owner signed.
+    /// The signed form, which nodes pass on unchanged.
     pub signed: SignedApp,
 }
 
-/// Why a signed spec is refused. Nothing was kept.
+/// The reason why a signed spec is invalid.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum SignedError {
-    /// Not the CBOR of a signed spec.
+    /// The bytes are not a CBOR-encoded signed spec.
     #[error(transparent)]
     Malformed(#[from] Malformed),
-    /// The signature does not fit owner, network and spec.
+    /// The signature does not match the owner, network and spec.
     #[error("the signature does not fit: another owner, another network or changed bytes")]
     Signature,
-    /// Signed well, but not a spec.
+    /// The signature is valid, but the spec is not.
     #[error(transparent)]
     Spec(#[from] SpecError),
 }
@@ -76,7 +77,7 @@ impl SignedApp {
         })
     }
 
-    /// Decodes; the signature is checked by [`SignedApp::verify`].
+    /// Decodes a signed spec without checking the signature. See [`SignedApp::verify`].
     ///
     /// Errors: [`SignedError::Malformed`].
     pub fn decode(bytes: &[u8]) -> Result<Self, SignedError> {
@@ -92,7 +93,7 @@ impl SignedApp {
         })
     }
 
-    /// The form that is stored and sent.
+    /// Returns the form that is stored and sent.
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(&(
             FORMAT,
@@ -103,7 +104,9 @@ impl SignedApp {
         ))
     }
 
-    /// Checks the signature for `network` (strictly: one lawful form per signature), then the spec.
+    /// Verifies the signature for `network`, then validates the spec.
+    ///
+    /// Verification is strict, so each signature has only one accepted encoding.
     ///
     /// Errors: [`SignedError::Signature`], [`SignedError::Spec`].
     pub fn verify(self, network: &str) -> Result<App, SignedError> {
@@ -120,18 +123,18 @@ impl SignedApp {
         })
     }
 
-    /// The CBOR map under the signature.
+    /// Returns the CBOR map that the signature covers.
     pub fn spec_bytes(&self) -> &[u8] {
         &self.spec
     }
 
-    /// The owner's public key.
+    /// Returns the owner's public key.
     pub const fn owner(&self) -> &[u8; 32] {
         &self.owner
     }
 }
 
-/// The public key of an owner's 32-byte secret.
+/// Returns the public key for an owner's 32-byte secret.
 pub fn owner_of(secret: &[u8; 32]) -> [u8; 32] {
     SigningKey::from_bytes(secret).verifying_key().to_bytes()
 }
@@ -139,7 +142,7 @@ pub fn owner_of(secret: &[u8; 32]) -> [u8; 32] {
 #[derive(Serialize, Deserialize)]
 struct Raw(String, u8, ByteBuf, ByteBuf, ByteBuf);
 
-/// `"opus/app/1" 00 network 00 spec`.
+/// Returns the bytes to sign: `"opus/app/1" 00 network 00 spec`.
 fn message(network: &str, spec: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(DOMAIN.len() + network.len() + spec.len() + 2);
     bytes.extend_from_slice(DOMAIN);

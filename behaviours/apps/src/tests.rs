@@ -1,4 +1,4 @@
-//! Specs: every field, every refusal, and the signature.
+//! Tests of spec parsing, validation and signatures.
 
 use opus_core::codec;
 use opus_model::utility::Shape;
@@ -28,21 +28,18 @@ drain_ms = 10000
 
 const SECRET: [u8; 32] = [7; 32];
 
-fn refusal(text: &str) -> String {
+fn parse_error(text: &str) -> String {
     Spec::from_toml(text).unwrap_err().to_string()
 }
 
-/// The full spec with one line replaced.
-fn with(line: &str, instead: &str) -> String {
-    assert!(
-        FULL.contains(line),
-        "the test's own line {line} is in the spec"
-    );
-    FULL.replace(line, instead)
+/// Returns the full spec with one line replaced.
+fn with(line: &str, replacement: &str) -> String {
+    assert!(FULL.contains(line), "the full spec lacks the line {line}");
+    FULL.replace(line, replacement)
 }
 
 #[test]
-fn the_full_example_keeps_every_value() {
+fn parses_every_field() {
     let spec = Spec::from_toml(FULL).unwrap();
     assert_eq!(
         (spec.name.as_str(), spec.kind, spec.version),
@@ -73,7 +70,7 @@ fn the_full_example_keeps_every_value() {
 }
 
 #[test]
-fn three_lines_are_enough() {
+fn minimal_spec_uses_defaults() {
     let spec = Spec::from_toml("name = \"a\"\nkind = \"multicast\"\nversion = 3").unwrap();
     assert_eq!(spec, Spec::new("a", Kind::Multicast, 3).unwrap());
     assert_eq!(spec.knob_milli(), 1_500);
@@ -87,18 +84,18 @@ fn reliability_one_is_the_complete_class() {
 }
 
 #[test]
-fn each_needed_field_is_missed_by_name() {
+fn error_names_missing_field() {
     for field in ["name", "kind", "version"] {
         let kept: Vec<&str> = FULL
             .lines()
             .filter(|line| !line.starts_with(field))
             .collect();
         let text = kept.join("\n");
-        assert_eq!(refusal(&text), format!("{field} is missing"));
+        assert_eq!(parse_error(&text), format!("{field} is missing"));
     }
 }
 
-/// A line of the full spec, what stands there instead, and how the refusal begins.
+/// Invalid specs: a line of the full spec, its replacement, and the start of the expected error.
 const BAD: &[(&str, &str, &str)] = &[
     (
         "name = \"ticker\"",
@@ -177,55 +174,55 @@ const BAD: &[(&str, &str, &str)] = &[
 ];
 
 #[test]
-fn each_bad_value_is_refused_by_name() {
-    for (line, instead, expected) in BAD {
-        let told = refusal(&with(line, instead));
-        assert!(told.starts_with(expected), "{instead}: {told}");
+fn error_names_invalid_field() {
+    for (line, replacement, expected) in BAD {
+        let error = parse_error(&with(line, replacement));
+        assert!(error.starts_with(expected), "{replacement}: {error}");
     }
 }
 
 #[test]
-fn a_curve_that_is_not_concave_names_its_first_bad_triple() {
+fn error_names_first_non_concave_points() {
     let points = "points = [[0, 0], [0.5, 0.1], [0.75, 0.2], [1, 0.425]]";
-    let told = refusal(&with("points = [[0, 0], [0.5, 80], [1, 100]]", points));
+    let error = parse_error(&with("points = [[0, 0], [0.5, 80], [1, 100]]", points));
     assert_eq!(
-        told,
+        error,
         "sla.points: not concave at points 0, 1, 2: slopes 0.2 then 0.4"
     );
 }
 
 #[test]
-fn points_that_fall_or_stand_still_in_share_are_refused() {
+fn rejects_decreasing_or_repeated_points() {
     let line = "points = [[0, 0], [0.5, 80], [1, 100]]";
-    let told = refusal(&with(line, "points = [[0, 0], [0, 80]]"));
+    let error = parse_error(&with(line, "points = [[0, 0], [0, 80]]"));
     assert_eq!(
-        told,
+        error,
         "sla.points: share does not rise enough before point 1"
     );
-    let told = refusal(&with(line, "points = [[0, 9], [1, 8]]"));
-    assert_eq!(told, "sla.points: falls at points 0, 1: slopes -1");
+    let error = parse_error(&with(line, "points = [[0, 9], [1, 8]]"));
+    assert_eq!(error, "sla.points: falls at points 0, 1: slopes -1");
 }
 
 #[test]
-fn an_unknown_key_is_refused_with_the_nearest_one() {
-    let told = refusal(&with("deadline_ms = 400", "deadlin_ms = 400"));
+fn unknown_key_error_suggests_closest_key() {
+    let error = parse_error(&with("deadline_ms = 400", "deadlin_ms = 400"));
     assert_eq!(
-        told,
+        error,
         "unknown key sla.deadlin_ms; did you mean sla.deadline_ms?"
     );
-    let told = refusal(&with("slots = 40", "slot = 40"));
+    let error = parse_error(&with("slots = 40", "slot = 40"));
     assert_eq!(
-        told,
+        error,
         "unknown key sla.ceiling.slot; did you mean sla.ceiling.slots?"
     );
 }
 
 #[test]
-fn a_spec_survives_cbor_and_unknown_keys_are_ignored_there() {
+fn cbor_round_trips_and_ignores_unknown_keys() {
     let spec = Spec::from_toml(FULL).unwrap();
     let bytes = spec.to_cbor().unwrap();
     assert_eq!(Spec::from_cbor(&bytes).unwrap(), spec);
-    // A map with one more entry: the head counts it, the entry follows.
+    // Append an entry to the map, and increment the count in its header.
     let mut more = bytes;
     assert_eq!(more[0] & 0xe0, 0xa0);
     more[0] += 1;
@@ -234,7 +231,7 @@ fn a_spec_survives_cbor_and_unknown_keys_are_ignored_there() {
 }
 
 #[test]
-fn a_spec_holding_nan_cannot_be_encoded_or_signed() {
+fn spec_with_nan_cannot_be_encoded_or_signed() {
     let mut spec = Spec::from_toml(FULL).unwrap();
     spec.sla.reliability = f64::NAN;
     assert!(spec.to_cbor().is_err());
@@ -242,7 +239,7 @@ fn a_spec_holding_nan_cannot_be_encoded_or_signed() {
 }
 
 #[test]
-fn an_app_reference_is_name_dot_52_letters() {
+fn app_reference_round_trips_through_text() {
     let full = AppRef::new("ticker", owner_of(&SECRET));
     let text = full.to_string();
     assert_eq!(text.len(), "ticker.".len() + 52);
@@ -269,7 +266,7 @@ fn overlays_differ_by_name_and_by_owner() {
 }
 
 #[test]
-fn a_signed_spec_is_verified_for_its_network_only() {
+fn signature_is_bound_to_network() {
     let spec = Spec::from_toml(FULL).unwrap();
     let signed = SignedApp::sign(&spec, "main", &SECRET).unwrap();
     let again = SignedApp::decode(&signed.encode()).unwrap();
@@ -281,7 +278,7 @@ fn a_signed_spec_is_verified_for_its_network_only() {
 }
 
 #[test]
-fn any_changed_bit_of_a_signed_spec_is_noticed() {
+fn detects_any_flipped_bit() {
     let spec = Spec::new("a", Kind::Multicast, 1).unwrap();
     let bytes = SignedApp::sign(&spec, "main", &SECRET).unwrap().encode();
     for bit in 0..bytes.len() * 8 {
@@ -293,7 +290,7 @@ fn any_changed_bit_of_a_signed_spec_is_noticed() {
 }
 
 #[test]
-fn the_signed_form_is_the_golden_array() {
+fn signed_form_matches_golden_bytes() {
     let spec = Spec::new("a", Kind::Multicast, 1).unwrap();
     let signed = SignedApp::sign(&spec, "main", &SECRET).unwrap();
     let bytes = signed.encode();
@@ -310,7 +307,7 @@ proptest! {
     }
 
     #[test]
-    fn lawful_specs_survive_cbor(
+    fn valid_specs_round_trip_through_cbor(
         version in 1..u64::MAX,
         knob in 1_000..=16_000_u32,
         reliability in 0.0..=1.0,

@@ -294,6 +294,7 @@ impl Site {
 
 /// Turns what dicast says into [`CellNews`].
 #[derive(Clone, Debug, Default)]
+// RENAME-PUB Watch CellWatcher
 pub struct Watch {
     /// We took a seat, and the rosters of the old and the new cluster are being compared.
     moving: bool,
@@ -335,6 +336,7 @@ impl Watch {
 
     /// What no event says: a node that founds a tree is its agent, and a new roster may name
     /// another one. To be called now and then, when no events wait.
+    // RENAME-PUB look poll
     pub fn look(&mut self, dicast: &Dicast) -> Option<CellNews> {
         let (view, _) = dicast.leaf()?;
         self.moving = false;

@@ -1,7 +1,7 @@
-//! What the node asks of the site manager, and what the site manager tells it.
+//! Commands and events of the site manager.
 //!
-//! Both enums also carry the traffic between the site manager and the other machines: the driver
-//! hands each machine's events in as commands, and each wrapped command on to its machine.
+//! Both enums also carry the traffic between the site manager and the other machines. The driver
+//! passes each machine's events in as commands, and forwards each wrapped command to its machine.
 
 use opus_apps::{AppRef, Spec};
 use opus_core::{Contact, Hint, NodeId, OverlayId};
@@ -15,179 +15,191 @@ use crate::{
     uplink::Traffic,
 };
 
-/// A wish of the node, or news of another machine.
+/// A request from the node, or an event from another machine.
 #[derive(Clone, Debug)]
 pub enum Command {
-    /// Our own address hint, whenever the node learns a better one.
+    /// Updates this node's address hint.
     Hint(Hint),
-    /// Deploy or update an application by its signed spec; retire it if the spec says so.
+    /// Deploys, updates or retires an application from its signed spec.
     Deploy {
-        /// Chosen by the caller.
+        /// Request id, chosen by the caller.
         id: u64,
-        /// `signed-app` of ipc.md, byte for byte.
+        /// The `signed-app` encoding of `docs/ipc.md`.
         signed: Vec<u8>,
-        /// Check only; change nothing.
+        /// Validate the spec without storing it.
         dry_run: bool,
     },
-    /// How much of an application's claims counts in this network. To be said after each new
-    /// version of its spec; until then it is what counts in one without an authority.
+    /// Sets the utility of an application after its grant was applied.
+    ///
+    /// Send it after each new version of the spec. Until then, the limits of a network without an
+    /// authority apply.
+    // RENAME-PUB Worth Utility
     Worth {
-        /// Which application.
+        /// The application's overlay.
         overlay: OverlayId,
-        /// What service is worth, within the application's grant.
+        /// The utility curve, within the limits of the grant.
         curve: Box<Curve>,
     },
-    /// A local program attaches.
+    /// Attaches a local program to an application.
     Attach {
-        /// Chosen by the caller; unique while the node runs; names the attachment.
+        /// Attachment id, chosen by the caller. Must be unique while the node runs.
         att: u32,
-        /// Which application.
+        /// The application.
         app: AppRef,
-        /// In which role.
+        /// The program's role.
         role: Role,
-        /// Complete class, sinks: continue after this sequence of this source.
+        /// For sinks of the complete class: the source and sequence number after which to resume.
         resume: Option<(NodeId, u64)>,
     },
-    /// The attached program is a component that the node runs in a slot.
+    /// Marks an attached program as a component that runs in one of the node's slots.
     InSlot {
-        /// The attachment.
+        /// Attachment id.
         att: u32,
     },
-    /// A local program detached, or its connection is gone.
+    /// Detaches a local program, at its request or because its connection closed.
     Detach {
-        /// Which attachment.
+        /// Attachment id.
         att: u32,
     },
-    /// Clients of this node ask where a service is. To be said again each second or so while they
-    /// do; answered by [`Event::Replicas`], then and whenever something changes.
+    /// Subscribes to the replicas of a service. Repeat it about once a second while clients use the
+    /// service.
+    ///
+    /// [`Event::Replicas`] is emitted at once and after each change.
+    // RENAME-PUB Follow Subscribe
     Follow {
-        /// Which service.
+        /// The service's overlay.
         overlay: OverlayId,
-        /// How often they ask, a second.
+        /// Lookups per second by this node's clients.
         asks: f32,
     },
-    /// How the replica of a service at this node stands; `None`: it takes no clients any more.
+    /// Reports the status of this node's replica of a service.
     Serving {
-        /// Which service.
+        /// The service's overlay.
         overlay: OverlayId,
-        /// To be said again each few seconds.
+        /// The status, repeated every few seconds, or `None` if the replica has stopped accepting
+        /// clients.
         serving: Option<Serving>,
     },
-    /// Clients of this node go to a replica that has no connection to it: one that can dial us
-    /// does so, if we follow its service.
+    /// Asks a replica that this node cannot dial to dial this node instead. Requires a subscription
+    /// to the service.
+    // RENAME-PUB Meet DialBack
     Meet {
-        /// Which service.
+        /// The service's overlay.
         overlay: OverlayId,
-        /// Where the replica is.
+        /// The replica's node.
         replica: NodeId,
     },
-    /// The owner's policy and limits. To be sent at the start, about once a second, and at each
-    /// change.
+    /// Reports the owner's policy and limits. Send it at startup, about once a second, and after
+    /// each change.
     Lend {
         /// The policy, the limits and their use.
         lending: Box<Lending>,
         /// The counters of the forwarding core, from which the rates of streams follow.
         traffic: Traffic,
     },
-    /// From dicast: news of our cell.
+    /// A change in this node's cell, from dicast.
     Cell(CellNews),
-    /// The node is draining: leave every overlay, hand the children over.
+    /// Leaves every overlay and hands the children over, before the node stops.
     Drain,
-    /// From the probe.
+    /// An event from the probe.
     Probe(opus_probe::Event),
-    /// From the overlay.
+    /// An event from the overlay machine.
     Overlay(opus_overlay::Event),
-    /// From the relay's forwarding core.
+    /// An event from the relay's forwarding core.
     Relay(opus_relay::Event),
-    /// From the conversation with helpers.
+    /// An event from the helper protocol.
     Help(help::Event),
-    /// What came of [`Event::Plan`].
+    /// The result of the job in an [`Event::Plan`].
     Planned {
         /// The job's overlay.
         overlay: OverlayId,
-        /// `None`: too little is known yet.
+        /// The plan, or `None` if too few links are known.
         planned: Option<Box<Planned>>,
     },
 }
 
-/// What the node is told, or what another machine is asked.
+/// An event for the node, or a command for another machine.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// The application is known, in this version.
+    /// A deployment succeeded.
     Deployed {
         /// The command's id.
         id: u64,
-        /// `name.owner`.
+        /// Full name of the application.
         app: AppRef,
-        /// The version now in force.
+        /// The version in force.
         version: u64,
     },
-    /// The local program is attached.
+    /// A local program was attached.
     Attached {
-        /// Which attachment.
+        /// Attachment id.
         att: u32,
-        /// Which application.
+        /// Full name of the application.
         app: AppRef,
         /// Its overlay.
         overlay: OverlayId,
-        /// The class of its frames and the spec's limits.
+        /// The spec in force, which determines the delivery class and limits.
         spec: Box<Spec>,
     },
-    /// A command with an `id` or an `att` was refused. State is unchanged.
+    /// A deployment or attachment was refused. State is unchanged.
     Refused {
-        /// The command's id, or the attachment.
+        /// The command's id, or the attachment id.
         id: u64,
-        /// Why.
+        /// The reason.
         reason: Refusal,
     },
-    /// The attachment ended without the program's wish: retired, busy elsewhere, slow.
+    /// The site ended an attachment, for example because the application was retired, another
+    /// source took over, or the sink was too slow.
     Ended {
-        /// Which attachment.
+        /// Attachment id.
         att: u32,
-        /// Why.
+        /// The reason, for display.
         why: String,
     },
-    /// The member set of an overlay that this node roots changed.
+    /// A member changed state in an overlay that this node roots.
     Member {
-        /// Which overlay.
+        /// The overlay.
         overlay: OverlayId,
-        /// Who.
+        /// The member.
         member: NodeId,
-        /// In which role.
+        /// Its role.
         role: Role,
-        /// What happened.
+        /// Its new state.
         state: MemberState,
     },
-    /// Who serves the clients of this node that ask for a service.
+    /// The current replicas of a subscribed service.
     Replicas {
-        /// Which service.
+        /// The service's overlay.
         overlay: OverlayId,
-        /// The best for us, at most [`crate::routes::REPLICAS_MAX`].
+        /// The best replicas for this node, at most [`crate::routes::REPLICAS_MAX`].
         replicas: Vec<Replica>,
-        /// Slots that one ask a second needs.
+        /// Slots needed for one lookup per second.
         need: f32,
     },
-    /// A node and where it may be reached: for the address book, before the next command.
+    /// An entry for the address book. It must be stored before the next output is handled.
     Contact(Contact),
-    /// Something an operator wants to see: `node.events`.
+    /// An entry for the operator's event log, `node.events`.
+    // RENAME-PUB Told Log
     Told {
         /// "info" or "warn".
         level: &'static str,
-        /// A word: app, overlay, member, relay.
+        /// The subject: "app", "overlay", "member" or "relay".
         kind: &'static str,
-        /// One sentence.
+        /// The message.
         msg: String,
     },
-    /// To the probe.
+    /// A command for the probe.
     Probe(opus_probe::Command),
-    /// To the overlay.
+    /// A command for the overlay machine.
     Overlay(opus_overlay::Command),
-    /// To the relay's forwarding core.
+    /// A command for the relay's forwarding core.
     Relay(opus_relay::Command),
-    /// To the conversation with helpers.
+    /// A command for the helper protocol.
     Help(help::Command),
-    /// To be reckoned, by [`Job::answer`], where it holds nobody up: it takes some milliseconds,
-    /// for many sinks up to a second. The answer is a command.
+    /// A plan to compute. Run [`Job::answer`] off the main task, and pass the result back as a
+    /// command.
+    ///
+    /// A job takes a few milliseconds, or up to a second with many sinks.
     Plan(Box<Job>),
 }
 
@@ -215,81 +227,83 @@ impl From<opus_relay::Event> for Command {
     }
 }
 
-/// News of our cell, the cluster of level 1 in which dicast has seated us; see [`crate::cell`].
+/// A change in this node's cell, which is its level 1 cluster in dicast. See [`crate::cell`].
 #[derive(Clone, Debug, PartialEq, Eq)]
+// RENAME-PUB CellNews CellEvent
 pub enum CellNews {
-    /// Who is its agent; perhaps this node. May be said again.
+    /// The cell's agent, which may be this node. May be repeated.
     Agent(Contact),
-    /// A node has come, or was there when we came.
+    /// A node joined the cell, or was a member when this node joined.
     Up(Contact),
-    /// A node is in another cell than ours since we took another seat.
+    /// A node is in a different cell because this node moved.
     Apart(NodeId),
-    /// A node has gone: it died, or has a seat elsewhere. dicast does not say which.
+    /// A node crashed or moved to another cell. dicast does not distinguish the two.
     Gone(NodeId),
-    /// We have no seat.
+    /// This node is in no cell.
     Alone,
 }
 
-/// In which role a program attaches (`as` of ipc.md).
+/// The role in which a program attaches (`as` in `docs/ipc.md`).
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
 )]
 pub enum Role {
-    /// The one sender of a multicast application.
+    /// A sender.
     Source,
     /// A receiver.
     Sink,
-    /// Both, where many send: a peer, or a replica of a service. Among nodes it counts as a source.
+    /// Both sender and receiver, in an application with many senders or as a replica of a service.
+    /// Other nodes see it as a source.
     #[serde(skip)]
     Peer,
 }
 
-/// What happened to a member.
+/// The state of a member of an overlay.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
 )]
 pub enum MemberState {
-    /// Known, not attached to the tree yet.
+    /// Admitted by the root, but not yet attached to the tree.
     Joining,
-    /// Attached: each frame sent from here on is due to it.
+    /// Attached to the tree. Every later frame is due to it.
     Joined,
-    /// Said goodbye.
+    /// Announced that it is leaving.
     Leaving,
-    /// Not heard of any more.
+    /// Disappeared without notice.
     Gone,
 }
 
-/// Why a command was refused. Displayed to people: says what to do.
+/// The reason why a command was refused. The messages are shown to users.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// The signed spec is not acceptable.
+    /// The signed spec is invalid.
     #[error("the signed spec is refused: {0}")]
     Spec(String),
-    /// The same version was signed with other bytes, or a lower version.
+    /// The spec has a lower version than the known one, or the same version with different bytes.
     #[error("version {have} of this application is known already; sign a higher one")]
     Version {
-        /// In force.
+        /// The version in force.
         have: u64,
     },
-    /// No such application here (yet).
+    /// The application is unknown at this node.
     #[error("application {0} is not known here yet; deploy it, or wait until its spec arrives")]
     NotFound(String),
     /// Two owners have an application of this name.
-    #[error("more than one owner has an application {0}; say name.owner")]
+    #[error("more than one owner has an application {0}; use name.owner")]
     Ambiguous(String),
     /// Another node or program is the source.
     #[error("application {0} has a source already")]
     Busy(String),
-    /// The role does not fit the kind.
-    #[error("a {0} application takes no such role")]
+    /// The application's kind does not support the role.
+    #[error("a {0} application does not support this role")]
     Role(&'static str),
     /// A table is full.
-    #[error("this node carries as many {0} as it may")]
+    #[error("this node has reached its limit of {0}")]
     Full(&'static str),
-    /// Its owner ended the application.
+    /// The owner has retired the application.
     #[error("application {0} is retired by its owner")]
     Retired(String),
-    /// It ended before it began.
+    /// The attachment ended before it was confirmed.
     #[error("the attachment ended before it began: {0}")]
     Ended(String),
     /// This node is about to stop.

@@ -1,21 +1,21 @@
-//! Copies by value: more of the frames than an application was promised, where that pays.
+//! Redundant copies beyond the promised reliability, where their utility exceeds their cost.
 //!
-//! What a spec promises is kept whatever it costs ([plans](crate::plans)). Frames that are missed
-//! beyond that are worth something too, by the spec's curve. Members say with their reports how
-//! many they miss. Once a minute the root reckons for each what a second way would bring it, less
-//! the link that it takes: one as long as that to the nearest other member, at the network's price.
+//! [Plans](crate::plans) keep a spec's promise at any cost. Further frames also have utility
+//! according to the spec's curve. Members report the fraction of frames that they miss. Once a
+//! minute, the root compares the utility of a second path to each member with the price of a link
+//! to its nearest neighbour.
 //!
-//! - Of one sender: a plan is made as soon as a second way pays for one member. How far it goes is
-//!   decided there, between whole plans.
-//! - Where many send: all hear each sender over two ways if that pays for all together. What one
-//!   way alone would miss cannot be seen while there are two; so it is tried again after ten
-//!   minutes, and after twice as long each time that it was not enough.
+//! - With one sender, the root starts a plan as soon as a second path pays off for one member. The
+//!   planner then chooses the amount of redundancy by comparing whole plans.
+//! - With many senders, all members receive two copies if that pays off in total. The loss of a
+//!   single path is not observable while two are in use. The root therefore retries one path after
+//!   ten minutes, and doubles that time after each failed trial.
 //!
-//! A spec that asks for one copy, by a reliability of 0, gets one.
+//! A spec with a reliability of 0 always gets a single copy.
 //!
-//! Weaknesses. A second way is taken to fail as often as the first, and independently. What members
-//! say that they miss is believed, as with complaints. Of flows with fewer than some three frames a
-//! second too few are due to tell.
+//! Limitations: the second path is assumed to fail independently and as often as the first.
+//! Members' loss reports are trusted. Flows below about three frames per second give too few
+//! samples.
 //!
 //! Source: Opus 3.2 and 3.4: redundant transmission follows the marginal utility of reliability.
 
@@ -36,51 +36,51 @@ use crate::{
     plans::CARRIERS_MAX,
 };
 
-/// Between two looks at what members miss.
+/// Interval between two evaluations.
 const LOOK: Duration = Duration::from_secs(60);
-/// How long all get two copies before one is tried again, at first and at most.
+/// Minimum and maximum time with two copies before a single copy is tried again.
 const HOLD_MIN: Duration = Duration::from_secs(600);
 const HOLD_MAX: Duration = Duration::from_secs(7_200);
-/// How long one way is tried: members tell of the last minute, each half minute.
+/// Duration of a single-copy trial. Members report the last minute's loss every half minute.
 const TRIAL: Duration = Duration::from_secs(180);
-/// Members among which the nearest is looked for. Of more, a sample.
+/// Maximum number of members searched for the nearest neighbour. Larger overlays are sampled.
 const NEAR_MAX: usize = 96;
 
-/// What the root of an overlay found at its last look.
+/// The root's decision on redundant copies for one overlay.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Copies {
     looked: Option<Time>,
-    /// Where many send: until when all get their frames over two ways.
+    /// With many senders: end of the current period with two copies.
     twice_until: Option<Time>,
-    /// And how long that lasts in all.
+    /// Length of that period.
     hold: Duration,
-    /// What one way misses is known from then on.
+    /// The time from which reports reflect the loss of a single path.
     known_at: Time,
-    /// What that was worth by what one way missed, and cost, a second.
+    /// Utility and cost per second of the second copy, when it was enabled.
     found: Choice,
 }
 
-/// A member that misses frames.
+/// The position and frame loss of one member.
 #[derive(Clone, Copy, Debug)]
 struct Lacking {
     id: NodeId,
     place: Coordinate,
-    /// Share of its frames.
+    /// Fraction of frames missed.
     missed: f64,
 }
 
 impl Copies {
-    /// Whether all are to have two copies of each frame.
+    /// Returns whether all members receive two copies of each frame.
     pub(crate) const fn are_two(&self) -> bool {
         self.twice_until.is_some()
     }
 
-    /// Where many send: `second` says what a second way would bring and cost, by what was missed
-    /// lately.
+    /// Updates the decision for an overlay with many senders. `second` is the utility and cost of a
+    /// second path, based on recent loss.
     fn decide(&mut self, now: Time, second: Choice) {
         match self.twice_until {
             Some(until) if now < until => {}
-            // One way is tried again.
+            // Start a single-copy trial.
             Some(_) => {
                 self.twice_until = None;
                 self.known_at = now + TRIAL;
@@ -169,14 +169,14 @@ impl Site {
     }
 }
 
-/// Whether more than its promise may be made of an application: it is neither complete already, nor
-/// asks for one copy.
+/// Returns whether an application can benefit from extra copies: it is timed, and does not request
+/// a single copy.
 fn may_vary(spec: &Spec) -> bool {
     matches!(spec.class(), Class::Timed { .. }) && spec.sla.reliability > 0.0
 }
 
-/// What a second way would bring a member a second, and what the link for it costs. `near`: others
-/// that could feed it, besides the root.
+/// Returns the utility and cost per second of a second path to `member`. The root and the members
+/// in `near` could provide that path.
 fn gain(
     member: &Lacking,
     near: &[Lacking],
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_way_pays_where_much_is_missed_and_somebody_is_near() {
+    fn second_path_pays_with_high_loss_and_near_neighbour() {
         let audience = Audience {
             curve: Curve::linear(),
             latency_ms: 500.0,
@@ -222,18 +222,22 @@ mod tests {
         let gain = |member: &Lacking, near: &[Lacking], price| {
             gain(member, near, &root, &audience, price).net(1.0)
         };
-        // Worth 0.8 a second, of which a second way saves 4.75 %; 10 ms away.
+        // Frames are worth 0.8 per second, a second path saves 4.75 % of them, and the link is 10
+        // ms.
         assert!(gain(&near[0], &near, 0.003) > 0.0);
         assert!(gain(&near[0], &near, 0.004) < 0.0);
         assert!(
             gain(&near[0], &near[..1], 0.003) < 0.0,
-            "only the root, 100 ms away"
+            "the only other node is the root, 100 ms away"
         );
-        assert!(gain(&near[1], &near, 0.003) < 0.0, "it misses nothing");
+        assert!(
+            gain(&near[1], &near, 0.003) < 0.0,
+            "the member misses no frames"
+        );
     }
 
     #[test]
-    fn one_way_is_tried_again_ever_more_rarely_while_it_is_not_enough() {
+    fn single_copy_trials_back_off_while_they_fail() {
         let pays = Choice {
             cost: 1.0,
             value: 1.5,
@@ -253,6 +257,9 @@ mod tests {
         assert!(copies.hold > HOLD_MIN);
         copies.decide(Time::from_secs(6_000), Choice::default());
         copies.decide(Time::from_secs(6_060), pays);
-        assert_eq!(copies.hold, HOLD_MIN, "it was enough once");
+        assert_eq!(
+            copies.hold, HOLD_MIN,
+            "a successful trial resets the backoff"
+        );
     }
 }

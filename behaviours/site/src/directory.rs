@@ -1,7 +1,7 @@
-//! What this node knows of applications: verified specs and who roots each overlay.
+//! The directory of applications: verified specs and the root of each overlay.
 //!
-//! The directory is the state that anti-entropy spreads: higher versions and higher root notes
-//! replace lower ones, so that two directories which exchanged digests agree.
+//! Anti-entropy replicates this state. Higher spec versions and higher-ranked root announcements
+//! replace lower ones, so two directories agree after they have exchanged digests.
 
 use opus_apps::{App, AppRef, SignedApp, SignedError};
 use opus_core::{BoundedMap, OverlayId};
@@ -12,42 +12,43 @@ use crate::{
     wire::{Entry, PAGE_MAX, RootNote},
 };
 
-/// Applications by overlay.
+/// Known applications, by overlay.
 #[derive(Clone, Debug)]
 pub(crate) struct Directory {
     network: String,
     apps: BoundedMap<OverlayId, Known>,
 }
 
-/// One application.
+/// One application in the directory.
 #[derive(Clone, Debug)]
 pub(crate) struct Known {
     pub(crate) app: App,
     pub(crate) root: Option<RootNote>,
-    /// What service is worth as far as it counts here; `None`: as in a network without authority.
+    /// The utility curve within the application's grant. With `None`, the limits of a network
+    /// without an authority apply.
     pub(crate) worth: Option<Curve>,
 }
 
-/// What a spec was to the directory.
+/// The result of offering an acceptable spec.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Offered {
-    /// In force from here on; the one it replaces, if any.
+    /// The spec is new. `replaced` is the previous version, if any.
     Fresh {
         overlay: OverlayId,
         replaced: Option<Box<App>>,
     },
-    /// In force already.
+    /// The spec is already in force.
     Known(OverlayId),
 }
 
-/// Why a spec was not taken.
+/// The reason why a spec was rejected.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Rejected {
-    /// Never lawful: bad bytes, signature or values.
+    /// The encoding, the signature or a value is invalid.
     Bad(SignedError),
-    /// Lawful, but not here and now.
+    /// The spec is valid, but its version is not higher than the known one.
     Stale { have: u64 },
-    /// No room.
+    /// The directory is full.
     Full,
 }
 
@@ -59,11 +60,11 @@ impl Directory {
         }
     }
 
-    /// Takes a signed spec if it is lawful and newer than what is known. With `dry_run` only says
-    /// what would happen.
+    /// Stores a signed spec if it is valid and newer than the known one. With `dry_run`, only
+    /// returns the result.
     pub(crate) fn offer(&mut self, bytes: &[u8], dry_run: bool) -> Result<Offered, Rejected> {
         let signed = SignedApp::decode(bytes).map_err(Rejected::Bad)?;
-        // A known spec is recognised by its bytes before the costly check of its signature.
+        // Compare the bytes first, to avoid the expensive signature check for known specs.
         let known = self
             .apps
             .iter()
@@ -92,10 +93,11 @@ impl Directory {
         Ok(Offered::Fresh { overlay, replaced })
     }
 
-    /// The application that a verified one replaces, if any. Errors: it must not.
+    /// Returns the version that `app` replaces, if any, or an error if `app` may not replace it.
     fn replaces(&self, app: &App) -> Result<Option<Box<App>>, Rejected> {
         match self.apps.get(&app.overlay).map(|known| &known.app) {
-            // 64 bits of two applications agree: only by design, and then the first one stays.
+            // Two applications share a 64-bit overlay id only by a deliberate collision. Keep the
+            // first.
             Some(known) if known.app != app.app => Err(Rejected::Full),
             Some(known) if known.spec.version >= app.spec.version => Err(Rejected::Stale {
                 have: known.spec.version,
@@ -105,7 +107,7 @@ impl Directory {
         }
     }
 
-    /// Makes room for a live application by forgetting a retired one.
+    /// Evicts a retired application to make room for an active one.
     fn evict_retired(&mut self, newcomer: &App) -> bool {
         let retired = self.apps.iter().find(|(_, known)| known.app.spec.retired);
         match retired.map(|(&overlay, _)| overlay) {
@@ -114,7 +116,8 @@ impl Directory {
         }
     }
 
-    /// Takes a root note if its application is known and the note is higher than the known one.
+    /// Stores a root announcement if its application is known and it outranks the stored one.
+    /// Returns whether it was stored.
     pub(crate) fn learn_root(&mut self, note: &RootNote) -> bool {
         let Some(known) = self.apps.get_mut(&note.overlay) else {
             return false;
@@ -129,19 +132,21 @@ impl Directory {
         newer
     }
 
-    /// The application that `app` means. Errors: [`Refusal::NotFound`], [`Refusal::Ambiguous`].
+    /// Finds the application that `app` refers to.
+    ///
+    /// Errors: [`Refusal::NotFound`], [`Refusal::Ambiguous`].
     pub(crate) fn find(&self, app: &AppRef) -> Result<&Known, Refusal> {
-        let mut meant = self.apps.values().filter(|known| app.means(&known.app.app));
-        let first = meant
+        let mut matching = self.apps.values().filter(|known| app.means(&known.app.app));
+        let first = matching
             .next()
             .ok_or_else(|| Refusal::NotFound(app.to_string()))?;
-        match meant.next() {
+        match matching.next() {
             Some(_) => Err(Refusal::Ambiguous(app.to_string())),
             None => Ok(first),
         }
     }
 
-    /// What service of a known application is worth, as far as it counts here.
+    /// Sets the granted utility curve of a known application.
     pub(crate) fn count(&mut self, overlay: OverlayId, worth: Curve) {
         if let Some(known) = self.apps.get_mut(&overlay) {
             known.worth = Some(worth);
@@ -152,7 +157,7 @@ impl Directory {
         self.apps.get(&overlay)
     }
 
-    /// The root note of an overlay, if one is known.
+    /// Returns the latest root announcement of an overlay.
     pub(crate) fn root(&self, overlay: OverlayId) -> Option<&RootNote> {
         self.apps.get(&overlay)?.root.as_ref()
     }
@@ -165,7 +170,7 @@ impl Directory {
         self.apps.is_empty()
     }
 
-    /// The page of at most [`PAGE_MAX`] entries that follows `after`, and whether more follow it.
+    /// Returns up to [`PAGE_MAX`] digest entries after `after`, and whether more follow.
     pub(crate) fn page(&self, after: Option<OverlayId>) -> (Vec<Entry>, bool) {
         let mut rest = self
             .apps
@@ -183,7 +188,7 @@ impl Directory {
         (entries, rest.next().is_some())
     }
 
-    /// Which of a peer's entries are newer there than here.
+    /// Returns the overlays for which a peer's digest has a newer spec or root announcement.
     pub(crate) fn lacks(&self, entries: &[Entry]) -> Vec<OverlayId> {
         let lacks = |entry: &&Entry| {
             self.apps.get(&entry.overlay).is_none_or(|known| {
@@ -234,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_higher_version_replaces_a_spec() {
+    fn only_higher_version_replaces_spec() {
         let mut directory = Directory::new("main", 4);
         assert!(matches!(
             directory.offer(&signed("a", 2, false), false),
@@ -255,14 +260,14 @@ mod tests {
     }
 
     #[test]
-    fn a_dry_run_changes_nothing() {
+    fn dry_run_changes_nothing() {
         let mut directory = Directory::new("main", 4);
         directory.offer(&signed("a", 1, false), true).unwrap();
         assert!(directory.is_empty());
     }
 
     #[test]
-    fn a_full_directory_lets_a_retired_application_go_and_refuses_otherwise() {
+    fn full_directory_evicts_only_retired_apps() {
         let mut directory = Directory::new("main", 1);
         directory.offer(&signed("a", 1, true), false).unwrap();
         directory.offer(&signed("b", 1, false), false).unwrap();
@@ -274,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn the_higher_root_note_wins_in_any_order() {
+    fn higher_root_announcement_wins_in_any_order() {
         let learn = |order: [(u64, u32); 3]| {
             let mut directory = Directory::new("main", 1);
             directory.offer(&signed("a", 1, false), false).unwrap();
@@ -291,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_cover_everything_once_and_show_what_is_lacking() {
+    fn digest_pages_list_each_app_once() {
         let mut full = Directory::new("main", 100);
         for index in 0..40 {
             full.offer(&signed(&format!("app{index}"), 1, false), false)

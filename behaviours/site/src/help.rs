@@ -1,18 +1,18 @@
-//! Helpers: nodes that strangers can dial, and that forward frames between members that cannot
-//! reach each other.
+//! Helpers: publicly reachable nodes that forward frames between members that cannot reach each
+//! other.
 //!
-//! Behind most home routers a node accepts no connection from strangers. Two such nodes exchange
-//! control messages through a circuit relay, but no frames. A *helper* joins their overlay without
-//! a program of its own: the tree leads through it.
+//! Most home routers block incoming connections. Two nodes behind such routers can exchange control
+//! messages through a circuit relay, but not frames. A *helper* joins their overlay without a local
+//! program, so that the tree can pass through it.
 //!
-//! [`Help`] is the conversation: it asks candidates in turn until one agrees, and passes the
-//! requests of others to the [`Site`](crate::Site). The site decides: which overlays need a helper
-//! (`seek.rs`), and which ones this node helps (`lend.rs`).
+//! [`Help`] runs the protocol. It asks candidates in turn until one agrees, and passes incoming
+//! requests to the [`Site`](crate::Site). The site decides which overlays need a helper and which
+//! ones this node helps (`membership/helper.rs`).
 //!
-//! It deliberately does not find helpers: the node names them with [`Command::Helpers`].
+//! The machine does not discover helpers. The node supplies them with [`Command::Helpers`].
 //!
-//! Weaknesses. A helper receives the key of the frame tags, as each member does. A peer that asks
-//! for help with useless overlays takes a volunteer's places for a minute each.
+//! Limitations: like every member, a helper receives the key of the frame tags. A peer can occupy a
+//! helper's capacity with useless overlays, for a minute each.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -34,51 +34,54 @@ mod wire;
 pub use self::wire::{Call, Message, Why};
 pub(crate) use self::{lend::Lending, seek::Seeking};
 
-/// Overlays for which help is sought at a time: as many as a node can be in. Overflow: the request
-/// is dropped, and the site repeats it.
-const SEEKS_MAX: usize = 64;
-/// Helpers that the node names. Overflow: the last ones are dropped.
+/// Maximum number of concurrent searches, one for each overlay that a node can be in. Overflow: the
+/// request is dropped, and the site repeats it.
+const SEARCHES_MAX: usize = 64;
+/// Maximum number of helpers supplied by the node. Overflow: the last ones are dropped.
 const HELPERS_MAX: usize = 16;
-/// Candidates of one round that only refusals named. Overflow: ignored.
+/// Maximum number of candidates per round taken from refusals. Overflow: ignored.
 const NAMED_MAX: usize = 16;
-/// Time for a dial, for the way of the helper to the root, and for the answer.
-const PATIENCE: Duration = Duration::from_secs(25);
-/// Connected peers. Overflow: further ones are not heard.
+/// Timeout of a request. It covers the dial, the helper's attachment to the tree, and the reply.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(25);
+/// Maximum number of connected peers. Overflow: messages from further peers are dropped.
 const PEERS_MAX: usize = 16_384;
-/// Messages of one peer at once, and a second. A node behind a router sends one request for each
-/// overlay, and repeats it after 5 s.
+/// Burst size and rate limit of messages, per peer. A node behind a router sends one request for
+/// each overlay, and repeats it after 5 s.
 const MESSAGES_BURST: u32 = 128;
 const MESSAGES_PER_S: u32 = 8;
 
 /// Reachability of this node, and its capacity as a helper.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+// RENAME-PUB Reach Reachability
 pub struct Reach {
-    /// Whether it is proven that strangers can dial this node.
+    /// Whether the node is confirmed to accept incoming connections.
     pub public: bool,
-    /// Overlays that it helps at a time; 0: none. Without effect unless `public`.
+    /// Maximum number of overlays that it helps at once. Has no effect unless `public` is set.
     pub overlays_max: usize,
 }
 
-/// Commands of the node and its site manager.
+/// Commands from the node and its site manager.
 #[derive(Clone, Debug)]
 pub enum Command {
-    /// From the node, at each change. At first it is not public.
+    /// From the node: its reachability changed. A node starts as not public.
     Reach(Reach),
-    /// From the node, at each change: connected peers that are proven public and support this
-    /// protocol, in the order in which they are asked. The relays of this node come first.
+    /// From the node: the connected public peers that support this protocol, in order of
+    /// preference. This node's circuit relays come first.
     Helpers(Vec<Contact>),
-    /// From the site: an overlay needs a helper. Repeated while it does; each repetition asks the
-    /// next candidate unless an answer is due.
+    /// From the site: an overlay needs a helper. The site repeats this command, and each repetition
+    /// asks the next candidate unless a reply is pending.
+    // RENAME-PUB Seek Search
     Seek(Box<Call>),
-    /// From the site: the overlay needs no helper any more.
+    /// From the site: the overlay no longer needs a helper.
     Stop(OverlayId),
-    /// From the site: the answer to [`Event::Asked`].
+    /// From the site: the reply to [`Event::Asked`].
     Answer {
-        /// The peer that asked.
+        /// The requesting peer.
         to: NodeId,
         /// The overlay.
         overlay: OverlayId,
-        /// `None`: this node has a place in the tree, and a slot for the peer.
+        /// The reason for a refusal, or `None` if this node is in the tree and has a child slot for
+        /// the peer.
         refusal: Option<Why>,
     },
 }
@@ -92,17 +95,17 @@ pub enum Event {
         from: NodeId,
         /// The overlay.
         call: Box<Call>,
-        /// Overlays that this node helps at a time.
+        /// Maximum number of overlays that this node helps at once.
         overlays_max: usize,
     },
-    /// A helper has a place in the tree, and a slot for this node.
+    /// A helper is in the tree and has a child slot for this node.
     Found {
         /// The overlay.
         overlay: OverlayId,
         /// The helper.
         helper: Contact,
     },
-    /// A candidate refused; the next one is asked.
+    /// A candidate refused, and the search continues with the next one.
     Refused {
         /// The overlay.
         overlay: OverlayId,
@@ -113,47 +116,47 @@ pub enum Event {
     },
 }
 
-/// Requests for one overlay.
+/// The search for a helper for one overlay.
 #[derive(Debug)]
-struct Seek {
+struct HelperSearch {
     call: Box<Call>,
-    /// Candidates of this round; at most [`HELPERS_MAX`] and [`NAMED_MAX`].
+    /// Remaining candidates of this round, at most [`HELPERS_MAX`] plus [`NAMED_MAX`].
     queue: VecDeque<Contact>,
     tried: BTreeSet<NodeId>,
-    /// The candidate whose answer is due.
+    /// The candidate whose reply is pending.
     asked: Option<Contact>,
-    /// Candidates of this round that refusals named.
+    /// Number of candidates in this round that were taken from refusals.
     named: usize,
 }
 
-/// See the module.
+/// The state machine of the helper protocol. See the [module documentation](self).
 #[derive(Debug)]
 pub struct Help {
     rng: Rng,
-    /// When the patience with each asked candidate ends.
+    /// The request timeout of each search.
     timers: Timers<OverlayId>,
-    /// Drained after each mutation; holds what one mutation makes.
+    /// Drained after each input, which bounds its length.
     outputs: VecDeque<Output<Message, Event>>,
     me: NodeId,
     reach: Reach,
     helpers: Vec<Contact>,
     links: BoundedMap<NodeId, Bucket>,
-    /// At most [`SEEKS_MAX`].
-    seeks: BTreeMap<OverlayId, Seek>,
+    /// At most [`SEARCHES_MAX`].
+    searches: BTreeMap<OverlayId, HelperSearch>,
 }
 
 impl Help {
-    /// Node `me`, which is not public and knows no helper yet.
+    /// Creates the machine of node `me`, which starts as not public and without helpers.
     pub fn new(me: NodeId, rng: Rng) -> Self {
         Self {
             rng,
-            timers: Timers::new(SEEKS_MAX),
+            timers: Timers::new(SEARCHES_MAX),
             outputs: VecDeque::new(),
             me,
             reach: Reach::default(),
             helpers: Vec::new(),
             links: BoundedMap::new(PEERS_MAX),
-            seeks: BTreeMap::new(),
+            searches: BTreeMap::new(),
         }
     }
 
@@ -163,14 +166,15 @@ impl Help {
             Command::Helpers(mut helpers) => {
                 helpers.truncate(HELPERS_MAX);
                 self.helpers = helpers;
-                let idle = |seek: &Seek| seek.asked.is_none() && seek.tried.is_empty();
-                let idle = self.seeks.iter().filter(|(_, seek)| idle(seek));
+                let idle =
+                    |search: &HelperSearch| search.asked.is_none() && search.tried.is_empty();
+                let idle = self.searches.iter().filter(|(_, search)| idle(search));
                 let idle: Vec<OverlayId> = idle.map(|(&overlay, _)| overlay).collect();
                 for overlay in idle {
-                    self.go_on(now, overlay);
+                    self.continue_search(now, overlay);
                 }
             }
-            Command::Seek(call) => self.on_seek(now, call),
+            Command::Seek(call) => self.on_search(now, call),
             Command::Stop(overlay) => self.stop(overlay),
             Command::Answer {
                 to,
@@ -183,12 +187,12 @@ impl Help {
     fn on_reach(&mut self, reach: Reach) {
         self.reach = reach;
         if reach.public {
-            // Members can dial the roots at this node.
+            // Members can dial this node directly, so the overlays that it roots need no helper.
             let me = self.me;
             let own = self
-                .seeks
+                .searches
                 .iter()
-                .filter(|(_, seek)| seek.call.root.id == me);
+                .filter(|(_, search)| search.call.root.id == me);
             let own: Vec<OverlayId> = own.map(|(&overlay, _)| overlay).collect();
             for overlay in own {
                 self.stop(overlay);
@@ -196,57 +200,58 @@ impl Help {
         }
     }
 
-    fn on_seek(&mut self, now: Time, call: Box<Call>) {
+    fn on_search(&mut self, now: Time, call: Box<Call>) {
         let overlay = call.overlay;
         let is_needless = self.reach.public && call.root.id == self.me;
-        let is_full = self.seeks.len() >= SEEKS_MAX && !self.seeks.contains_key(&overlay);
+        let is_full = self.searches.len() >= SEARCHES_MAX && !self.searches.contains_key(&overlay);
         if is_needless || is_full {
             return;
         }
-        if let Some(seek) = self.seeks.get_mut(&overlay) {
-            seek.call = call;
+        if let Some(search) = self.searches.get_mut(&overlay) {
+            search.call = call;
         } else {
-            let seek = Seek {
+            let search = HelperSearch {
                 call,
                 queue: VecDeque::new(),
                 tried: BTreeSet::new(),
                 asked: None,
                 named: 0,
             };
-            self.seeks.insert(overlay, seek);
+            self.searches.insert(overlay, search);
         }
-        self.go_on(now, overlay);
+        self.continue_search(now, overlay);
     }
 
-    /// Asks the next candidate, unless an answer is due. After the last one a new round begins.
-    fn go_on(&mut self, now: Time, overlay: OverlayId) {
-        let Some(seek) = self.seeks.get_mut(&overlay) else {
+    /// Asks the next candidate unless a reply is pending. Starts a new round after the last
+    /// candidate.
+    fn continue_search(&mut self, now: Time, overlay: OverlayId) {
+        let Some(search) = self.searches.get_mut(&overlay) else {
             return;
         };
-        if seek.asked.is_some() {
+        if search.asked.is_some() {
             return;
         }
-        if seek.queue.is_empty() {
-            seek.tried.clear();
-            seek.named = 0;
-            seek.queue.extend(self.helpers.iter().cloned());
+        if search.queue.is_empty() {
+            search.tried.clear();
+            search.named = 0;
+            search.queue.extend(self.helpers.iter().cloned());
         }
         self.ask_next(now, overlay);
     }
 
     fn ask_next(&mut self, now: Time, overlay: OverlayId) {
-        let Some(seek) = self.seeks.get_mut(&overlay) else {
+        let Some(search) = self.searches.get_mut(&overlay) else {
             return;
         };
         let me = self.me;
-        let next = std::iter::from_fn(|| seek.queue.pop_front())
-            .find(|next| next.id != me && seek.tried.insert(next.id));
+        let next = std::iter::from_fn(|| search.queue.pop_front())
+            .find(|next| next.id != me && search.tried.insert(next.id));
         let Some(next) = next else {
             return;
         };
         let id = next.id;
-        seek.asked = Some(next);
-        self.timers.set(overlay, now + PATIENCE);
+        search.asked = Some(next);
+        self.timers.set(overlay, now + REQUEST_TIMEOUT);
         self.outputs.push_back(Output::Dial(id));
         if self.links.contains_key(&id) {
             self.ask(id, overlay);
@@ -254,8 +259,8 @@ impl Help {
     }
 
     fn ask(&mut self, to: NodeId, overlay: OverlayId) {
-        if let Some(seek) = self.seeks.get(&overlay) {
-            let call = seek.call.clone();
+        if let Some(search) = self.searches.get(&overlay) {
+            let call = search.call.clone();
             self.send(to, Message::Ask { call });
         }
     }
@@ -266,25 +271,29 @@ impl Help {
     }
 
     fn stop(&mut self, overlay: OverlayId) {
-        self.end_question(overlay);
-        self.seeks.remove(&overlay);
+        self.finish_request(overlay);
+        self.searches.remove(&overlay);
     }
 
-    /// The asked candidate has answered, or never will. Gives it.
-    fn end_question(&mut self, overlay: OverlayId) -> Option<Contact> {
-        let asked = self.seeks.get_mut(&overlay)?.asked.take()?;
+    /// Ends the pending request after a reply or failure, and returns the candidate.
+    fn finish_request(&mut self, overlay: OverlayId) -> Option<Contact> {
+        let asked = self.searches.get_mut(&overlay)?.asked.take()?;
         self.timers.clear(overlay);
-        let mut others = self.seeks.values().filter_map(|seek| seek.asked.as_ref());
+        let mut others = self
+            .searches
+            .values()
+            .filter_map(|search| search.asked.as_ref());
         if others.all(|other| other.id != asked.id) {
             self.outputs.push_back(Output::Release(asked.id));
         }
         Some(asked)
     }
 
-    /// The overlays for which an answer of `peer` is due.
-    fn asked_of(&self, peer: NodeId) -> Vec<OverlayId> {
-        let waits = |seek: &Seek| seek.asked.as_ref().is_some_and(|asked| asked.id == peer);
-        let waiting = self.seeks.iter().filter(|(_, seek)| waits(seek));
+    /// Returns the overlays for which a reply from `peer` is pending.
+    fn pending_at(&self, peer: NodeId) -> Vec<OverlayId> {
+        let waits =
+            |search: &HelperSearch| search.asked.as_ref().is_some_and(|asked| asked.id == peer);
+        let waiting = self.searches.iter().filter(|(_, search)| waits(search));
         waiting.map(|(&overlay, _)| overlay).collect()
     }
 
@@ -294,7 +303,7 @@ impl Help {
         }
         let allowance = Bucket::new(MESSAGES_PER_S, MESSAGES_BURST);
         if self.links.insert(peer, allowance).is_ok() {
-            for overlay in self.asked_of(peer) {
+            for overlay in self.pending_at(peer) {
                 self.ask(peer, overlay);
             }
         }
@@ -302,8 +311,8 @@ impl Help {
 
     fn on_gone(&mut self, now: Time, peer: NodeId) {
         self.links.remove(&peer);
-        for overlay in self.asked_of(peer) {
-            self.end_question(overlay);
+        for overlay in self.pending_at(peer) {
+            self.finish_request(overlay);
             self.ask_next(now, overlay);
         }
     }
@@ -312,8 +321,8 @@ impl Help {
         match message {
             Message::Ask { call } => self.on_ask(from, call),
             Message::Yes { overlay } => {
-                if self.asked_of(from).contains(&overlay)
-                    && let Some(helper) = self.end_question(overlay)
+                if self.pending_at(from).contains(&overlay)
+                    && let Some(helper) = self.finish_request(overlay)
                 {
                     let found = Event::Found { overlay, helper };
                     self.outputs.push_back(Output::Event(found));
@@ -324,7 +333,7 @@ impl Help {
                 why,
                 others,
             } => {
-                if self.asked_of(from).contains(&overlay) {
+                if self.pending_at(from).contains(&overlay) {
                     self.on_refused(now, from, overlay, why, others);
                 }
             }
@@ -356,15 +365,15 @@ impl Help {
         why: Why,
         others: Vec<Contact>,
     ) {
-        self.end_question(overlay);
-        if let Some(seek) = self.seeks.get_mut(&overlay) {
-            let room = NAMED_MAX - seek.named;
+        self.finish_request(overlay);
+        if let Some(search) = self.searches.get_mut(&overlay) {
+            let room = NAMED_MAX - search.named;
             let fresh = others
                 .into_iter()
-                .filter(|other| !seek.tried.contains(&other.id));
+                .filter(|other| !search.tried.contains(&other.id));
             let fresh: Vec<Contact> = fresh.take(room).collect();
-            seek.named += fresh.len();
-            seek.queue.extend(fresh);
+            search.named += fresh.len();
+            search.queue.extend(fresh);
         }
         let refused = Event::Refused {
             overlay,
@@ -418,13 +427,13 @@ impl Machine for Help {
 
     fn handle_timeout(&mut self, now: Time) {
         while let Some(overlay) = self.timers.pop_due(now) {
-            self.end_question(overlay);
+            self.finish_request(overlay);
             self.ask_next(now, overlay);
         }
     }
 
     fn poll_timeout(&self) -> Option<Deadline> {
-        self.timers.next(|_| "answer of a helper")
+        self.timers.next(|_| "helper reply")
     }
 
     fn poll_output(&mut self) -> Option<Output<Message, Event>> {

@@ -1,18 +1,18 @@
-//! Keys of programs' own: what their names are in the tree, who may define them and set values.
+//! Aggregation keys that local programs define: their names, definitions and values.
 //!
-//! The tree knows keys by number, and its table has no names. So the number of a program's key *is*
-//! a hash of its name: whoever knows the name can ask for it anywhere, whether or not a program
-//! there defined it. Two names of one number are told apart only by what they are, and by the node
-//! that remembers under which name it took the number; where neither shows, the two are one key.
+//! dicast identifies keys by number and stores no names. The number of a program's key is therefore
+//! a hash of its name, so any node can query the key by name. A hash collision is detected only if
+//! the definitions differ, or if one node has used both names. Otherwise the two names refer to the
+//! same key.
 //!
-//! *A definition lives as long as there are values, a value as long as its connection.* The table
-//! of all nodes has room for 63 keys, and forgets one once nobody has had a value of it for ten
-//! minutes; so a node has few. A node has one value of a key: while one program holds it no other
-//! may set it.
+//! A definition lasts as long as the key has values, and a value lasts as long as the connection
+//! that set it. The network-wide table holds 63 keys, so each node may use only a few. The table
+//! drops a key after ten minutes without a value. A node has one value per key, and only the
+//! connection that holds the value may change it.
 //!
-//! What is decided here is decided before dicast is asked: each method says which [`Change`] is
-//! lawful, the driver gives its command to dicast, and [`Programs::apply`] remembers it once
-//! [`Change::is_in`] says that dicast took it.
+//! Requests are validated before they reach dicast. Each method returns a [`Change`], whose command
+//! the driver passes to dicast. If [`Change::is_in`] confirms that dicast accepted it, the driver
+//! records it with [`Programs::apply`].
 
 use std::collections::BTreeMap;
 
@@ -24,23 +24,23 @@ use opus_dicast::{
 
 use crate::summary;
 
-/// Least number of a program's key. Below are those that every node has, and room for more.
+/// Lowest number of a program's key. Lower numbers are reserved for built-in keys.
 pub const NUMBER_MIN: u16 = 1_024;
-/// Longest name of a key, bytes.
+/// Maximum length of a key name, in bytes.
 pub const NAME_MAX: usize = 64;
-/// What the hash of a name begins with, so that it is equal to no other hash of it.
+/// Domain separator of name hashes.
 const DOMAIN: &[u8] = b"opus/key/1\0";
 
-/// The number of the key that programs call `name`. Errors: [`NameError`].
+/// Returns the number of the key called `name`. Errors: [`NameError`].
 pub fn number_of(name: &str) -> Result<KeyId, NameError> {
     if summary::by_name(name).is_some() {
         return Err(NameError::BuiltIn(name.to_owned()));
     }
-    let lawful = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "._-".contains(c);
+    let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "._-".contains(c);
     let begins = name.starts_with(|c: char| c.is_ascii_lowercase());
-    if !begins || name.len() > NAME_MAX || !name.chars().all(lawful) {
+    if !begins || name.len() > NAME_MAX || !name.chars().all(is_allowed) {
         let shown = name.chars().take(NAME_MAX).collect();
-        return Err(NameError::Unlawful(shown));
+        return Err(NameError::Invalid(shown));
     }
     Ok(KeyId(hashed(name)))
 }
@@ -55,18 +55,22 @@ fn hashed(name: &str) -> u16 {
     NUMBER_MIN + offset
 }
 
-/// Why a name is none that a program may give. Nothing was changed.
+/// The reason why a key name is invalid. State is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
-    /// Of other signs, too long, or it begins with another sign than a letter.
-    #[error("{0:?} cannot name a key: a name is a-z, then a-z 0-9 . _ -, 64 bytes at most")]
-    Unlawful(String),
-    /// Every node has a key of this name.
-    #[error("{0} is a key that every node has; take another name, such as my-app.{0}")]
+    /// The name has invalid characters, is too long, or does not start with a letter.
+    #[error(
+        "invalid key name {0:?}: start with a-z, continue with a-z 0-9 . _ -, and use at most 64 \
+         bytes"
+    )]
+    Invalid(String),
+    /// A built-in key has this name.
+    #[error("{0} is a built-in key; choose another name, such as my-app.{0}")]
     BuiltIn(String),
 }
 
-/// The function that `word` says, as [`word`] writes it; `-` may stand for a space.
+/// Parses a function name as written by [`word`]. A `-` may replace a space.
+// RENAME-PUB function parse_function
 pub fn function(word: &str) -> Option<Function> {
     let word = word.replace('-', " ");
     Some(match word.as_str() {
@@ -83,7 +87,8 @@ pub fn function(word: &str) -> Option<Function> {
     })
 }
 
-/// A function, for people and programs.
+/// Returns the name of a function.
+// RENAME-PUB word function_name
 pub fn word(function: Function) -> String {
     match function {
         Function::Count => "count".to_owned(),
@@ -99,8 +104,8 @@ pub fn word(function: Function) -> String {
     }
 }
 
-/// What a key is, in a few words: function, range and tolerance.
-fn described(spec: &KeySpec) -> String {
+/// Describes a key by its function, range and tolerance.
+fn describe(spec: &KeySpec) -> String {
     let (lo, hi) = spec.range;
     let within = match spec.tolerance {
         Tolerance::Total(eps) if eps > 0.0 => format!(", to within {eps}"),
@@ -110,169 +115,172 @@ fn described(spec: &KeySpec) -> String {
     format!("the {} of {lo} to {hi}{within}", word(spec.function))
 }
 
-/// Why a program may not do this. Nothing was changed.
+/// The reason why a program's request was refused. State is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// No key can have this name.
+    /// The name is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// No key can be like this.
-    #[error("no key can be like this: {0}")]
+    /// The definition is invalid.
+    #[error("invalid key definition: {0}")]
     Spec(#[from] KeyError),
-    /// Values of this function are sets of items.
+    /// Programs cannot use the function `distinct`, whose values are sets of items.
     #[error("a program cannot define a key of the function distinct: its values are sets of items")]
     Distinct,
-    /// A key of another name has the number.
+    /// A key with another name has the same number.
     #[error(
         "another key has this number: {name} is {number}, as {other} is here; take another name"
     )]
     Number {
-        /// What was asked for.
+        /// The requested name.
         name: String,
-        /// The number of both.
+        /// The shared number.
         number: u16,
-        /// The key that is there.
+        /// The name of the existing key.
         other: String,
     },
-    /// Somebody defined the key, and otherwise.
+    /// The key already has a different definition.
     #[error(
         "another key has this number: {name} is {number}, which is {known} in this network; \
          define it alike, or take another name"
     )]
     Differs {
-        /// What was asked for.
+        /// The requested name.
         name: String,
         /// Its number.
         number: u16,
-        /// What the key is.
+        /// The existing definition.
         known: String,
     },
-    /// A definition cannot change below a value.
-    #[error("{0} has a value of a program here; it can be defined anew once that is withdrawn")]
+    /// The definition cannot change while a local program holds a value.
+    #[error("a local program holds a value of {0}; withdraw the value before redefining the key")]
     InUse(String),
-    /// The node has as many keys of programs as it may.
+    /// The node has reached its limit of program keys.
     #[error(
-        "this node has {0} keys of programs, and may have no more; one is gone ten minutes after \
-         its last value"
+        "this node has reached its limit of {0} program keys; a key expires ten minutes after its \
+         last value"
     )]
     Full(usize),
-    /// Nobody defined the key, as far as is known here.
+    /// This node knows no definition of the key.
     #[error("no key {0:?} is known here; define it first, or wait until its definition arrives")]
     Undefined(String),
-    /// The value is no value of the key.
-    #[error("{value} is no value of {name}, which is {known}")]
+    /// The value does not fit the key's definition.
+    #[error("{value} is not a valid value of {name}, which is {known}")]
     Value {
-        /// Which key.
+        /// The key's name.
         name: String,
-        /// What was to be set.
+        /// The rejected value.
         value: String,
-        /// What the key is.
+        /// The key's definition.
         known: String,
     },
-    /// Another connection's value stands.
+    /// Another connection holds this node's value of the key.
     #[error(
-        "the value of {name} is held by another connection, of {app:?}; a node has one of a key"
+        "the value of {name} is held by another connection, of {app:?}; a node has one value per \
+         key"
     )]
     Held {
-        /// Which key.
+        /// The key's name.
         name: String,
-        /// The program there.
+        /// The program that holds the value.
         app: String,
     },
-    /// There is nothing to withdraw.
+    /// The connection has no value to withdraw.
     #[error("this connection has no value of {0}")]
     NoValue(String),
 }
 
-/// A connection of a program.
+/// The connection of a local program.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Program {
-    /// Its number, never used again.
+    /// Connection id, which is never reused.
     pub conn: u64,
-    /// What the program calls itself.
+    /// The name that the program gave itself.
     pub app: String,
 }
 
-/// A key that programs of this node defined, or hold a value of.
+/// A key that a local program has defined or holds a value of.
 #[derive(Clone, Debug)]
-struct Held {
+struct DefinedKey {
     name: String,
-    /// As it was defined here in this life of the node; none if others did.
+    /// The definition, if this node made it since it started.
     defined: Option<KeySpec>,
-    /// Who set a value, and of what.
+    /// The program that holds the value, and the definition under which it was set.
     holder: Option<(Program, KeySpec)>,
 }
 
-impl Held {
+impl DefinedKey {
     fn holder(&self) -> Option<&Program> {
         self.holder.as_ref().map(|(program, _)| program)
     }
 }
 
-/// What is lawful, and yet to be done.
+/// A validated change that dicast has yet to apply.
 #[derive(Clone, Debug, PartialEq)]
+// RENAME-PUB Change KeyChange
 pub struct Change {
     key: KeyId,
     name: String,
-    what: What,
+    operation: Operation,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-enum What {
+enum Operation {
     Define(KeySpec),
     Set(Program, Sample, KeySpec),
     Unset,
 }
 
 impl Change {
-    /// Which key.
+    /// Returns the key that the change applies to.
     pub fn key(&self) -> KeyId {
         self.key
     }
 
-    /// What dicast is to be told under this number.
+    /// Returns the dicast command for this change, with request id `id`.
     pub fn command(&self, id: u64) -> Command {
         let key = self.key;
-        match &self.what {
-            What::Define(spec) => Command::Spec {
+        match &self.operation {
+            Operation::Define(spec) => Command::Spec {
                 id,
                 key,
                 spec: *spec,
             },
-            What::Set(_, sample, _) => Command::Set {
+            Operation::Set(_, sample, _) => Command::Set {
                 id,
                 key,
                 sample: sample.clone(),
             },
-            What::Unset => Command::Unset { id, key },
+            Operation::Unset => Command::Unset { id, key },
         }
     }
 
-    /// Whether dicast did as it was told. It has no word for that, only for a refusal.
+    /// Returns whether dicast has applied the change. dicast emits an event only for refusals.
+    // RENAME-PUB is_in is_applied
     pub fn is_in(&self, now: Time, me: NodeId, dicast: &Dicast) -> bool {
         let own = || dicast.view(now, self.key, Scope::Own);
-        match &self.what {
-            What::Define(spec) => dicast.spec(self.key) == Some(spec),
-            What::Set(_, sample, spec) => {
+        match &self.operation {
+            Operation::Define(spec) => dicast.spec(self.key) == Some(spec),
+            Operation::Set(_, sample, spec) => {
                 let expected = summary_of(sample, me, spec);
                 own() == expected.and_then(|it| Answer::of(&Record::of_one(it), 0.0, spec))
             }
-            What::Unset => own().is_none(),
+            Operation::Unset => own().is_none(),
         }
     }
 }
 
 fn summary_of(sample: &Sample, me: NodeId, spec: &KeySpec) -> Option<Summary> {
-    Summary::of(sample, first_8(me), spec)
+    Summary::of(sample, short_id(me), spec)
 }
 
-/// What dicast calls a node in a list of the greatest values.
-fn first_8(me: NodeId) -> u64 {
-    let first: [u8; 8] = me.0[..8].try_into().expect("there are 32");
+/// Returns the id that dicast uses for a node in top-k lists.
+fn short_id(me: NodeId) -> u64 {
+    let first: [u8; 8] = me.0[..8].try_into().expect("a node id has 32 bytes");
     u64::from_be_bytes(first)
 }
 
-/// Whether a value is one of the key, without being clamped to it.
+/// Returns whether a sample is valid for the key without clamping.
 fn fits(sample: &Sample, me: NodeId, spec: &KeySpec) -> bool {
     let within = match sample {
         Sample::Number(x) => (spec.range.0..=spec.range.1).contains(x),
@@ -281,7 +289,7 @@ fn fits(sample: &Sample, me: NodeId, spec: &KeySpec) -> bool {
         }
         Sample::Items(_) => true,
     };
-    // A count has no values, only nodes that have one.
+    // A count ignores the value, so any value is in range.
     let within = within || spec.function == Function::Count;
     within && summary_of(sample, me, spec).is_some()
 }
@@ -294,17 +302,17 @@ fn shown(sample: &Sample) -> String {
     }
 }
 
-/// What the programs of this node defined and set.
+/// The keys that local programs have defined or set.
 #[derive(Clone, Debug)]
 pub struct Programs {
     me: NodeId,
     keys_max: usize,
     /// Overflow: [`Refusal::Full`].
-    keys: BTreeMap<KeyId, Held>,
+    keys: BTreeMap<KeyId, DefinedKey>,
 }
 
 impl Programs {
-    /// Of the node `me`, which may have `keys_max` keys of programs.
+    /// Creates the table of node `me`, which holds at most `keys_max` keys.
     pub fn new(me: NodeId, keys_max: usize) -> Self {
         Self {
             me,
@@ -313,13 +321,14 @@ impl Programs {
         }
     }
 
-    /// The name of a key that a program here defined or has a value of.
+    /// Returns the name of a key that a local program has defined or set.
     pub fn name_of(&self, key: KeyId) -> Option<&str> {
-        self.keys.get(&key).map(|held| held.name.as_str())
+        self.keys.get(&key).map(|entry| entry.name.as_str())
     }
 
-    /// The number of the key, unless another name here has it. Errors: [`Refusal::Name`],
-    /// [`Refusal::Number`].
+    /// Returns the number of a key, unless a local key with another name has the same number.
+    ///
+    /// Errors: [`Refusal::Name`], [`Refusal::Number`].
     pub fn key_of(&self, name: &str) -> Result<KeyId, Refusal> {
         let key = number_of(name)?;
         match self.name_of(key) {
@@ -332,8 +341,11 @@ impl Programs {
         }
     }
 
-    /// Whether a program may say what the key `name` is; `None` if it is so already. What this
-    /// node defined may change as long as nobody here has a value of it. Errors: [`Refusal`].
+    /// Validates a definition of the key `name`. The change is `None` if the definition is already
+    /// in force.
+    ///
+    /// This node may change its own definition while no local program holds a value. Errors:
+    /// [`Refusal`].
     pub fn define(
         &mut self,
         name: &str,
@@ -345,32 +357,39 @@ impl Programs {
         if spec.function == Function::Distinct {
             return Err(Refusal::Distinct);
         }
-        let held = self.keys.get(&key);
+        let entry = self.keys.get(&key);
         match dicast.spec(key) {
             Some(known) if *known == spec => {
                 self.yield_to(key, spec);
                 return Ok((key, None));
             }
-            Some(known) if held.and_then(|held| held.defined) != Some(*known) => {
+            Some(known) if entry.and_then(|entry| entry.defined) != Some(*known) => {
                 return Err(Refusal::Differs {
                     name: name.to_owned(),
                     number: key.0,
-                    known: described(known),
+                    known: describe(known),
                 });
             }
-            Some(_) if held.is_some_and(|held| held.holder.is_some()) => {
+            Some(_) if entry.is_some_and(|entry| entry.holder.is_some()) => {
                 return Err(Refusal::InUse(name.to_owned()));
             }
             Some(_) => {}
             None => self.check_room(key)?,
         }
-        let what = What::Define(spec);
+        let operation = Operation::Define(spec);
         let name = name.to_owned();
-        Ok((key, Some(Change { key, name, what })))
+        Ok((
+            key,
+            Some(Change {
+                key,
+                name,
+                operation,
+            }),
+        ))
     }
 
-    /// Whether a program may set this node's value of the key `name`. A number stands for itself
-    /// with weight 1 where a weight is due. Errors: [`Refusal`].
+    /// Validates a new value of the key `name`. A plain number has weight 1 if the key takes
+    /// weights. Errors: [`Refusal`].
     pub fn set(
         &self,
         program: &Program,
@@ -382,17 +401,17 @@ impl Programs {
         let Some(spec) = dicast.spec(key) else {
             return Err(Refusal::Undefined(name.to_owned()));
         };
-        let held = self.keys.get(&key);
-        let defined = held.and_then(|held| held.defined);
+        let entry = self.keys.get(&key);
+        let defined = entry.and_then(|entry| entry.defined);
         if defined.is_some_and(|defined| defined != *spec) {
-            // Another node defined it at the same time, and its definition is the one in force.
+            // A concurrent definition from another node has replaced ours.
             return Err(Refusal::Differs {
                 name: name.to_owned(),
                 number: key.0,
-                known: described(spec),
+                known: describe(spec),
             });
         }
-        let holder = held.and_then(Held::holder);
+        let holder = entry.and_then(DefinedKey::holder);
         if let Some(holder) = holder.filter(|holder| holder.conn != program.conn) {
             return Err(Refusal::Held {
                 name: name.to_owned(),
@@ -403,53 +422,53 @@ impl Programs {
             return Err(Refusal::Value {
                 name: name.to_owned(),
                 value: shown(&sample),
-                known: described(spec),
+                known: describe(spec),
             });
         }
         self.check_room(key)?;
         Ok(Change {
             key,
             name: name.to_owned(),
-            what: What::Set(program.clone(), sample, *spec),
+            operation: Operation::Set(program.clone(), sample, *spec),
         })
     }
 
-    /// Whether there is a value of the connection to withdraw. Errors: [`Refusal`].
+    /// Validates the withdrawal of a connection's value. Errors: [`Refusal`].
     pub fn unset(&self, conn: u64, name: &str) -> Result<Change, Refusal> {
         let key = self.key_of(name)?;
-        let holder = self.keys.get(&key).and_then(Held::holder);
+        let holder = self.keys.get(&key).and_then(DefinedKey::holder);
         if holder.is_none_or(|holder| holder.conn != conn) {
             return Err(Refusal::NoValue(name.to_owned()));
         }
         Ok(Change {
             key,
             name: name.to_owned(),
-            what: What::Unset,
+            operation: Operation::Unset,
         })
     }
 
-    /// Remembers what dicast took.
+    /// Records a change that dicast has applied.
     pub fn apply(&mut self, change: Change) {
-        let held = self.keys.entry(change.key).or_insert_with(|| Held {
+        let entry = self.keys.entry(change.key).or_insert_with(|| DefinedKey {
             name: change.name,
             defined: None,
             holder: None,
         });
-        match change.what {
-            What::Define(spec) => held.defined = Some(spec),
-            What::Set(program, _, spec) => held.holder = Some((program, spec)),
-            What::Unset => held.holder = None,
+        match change.operation {
+            Operation::Define(spec) => entry.defined = Some(spec),
+            Operation::Set(program, _, spec) => entry.holder = Some((program, spec)),
+            Operation::Unset => entry.holder = None,
         }
         self.forget_unused();
         assert!(self.keys.len() <= self.keys_max, "changes are checked");
     }
 
-    /// A connection has ended, and with it its values: which keys dicast is to unset.
+    /// Withdraws the values of a closed connection. Returns the keys that dicast must unset.
     pub fn end(&mut self, conn: u64) -> Vec<KeyId> {
         let mut ended = Vec::new();
-        for (key, held) in &mut self.keys {
-            if held.holder().is_some_and(|it| it.conn == conn) {
-                held.holder = None;
+        for (key, entry) in &mut self.keys {
+            if entry.holder().is_some_and(|it| it.conn == conn) {
+                entry.holder = None;
                 ended.push(*key);
             }
         }
@@ -457,22 +476,24 @@ impl Programs {
         ended
     }
 
-    /// Forgets definitions that are gone, and withdraws values of keys that have become others: a
-    /// node elsewhere may change what it defined, and of two that defined a key at once one
-    /// prevails. A value of a key that is gone stays, for it may come back. Returns which keys
-    /// dicast is to unset, and their names.
+    /// Drops expired definitions, and withdraws the values of keys whose function or range changed.
+    /// Returns the keys that dicast must unset, with their names.
+    ///
+    /// A definition changes when another node redefines its key or wins a concurrent definition.
+    /// The value of an expired key is kept, because the definition may return.
+    // RENAME-PUB look reconcile
     pub fn look(&mut self, dicast: &Dicast) -> Vec<(KeyId, String)> {
         let mut withdrawn = Vec::new();
-        for (key, held) in &mut self.keys {
-            match (dicast.spec(*key), &mut held.holder) {
-                (None, None) => held.defined = None,
+        for (key, entry) in &mut self.keys {
+            match (dicast.spec(*key), &mut entry.holder) {
+                (None, None) => entry.defined = None,
                 (None, Some(_)) | (Some(_), None) => {}
                 (Some(known), Some((_, of))) => {
                     if (known.function, known.range) == (of.function, of.range) {
                         *of = *known;
                     } else {
-                        held.holder = None;
-                        withdrawn.push((*key, held.name.clone()));
+                        entry.holder = None;
+                        withdrawn.push((*key, entry.name.clone()));
                     }
                 }
             }
@@ -481,19 +502,19 @@ impl Programs {
         withdrawn
     }
 
-    /// Another node's definition is taken over, if ours was another one.
+    /// Forgets our own definition if it differs from the one in force.
     fn yield_to(&mut self, key: KeyId, spec: KeySpec) {
-        if let Some(held) = self.keys.get_mut(&key)
-            && held.defined != Some(spec)
+        if let Some(entry) = self.keys.get_mut(&key)
+            && entry.defined != Some(spec)
         {
-            held.defined = None;
+            entry.defined = None;
             self.forget_unused();
         }
     }
 
     fn forget_unused(&mut self) {
-        let used = |held: &Held| held.defined.is_some() || held.holder.is_some();
-        self.keys.retain(|_, held| used(held));
+        let used = |entry: &DefinedKey| entry.defined.is_some() || entry.holder.is_some();
+        self.keys.retain(|_, entry| used(entry));
     }
 
     fn check_room(&self, key: KeyId) -> Result<(), Refusal> {

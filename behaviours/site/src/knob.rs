@@ -1,14 +1,13 @@
-//! The knob by value: how far an overlay trades delay against cost, where its owner did not say.
+//! Automatic choice of the knob, which trades delay against cost, for specs that do not set it.
 //!
-//! A lighter overlay costs the network less, and brings frames later, which are then worth less to
-//! those who hear them. The root knows where its members stand, by their reports. Once a minute it
-//! builds, for each knob and some of the members, the overlay that this knob leads to, and takes
-//! the one of which most is left when its links are paid at the network's price. It turns the knob
-//! only for a gain worth the members' moves.
+//! A sparser overlay costs less but delivers frames later, which lowers their utility. The root
+//! knows its members' positions from their reports. Once a minute it builds a model overlay for
+//! each candidate knob, and picks the one with the highest utility net of link costs. It changes
+//! the knob only if the gain justifies the parent switches that follow.
 //!
-//! Weaknesses. Delays are estimated by coordinates, and the overlay at work is not quite the one
-//! that is built here. Links count by their round trip, whatever operators say that they cost. Of a
-//! large overlay a sample speaks for all.
+//! Limitations: delays are estimated from coordinates, and the real overlay differs slightly from
+//! the model. Links are priced by round-trip time, ignoring operators' link prices. Large overlays
+//! are sampled.
 //!
 //! Source: Opus 3.1 and 3.2 (the knob follows the marginal utility of delay).
 
@@ -25,36 +24,37 @@ use rand::seq::IteratorRandom;
 
 use crate::machine::Site;
 
-/// Between two looks at the knob of an overlay.
+/// Interval between two evaluations.
 const LOOK: Duration = Duration::from_secs(60);
 
-/// Fewer members with a place say too little.
+/// Minimum number of members with a known position for an evaluation.
 const MEMBERS_MIN: usize = 4;
 
-/// Members whose tree is built, and whose mesh: that takes longer. Of more, a sample.
+/// Maximum sample size for a tree, and for a mesh, which takes longer to build.
 const TREE_MAX: usize = 96;
 const MESH_MAX: usize = 32;
 
-/// The knobs that are tried, in thousandths.
+/// Candidate knobs, in thousandths.
 const KNOBS: [u32; 9] = [
     1_050, 1_100, 1_200, 1_350, 1_500, 1_750, 2_000, 2_500, 3_000,
 ];
 
-/// Another knob must leave more by this share of the value.
+/// Minimum net gain of a change, as a fraction of the current utility.
 const GAIN_MIN: f64 = 0.02;
 
-/// What a root found when it last looked at its knob.
+/// The result of a root's latest knob evaluation.
 #[derive(Clone, Copy, Debug, PartialEq)]
+// RENAME-PUB Weighed KnobChoice
 pub struct Weighed {
-    /// The knob that it chose or kept, in thousandths.
+    /// The chosen knob, in thousandths.
     pub knob_milli: u32,
-    /// What frames are worth by it to the members looked at, a second.
+    /// Utility per second of the frames to the sampled members.
     pub value: f64,
-    /// What its links cost by the network's price, a second.
+    /// Cost per second of the links at the network's price.
     pub cost: f64,
 }
 
-/// The knob of an overlay that this node roots, as far as the network turns it.
+/// State of the automatic knob choice at the root of an overlay.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Knob {
     looked: Option<Time>,
@@ -64,6 +64,7 @@ pub(crate) struct Knob {
 impl Site {
     /// What was found at the last look at the knob of an overlay that this node roots, if its owner
     /// leaves it to the network.
+    // RENAME-PUB weighed knob_choice
     pub fn weighed(&self, overlay: OverlayId) -> Option<Weighed> {
         self.memberships.get(&overlay)?.knob.weighed
     }
@@ -141,8 +142,11 @@ impl Site {
     }
 }
 
-/// The knob that leaves most for these members, of which the first is the root; `present` unless
-/// another one is better by enough. `None`: they have no delays that make sense.
+/// Chooses the knob with the highest net utility for members at `places`, where the first is the
+/// root.
+///
+/// Keeps `present` unless the gain exceeds [`GAIN_MIN`]. Returns `None` if the estimated delays are
+/// invalid.
 fn weigh(
     places: &[Coordinate],
     meshed: bool,
@@ -176,7 +180,7 @@ fn weigh(
     })
 }
 
-/// The tree of one sender.
+/// Evaluates the tree of a single sender.
 fn tree(matrix: &Matrix, alpha: Stretch, audience: &Audience) -> Choice {
     let tree = opus_model::last(matrix, 0, alpha);
     let delays = tree.delays_ms(matrix).into_iter().skip(1);
@@ -186,7 +190,7 @@ fn tree(matrix: &Matrix, alpha: Stretch, audience: &Audience) -> Choice {
     }
 }
 
-/// The mesh of many senders; each hears one of the others at a time.
+/// Evaluates the mesh of many senders, assuming that each member listens to one sender at a time.
 fn mesh(matrix: &Matrix, k: Stretch, audience: &Audience) -> Choice {
     let (nodes, spanner) = (matrix.len(), opus_model::spanner(matrix, k));
     let pairs = (0..nodes).flat_map(|from| {
@@ -206,7 +210,7 @@ mod tests {
 
     use super::*;
 
-    /// Members on a plane, the root in its corner.
+    /// Returns members on a plane, with the root in one corner.
     fn places(count: u16) -> Vec<Coordinate> {
         let place = |at: u16| {
             let (x, y) = (f32::from(at * 37 % 101), f32::from(at * 59 % 97));
@@ -229,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn the_dearer_the_network_the_looser_the_overlay() {
+    fn higher_link_price_loosens_knob() {
         for meshed in [false, true] {
             let knobs = [1e-6, 1e-3, 4e-3, 1e-2, 1.0].map(|price| chosen(meshed, price, 1_500));
             assert!(knobs.is_sorted(), "{knobs:?}");
@@ -238,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_knob_that_is_nearly_as_good_stays() {
+    fn keeps_nearly_optimal_knob() {
         let best = chosen(false, 4e-3, 16_000);
         let near = KNOBS.iter().position(|&knob| knob == best).unwrap() + 1;
         assert_eq!(chosen(false, 4e-3, KNOBS[near]), KNOBS[near]);

@@ -1,4 +1,4 @@
-//! What the owner of a node lends to others, and how much of it is left.
+//! The owner's policy and limits on work for other nodes.
 
 use std::collections::BTreeSet;
 
@@ -41,7 +41,7 @@ impl Carry {
     }
 }
 
-/// How far a nearly exhausted month or memory restricts work for others.
+/// Restriction on work for other nodes when the monthly volume or the memory is nearly exhausted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Restraint {
     /// No restriction.
@@ -70,12 +70,13 @@ pub struct Lending {
     pub exempt: BTreeSet<NodeId>,
     /// Recent upload that counts against the limit, bytes per second.
     pub up_used: u64,
-    /// Restriction by the other limits.
+    /// Restriction due to the monthly volume and the memory limit.
     pub restraint: Restraint,
 }
 
 /// The reason why a node takes part in an overlay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+// RENAME-PUB Duty Participation
 pub enum Duty {
     /// A program of the node's owner is attached.
     Attached,
@@ -89,6 +90,7 @@ impl Site {
     /// Why this node takes part in `overlay`; `None` if it does not.
     ///
     /// A root whose source has left counts as [`Duty::Attached`] until it leaves the overlay.
+    // RENAME-PUB duty participation
     pub fn duty(&self, overlay: OverlayId) -> Option<Duty> {
         let programs = self.attachments.values().filter(|it| it.overlay == overlay);
         let attached = programs.map(|it| {

@@ -1,12 +1,12 @@
-//! The members of an overlay as its root knows them.
+//! The root's list of the members of an overlay.
 //!
-//! A member enters by its own `Join`, whose sender is authenticated; what others report can only
-//! change the state of a member that entered so. Each member numbers its attachments to the tree
-//! (its *generation*): news of an older one are ignored, so that a former parent that reports a
-//! child gone cannot undo the child's move to another parent.
+//! A member enters the list only through its own authenticated `Join`. Reports from other nodes can
+//! only change the state of a listed member. Each member numbers its attachments to the tree with a
+//! *generation*, and reports about an older generation are ignored. A former parent that reports a
+//! child as gone therefore cannot undo the child's parent switch.
 //!
-//! Who is taken for gone without a goodbye may have been behind a broken path. It is remembered for
-//! a while, and a report of it lists it again.
+//! A member that disappears without notice may be behind a broken path. The roster remembers it for
+//! a while, and lists it again when a report arrives.
 
 use std::time::Duration;
 
@@ -20,22 +20,24 @@ use crate::{
     wire::{Row, SAMPLE_MAX},
 };
 
-/// Members by identity. Overflow: a newcomer is refused.
+/// Members by node id. Overflow: a newcomer is refused.
 #[derive(Clone, Debug)]
 pub(crate) struct Roster {
     members: BoundedMap<NodeId, Member>,
-    /// Gone without a goodbye; `heard` is when that was found. Overflow: forgotten at once, so that
-    /// a report of it does not list it again.
+    /// Members that disappeared without notice, with `heard` set to the time of removal. Overflow:
+    /// the member is forgotten and must join again.
     missing: BoundedMap<NodeId, Member>,
 }
 
-/// How long a missing member is remembered: dicast's tree misses an expelled node for as long.
-const MISSING: Duration = Duration::from_secs(600);
+/// How long a missing member is remembered. dicast remembers an evicted node for the same time.
+const MISSING_TTL: Duration = Duration::from_secs(600);
 
-/// Time that a member has to find a parent. Released nodes do not report a failed search.
+/// Time that a member has to find a parent. Nodes of earlier releases do not report a failed
+/// search.
 const SEARCH: Duration = Duration::from_secs(5);
 
-/// The same for a member with a limit, which may slow its search down. It reports a failure itself.
+/// The same for a member with an upload limit, which may slow its search. Such a member reports a
+/// failure itself.
 const SEARCH_LIMITED: Duration = Duration::from_secs(15);
 
 /// One member.
@@ -45,23 +47,23 @@ pub(crate) struct Member {
     pub(crate) role: Role,
     pub(crate) state: MemberState,
     pub(crate) generation: u64,
-    /// That of its newest `Join`, by which contact and role are known. One that was sent before and
-    /// comes later tells nothing: programs attach at once, and messages overtake each other.
-    asked: u64,
-    /// When anything was last heard of it.
+    /// Generation of its newest `Join`, which determines `contact` and `role`. Older joins are
+    /// ignored, because programs can attach in quick succession and messages can be reordered.
+    join_generation: u64,
+    /// When the last message about this member arrived.
     pub(crate) heard: Time,
-    /// Where it stands, as far as it said.
+    /// Its last reported position.
     pub(crate) place: Option<Position>,
-    /// Of ten thousand frames that were due to it lately, those that did not come in time.
+    /// Recently missed frames, per ten thousand.
     pub(crate) missed: u16,
     /// Its restrictions, if it reported any.
     pub(crate) uplink: Option<Uplink>,
-    /// From when it counts as lacking a parent, unless it has joined.
+    /// The time from which it counts as lacking a parent, unless it has joined.
     overdue: Time,
 }
 
 impl Member {
-    /// Whether it has searched for a parent in vain.
+    /// Returns whether its search for a parent has failed.
     pub(crate) fn lacks_parent(&self, now: Time) -> bool {
         self.state == MemberState::Joining && self.overdue <= now
     }
@@ -75,7 +77,8 @@ impl Roster {
         }
     }
 
-    /// Takes a newcomer in, or an old member anew. `None`: full. Some(true): its state changed.
+    /// Handles a `Join` from a new or existing member. Returns whether its state changed, or `None`
+    /// if the roster is full.
     pub(crate) fn enter(
         &mut self,
         contact: Contact,
@@ -93,7 +96,7 @@ impl Roster {
                 role,
                 state: MemberState::Joining,
                 generation,
-                asked: generation,
+                join_generation: generation,
                 heard: now,
                 place: None,
                 missed: 0,
@@ -102,11 +105,11 @@ impl Roster {
             }
         })?;
         member.heard = now;
-        if generation >= member.asked {
+        if generation >= member.join_generation {
             (member.contact, member.role) = (contact, role);
-            member.asked = generation;
+            member.join_generation = generation;
         }
-        // Its earlier life may have been joined; this one is not yet.
+        // A new generation starts as joining, even if the previous one had joined.
         if generation > member.generation {
             member.generation = generation;
             changed |= member.state != MemberState::Joining;
@@ -118,7 +121,7 @@ impl Roster {
         Some(changed)
     }
 
-    /// Notes a member's restrictions, and whether it reports that it finds no parent.
+    /// Records a member's restrictions, and whether it reports that it finds no parent.
     pub(crate) fn note_uplink(
         &mut self,
         now: Time,
@@ -142,7 +145,7 @@ impl Roster {
         uplink.is_some_and(|uplink| uplink.bytes_per_s <= rate)
     }
 
-    /// Members that are attached and say where they stand.
+    /// Returns the joined members with a known position.
     pub(crate) fn placed(&self) -> impl Iterator<Item = (NodeId, &Member, Coordinate)> {
         self.members.iter().filter_map(|(&id, member)| {
             let place = member
@@ -152,10 +155,10 @@ impl Roster {
         })
     }
 
-    /// Applies reported news. Tells the state to announce, if it changed.
+    /// Applies a reported row. Returns the member's new state if it changed.
     pub(crate) fn apply(&mut self, row: &Row, now: Time) -> Option<MemberState> {
         let Some(member) = self.members.get_mut(&row.member) else {
-            return self.find(row, now);
+            return self.restore(row, now);
         };
         if row.generation < member.generation {
             return None;
@@ -182,8 +185,8 @@ impl Roster {
         }
     }
 
-    /// A report of one that is not listed: perhaps a missing one is back.
-    fn find(&mut self, row: &Row, now: Time) -> Option<MemberState> {
+    /// Lists a missing member again if the row shows that it is back.
+    fn restore(&mut self, row: &Row, now: Time) -> Option<MemberState> {
         let back = match row.state {
             MemberState::Joining | MemberState::Joined => true,
             MemberState::Leaving | MemberState::Gone => false,
@@ -202,7 +205,7 @@ impl Roster {
         Some(row.state)
     }
 
-    /// A member is missing from here on; gives its role. `None`: it is not listed.
+    /// Marks a member as missing. Returns its role, or `None` if it is not listed.
     pub(crate) fn retire(&mut self, id: NodeId, now: Time) -> Option<Role> {
         let member = self.members.remove(&id)?;
         let role = member.role;
@@ -210,20 +213,20 @@ impl Roster {
             heard: now,
             ..member
         };
-        // Overflow as written at the field.
+        // On overflow the member is forgotten.
         self.missing.insert(id, missing).ok();
         Some(role)
     }
 
-    /// Whoever is missing has to join anew.
+    /// Forgets all missing members, so that they must join again.
     pub(crate) fn forget_missing(&mut self) {
         self.missing = BoundedMap::new(self.missing.capacity());
     }
 
-    /// Forgets members unheard of for `age_max`, and names them.
+    /// Removes and returns the members without a report for `age_max`.
     pub(crate) fn expire(&mut self, now: Time, age_max: Duration) -> Vec<(NodeId, Role)> {
         self.missing
-            .retain(|_, member| now.since(member.heard) < MISSING);
+            .retain(|_, member| now.since(member.heard) < MISSING_TTL);
         let silent = |(&id, member): (&NodeId, &Member)| {
             (now.since(member.heard) >= age_max).then_some((id, member.role))
         };
@@ -234,7 +237,8 @@ impl Roster {
         gone
     }
 
-    /// A random sample of 2 log2 n members, without `except`: whom a newcomer meets first.
+    /// Returns a random sample of 2 log2 n members other than `except`, as a newcomer's first
+    /// contacts.
     pub(crate) fn sample(&self, except: NodeId, rng: &mut Rng) -> Vec<Contact> {
         let size = 2 * usize::BITS.saturating_sub(self.members.len().leading_zeros()) as usize;
         self.members
@@ -295,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn news_of_an_older_attachment_are_ignored() {
+    fn ignores_report_of_older_generation() {
         let mut roster = roster(1);
         let joined = roster.apply(&row(0, MemberState::Joined, 3), Time::ZERO);
         assert_eq!(joined, Some(MemberState::Joined));
@@ -310,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_enters_by_report() {
+    fn report_cannot_add_member() {
         let mut roster = Roster::new(4);
         assert_eq!(
             roster.apply(&row(7, MemberState::Joined, 1), Time::ZERO),
@@ -320,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn the_missing_come_back_by_a_report_unless_they_said_goodbye() {
+    fn report_restores_missing_member_unless_it_left() {
         for (state, back) in [(MemberState::Gone, true), (MemberState::Leaving, false)] {
             let mut roster = roster(2);
             roster.apply(&row(0, state, 3), Time::ZERO);
@@ -333,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn the_missing_are_forgotten_in_time_and_where_their_place_is_taken() {
+    fn missing_member_is_not_restored_when_expired_or_replaced() {
         let mut roster = roster(1);
         let joined = row(0, MemberState::Joined, 1);
         assert_eq!(roster.retire(node(0), Time::ZERO), Some(Role::Sink));
@@ -351,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_roster_refuses_newcomers_but_not_old_members() {
+    fn full_roster_refuses_only_newcomers() {
         let mut roster = roster(2);
         let newcomer = Contact::bare(node(9));
         assert_eq!(roster.enter(newcomer, Role::Sink, 1, Time::ZERO), None);
@@ -360,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_join_tells_the_role_though_reports_are_newer() {
+    fn newest_join_sets_role_despite_newer_reports() {
         let mut roster = roster(1);
         let mut role_after = |role, generation| {
             let contact = Contact::bare(node(0));
@@ -374,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_member_is_forgotten() {
+    fn silent_member_expires() {
         let mut roster = roster(2);
         let later = Time::from_secs(60);
         roster.apply(&row(1, MemberState::Joined, 1), later);
@@ -383,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sample_is_small_and_leaves_the_newcomer_out() {
+    fn sample_is_small_and_excludes_newcomer() {
         let roster = roster(1_000);
         let mut rng = Seed::new(1).rng();
         let sample = roster.sample(node(3), &mut rng);

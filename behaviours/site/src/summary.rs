@@ -1,22 +1,22 @@
-//! What a site tells of itself to the whole: the keys of dicast that every node has a value of.
+//! The built-in dicast keys, through which each site publishes its status.
 //!
-//! Each key is specified here, once. Who holds the post at the top tells the tree what they are, if
-//! the tree does not know yet; every node sets its own values and sets them again when they change.
+//! The agent of the top cluster defines any key that the tree does not know yet. Every node sets
+//! its own values and updates them when they change.
 //!
-//! - 0, `nodes`: the count of nodes, exact; built into dicast.
-//! - 1, `slots.offered`: overlays that a site may carry; the sum, exact.
-//! - 2, `slots.used`: overlays that it carries; the sum, to within 8.
-//! - 3, `load`: the share of its slots that are used, 0 to 1; the mean, to within .01.
-//! - 4, `delivered`: the share of the frames due to its programs that came in time, 0 to 1; the
-//!   mean of the nodes with such programs, to within .01.
-//! - 5, `market.slots`: slots that a node offers in the market; the sum, exact.
-//! - 6, `market.free`: those that nobody has; the sum, to within 8.
-//! - 7, `market.price`: what a slot costs at a node, a second; the mean, to within .01.
+//! - 0, `nodes`: exact number of nodes. Built into dicast.
+//! - 1, `slots.offered`: overlays that a site may carry. Exact sum.
+//! - 2, `slots.used`: overlays that it carries. Sum, to within 8.
+//! - 3, `load`: fraction of its slots in use. Mean, to within 0.01.
+//! - 4, `delivered`: fraction of the frames due to its programs that arrived in time. Mean over the
+//!   nodes with such programs, to within 0.01.
+//! - 5, `market.slots`: slots that a node offers in the market. Exact sum.
+//! - 6, `market.free`: market slots that are not leased. Sum, to within 8.
+//! - 7, `market.price`: price of a slot per second. Mean, to within 0.01.
 //!
-//! Nodes without slots for the market have no values of the last three.
+//! Nodes that offer no market slots have no values for the last three keys.
 //!
-//! A slot is room for one overlay: until there are leases, a site offers nothing finer. `delivered`
-//! is of the frames since the look before; a node has no value once none was due for a minute.
+//! In `slots.offered` and `slots.used`, a slot is the capacity for one overlay. `delivered` covers
+//! the frames since the previous update, and is withdrawn after a minute without due frames.
 
 use std::time::Duration;
 
@@ -28,33 +28,34 @@ use opus_relay::FlowStats;
 
 use crate::machine::Site;
 
-/// A key that every node knows by name.
+/// A built-in key.
 #[derive(Clone, Copy, Debug)]
 pub struct Key {
     /// Its number in the tree.
     pub id: KeyId,
     /// Its name over IPC.
     pub name: &'static str,
-    /// What it is.
+    /// Its definition.
     pub spec: KeySpec,
 }
 
-/// Overlays that a site may offer at most, for the range of the sums.
+/// Upper end of the range of the slot keys.
 const SLOTS_MAX: f64 = 4_096.0;
-/// For the range of the mean: what is dearer counts as this.
+/// Upper end of the range of the price key. Higher prices are clamped.
 pub const PRICE_MAX: f64 = 100.0;
-/// Time between two looks at what is to be published.
+/// Interval between two updates of the published values.
+// RENAME-PUB LOOK PUBLISH_INTERVAL
 pub const LOOK: Duration = Duration::from_secs(5);
-/// Looks without a frame due after which there is no share of those delivered.
+/// Updates without a due frame after which `delivered` is withdrawn.
 const QUIET_MAX: u32 = 12;
-/// The number of the commands: what they are refused for needs no answer.
+/// Request id of all commands. Refusals need no handling.
 const COMMAND: u64 = 0;
 
-const fn key(id: u16, name: &'static str, function: Function, most: f64, eps: f32) -> Key {
+const fn key(id: u16, name: &'static str, function: Function, max: f64, eps: f32) -> Key {
     Key {
         id: KeyId(id),
         name,
-        spec: KeySpec::new(function, (0.0, most), eps),
+        spec: KeySpec::new(function, (0.0, max), eps),
     }
 }
 
@@ -62,24 +63,24 @@ const fn key(id: u16, name: &'static str, function: Function, most: f64, eps: f3
 pub const SLOTS_OFFERED: Key = key(1, "slots.offered", Function::Sum, SLOTS_MAX, 0.0);
 /// Overlays that they carry.
 pub const SLOTS_USED: Key = key(2, "slots.used", Function::Sum, SLOTS_MAX, 8.0);
-/// Share of their slots that are used.
+/// Fraction of their slots in use.
 pub const LOAD: Key = key(3, "load", Function::Mean, 1.0, 0.01);
-/// Share of the frames due to local programs that came in time.
+/// Fraction of the frames due to local programs that arrived in time.
 pub const DELIVERED: Key = key(4, "delivered", Function::Mean, 1.0, 0.01);
 /// Slots offered in the market.
 pub const MARKET_SLOTS: Key = key(5, "market.slots", Function::Sum, SLOTS_MAX, 0.0);
-/// Those that nobody has.
+/// Market slots that are not leased.
 pub const MARKET_FREE: Key = key(6, "market.free", Function::Sum, SLOTS_MAX, 8.0);
-/// What one costs a second.
+/// Price of a slot per second.
 pub const MARKET_PRICE: Key = key(7, "market.price", Function::Mean, PRICE_MAX, 0.01);
-/// The count of nodes, which is built into dicast.
+/// The number of nodes, which is built into dicast.
 pub const NODES: Key = Key {
     id: KeyId::MEMBERS,
     name: "nodes",
     spec: KeySpec::MEMBERS,
 };
 
-/// All of them, by number.
+/// All built-in keys, ordered by number.
 pub const KEYS: [Key; 8] = [
     NODES,
     SLOTS_OFFERED,
@@ -91,18 +92,18 @@ pub const KEYS: [Key; 8] = [
     MARKET_PRICE,
 ];
 
-/// The key of this name.
+/// Finds a built-in key by name.
 pub fn by_name(name: &str) -> Option<&'static Key> {
     KEYS.iter().find(|key| key.name == name)
 }
 
-/// The name of a key.
+/// Returns the name of a built-in key.
 pub fn name_of(id: KeyId) -> Option<&'static str> {
     let found = KEYS.iter().find(|key| key.id == id);
     found.map(|key| key.name)
 }
 
-/// What a site knows of itself.
+/// The status of a site.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Summary {
     /// Overlays that it may carry.
@@ -111,25 +112,25 @@ pub struct Summary {
     pub slots_used: u64,
     /// Frames that were due to local programs since the node started.
     pub due: u64,
-    /// Of these, in time.
+    /// Frames among `due` that arrived in time.
     pub on_time: u64,
-    /// What it does in the market, if there is one.
+    /// Its market status, if it offers slots.
     pub market: Option<Trade>,
 }
 
-/// What a site does in the market.
+/// The market status of a site.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Trade {
     /// Slots that it offers.
     pub slots: u32,
-    /// Those that nobody has.
+    /// Slots that are not leased.
     pub free: u32,
-    /// What one costs a second.
+    /// Price of a slot per second.
     pub price: f64,
 }
 
 impl Site {
-    /// What this site knows of itself. `flows`: what passed through the node.
+    /// Returns the status of this site. `flows` are the relay's counters.
     pub fn summary<'a>(&self, flows: impl IntoIterator<Item = &'a FlowStats>) -> Summary {
         let mut summary = Summary {
             slots_offered: self.config.overlays_max as u64,
@@ -144,21 +145,22 @@ impl Site {
     }
 }
 
-/// What was published last.
+/// Publishes a site's status in dicast, sending only the values that changed.
 #[derive(Clone, Debug, Default)]
 pub struct Publisher {
     last: Summary,
-    /// As set in dicast, by place in [`KEYS`].
+    /// The values set in dicast, in the order of [`KEYS`].
     set: [Option<f64>; KEYS.len()],
     delivered: Option<f64>,
     quiet: u32,
 }
 
 impl Publisher {
-    /// What dicast is to be told, at each [`LOOK`].
+    /// Returns the dicast commands that publish `summary`. Call it every [`LOOK`].
+    // RENAME-PUB look update
     pub fn look(&mut self, summary: Summary, dicast: &Dicast) -> Vec<Command> {
         let mut commands = Vec::new();
-        if is_at_the_top(dicast) {
+        if is_root_agent(dicast) {
             commands.extend(unknown(dicast));
         }
         self.note_frames(summary);
@@ -193,8 +195,9 @@ impl Publisher {
         commands
     }
 
-    /// The share in time of the frames since the last look. Flows are forgotten now and then, so
-    /// that the counts may fall: then nothing is known of this look.
+    /// Updates the fraction of frames in time since the previous update.
+    ///
+    /// The counts can fall when the relay forgets a flow. Such an interval yields no sample.
     fn note_frames(&mut self, summary: Summary) {
         let before = std::mem::replace(&mut self.last, summary);
         let due = summary.due.saturating_sub(before.due);
@@ -211,13 +214,13 @@ impl Publisher {
     }
 }
 
-/// Whether this node is the agent of the cluster at the top.
-fn is_at_the_top(dicast: &Dicast) -> bool {
+/// Returns whether this node is the agent of the top cluster.
+fn is_root_agent(dicast: &Dicast) -> bool {
     let highest = dicast.posts().last();
     highest.is_some_and(|view| dicast.seat_above(view.level).is_none())
 }
 
-/// Commands that tell the tree of the keys which it does not know.
+/// Returns the commands that define the built-in keys which the tree does not know.
 fn unknown(dicast: &Dicast) -> impl Iterator<Item = Command> {
     let keys = KEYS.iter().filter(|key| dicast.spec(key.id).is_none());
     keys.map(|key| Command::Spec {
@@ -257,12 +260,12 @@ mod tests {
         let answer = dicast.view(Time::from_secs(1), key.id, Scope::Own)?;
         match answer.value {
             Value::Number(number) => Some(number),
-            other @ (Value::Top(_) | Value::Quantiles(_)) => panic!("{other:?} is no number"),
+            other @ (Value::Top(_) | Value::Quantiles(_)) => panic!("{other:?} is not a number"),
         }
     }
 
     #[test]
-    fn every_spec_is_lawful_and_every_name_its_own() {
+    fn built_in_keys_are_valid_and_unique() {
         for (number, key) in KEYS.iter().enumerate() {
             assert!(key.spec.checked().is_ok(), "{}", key.name);
             assert_eq!(usize::from(key.id.0), number);
@@ -272,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn what_changed_is_published_and_nothing_else() {
+    fn publishes_only_changed_values() {
         let (mut publisher, mut dicast) = (Publisher::default(), alone());
         let mut summary = Summary {
             slots_offered: 64,
@@ -298,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn the_share_delivered_is_of_the_last_look_and_ends_when_no_frames_are_due() {
+    fn delivered_covers_last_interval_and_expires_when_idle() {
         let (mut publisher, mut dicast) = (Publisher::default(), alone());
         let mut summary = Summary {
             due: 100,

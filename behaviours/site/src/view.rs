@@ -1,4 +1,4 @@
-//! What a node shows of its site manager: rows for IPC, and the simulator's view.
+//! Read-only views of the site manager, for IPC and the simulator.
 
 use std::fmt;
 
@@ -12,72 +12,72 @@ use crate::{
     membership::{Membership, Phase},
 };
 
-/// One application, as this node knows it.
+/// An application and this node's part in it.
 #[derive(Clone, Debug)]
 pub struct AppRow<'a> {
-    /// Reference, overlay, spec, and the bytes its owner signed.
+    /// Name, overlay, spec and signed bytes.
     pub app: &'a App,
-    /// What this node has to do with it.
+    /// The application's state at this node.
     pub state: AppState,
-    /// Its root, as far as known; not one that said goodbye.
+    /// Its root, unless none is known or the root has withdrawn.
     pub root: Option<&'a Contact>,
     /// The root's epoch.
     pub epoch: u64,
-    /// Members, if this node is the root.
+    /// Number of members, if this node is the root.
     pub members: Option<usize>,
 }
 
-/// What this node has to do with an application.
+/// The state of an application at this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppState {
-    /// Its owner ended it.
+    /// Its owner has retired it.
     Retired,
     /// No local program is attached.
     Unattached,
-    /// A local source asks whether another one lives.
+    /// A local source is checking whether the known root still has a source.
     Claiming,
-    /// Local sinks, but nobody roots the overlay.
+    /// Local sinks are attached, but the overlay has no root.
     Waiting,
-    /// Local sinks, and the root was asked to take this node in.
+    /// This node has asked the root to admit it.
     Joining,
-    /// Taken in, but without a place in the tree at present.
+    /// This node is admitted, but has no parent at present.
     Searching,
-    /// In the tree.
+    /// This node is in the tree.
     Joined,
-    /// The local source roots the overlay.
+    /// This node is the root, for a local source.
     Rooted,
-    /// The local source is gone, the overlay still stands for a while.
+    /// The local source has detached, and the overlay remains for the drain time.
     Draining,
 }
 
 /// One member of an overlay that this node roots.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberView {
-    /// Who, and where.
+    /// Its id and address.
     pub contact: Contact,
-    /// As what.
+    /// Its role.
     pub role: Role,
-    /// How far in.
+    /// Its state.
     pub state: MemberState,
 }
 
 /// One local attachment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AttachmentRow {
-    /// Its number.
+    /// Attachment id.
     pub att: u32,
-    /// Full reference.
+    /// Full name of the application.
     pub app: AppRef,
     /// Its overlay.
     pub overlay: OverlayId,
-    /// As what.
+    /// The program's role.
     pub role: Role,
-    /// The state of its application here.
+    /// The application's state at this node.
     pub state: AppState,
 }
 
 impl AppState {
-    /// The word or two that `app list` shows.
+    /// Returns the text that `app list` shows.
     pub const fn text(self) -> &'static str {
         match self {
             Self::Retired => "retired",
@@ -100,29 +100,29 @@ impl fmt::Display for AppState {
 }
 
 impl Site {
-    /// All known applications, by overlay.
+    /// Returns all known applications, ordered by overlay.
     pub fn apps(&self) -> impl Iterator<Item = AppRow<'_>> {
         self.directory.iter().map(|known| self.row(known))
     }
 
-    /// The application that `app` means; without an owner if only one has it.
+    /// Finds the application that `app` refers to. The owner may be omitted if the name is unique.
     ///
     /// Errors: [`Refusal::NotFound`], [`Refusal::Ambiguous`].
     pub fn app(&self, app: &AppRef) -> Result<AppRow<'_>, Refusal> {
         self.directory.find(app).map(|known| self.row(known))
     }
 
-    /// The overlay of the application that `app` means. Errors as [`Site::app`].
+    /// Returns the overlay of the application that `app` refers to. Errors: as for [`Site::app`].
     pub fn overlay_of(&self, app: &AppRef) -> Result<OverlayId, Refusal> {
         self.directory.find(app).map(|known| known.app.overlay)
     }
 
-    /// The spec in force of the application of `overlay`.
+    /// Returns the spec in force for `overlay`.
     pub fn spec(&self, overlay: OverlayId) -> Option<&Spec> {
         self.directory.get(overlay).map(|known| &known.app.spec)
     }
 
-    /// Members of `overlay` by rising identity, without the root; empty where this node is not it.
+    /// Returns the members of `overlay`, ordered by id. Empty unless this node is the root.
     pub fn members(&self, overlay: OverlayId) -> Vec<MemberView> {
         let Some(membership) = self.memberships.get(&overlay).filter(|m| m.is_rooted()) else {
             return Vec::new();
@@ -138,7 +138,7 @@ impl Site {
             .collect()
     }
 
-    /// All local attachments, by number.
+    /// Returns all local attachments, ordered by id.
     pub fn attachments(&self) -> Vec<AttachmentRow> {
         self.attachments
             .iter()
@@ -152,7 +152,7 @@ impl Site {
             .collect()
     }
 
-    /// What this node has to do with the application of `overlay`.
+    /// Returns the state of the application of `overlay` at this node.
     pub fn state(&self, overlay: OverlayId) -> AppState {
         let retired = self.spec(overlay).is_some_and(|spec| spec.retired);
         match self.memberships.get(&overlay) {
@@ -162,7 +162,7 @@ impl Site {
         }
     }
 
-    /// Our parent and children in `overlay`, as the overlay machine last told them.
+    /// Returns this node's parent and children in `overlay`.
     pub fn edges(&self, overlay: OverlayId) -> Option<(Option<NodeId>, &[NodeId])> {
         let edges = &self.memberships.get(&overlay)?.edges;
         Some((edges.parent, &edges.children))

@@ -1,4 +1,4 @@
-//! Messages of `/opus/site/1`, their limits and what is refused at the edge.
+//! Messages of `/opus/site/1`, their limits and their validation.
 
 use opus_apps::SignedApp;
 use opus_core::{Contact, Limits, Malformed, NodeId, OverlayId, Wire};
@@ -17,73 +17,74 @@ use crate::{
     uplink::Uplink,
 };
 
-/// Entries of one digest page, and applications of one pull: each is answered by one message of
-/// up to 8 KiB, and a page of 16 keeps such an answer within a lane's queue.
+/// Maximum entries in a digest page, and applications in a pull. Each is answered with a message of
+/// up to 8 KiB, and 16 of these fit into a send queue.
 pub(crate) const PAGE_MAX: usize = 16;
-/// Rows of one report.
+/// Maximum rows in a report.
 pub(crate) const ROWS_MAX: usize = 64;
-/// Contacts of one welcome: 2 log2 of 4,096 members, and some.
+/// Maximum contacts in a welcome: 2 log2 of 4,096 members, with some headroom.
 pub(crate) const SAMPLE_MAX: usize = 32;
-/// Overlays of one `Carry`: as many as a node can be in.
+/// Maximum overlays in a `Carry`, which is the most that a node can be in.
 pub(crate) const CARRIED_MAX: usize = 64;
-/// Contacts of one `Mates`: as many as the smallest view of the overlay machine holds.
+/// Maximum contacts in a `Mates`, which is the size of the overlay machine's smallest view.
 pub(crate) const MATES_MAX: usize = 8;
-/// Senders of an overlay: as many as the relay carries flows of.
+/// Maximum senders in an overlay, as limited by the relay.
 pub(crate) const SENDERS_MAX: usize = opus_relay::Config::SENDERS;
-/// Contacts of one `Enlisted`: some of the cell.
+/// Maximum cell members in an `Enlisted`.
 pub(crate) const NAMED_MAX: usize = 4;
-/// Frames of one `Served`: more than a node forwards in a minute.
+/// Maximum frames in a `Served`, which is more than a node forwards in a minute.
 const SERVED_MAX: u64 = 1 << 30;
-/// All of ten thousand frames.
+/// Maximum of `missed`, which counts per ten thousand frames.
 const MISSED_MAX: u16 = 10_000;
-/// Epochs above this are refused, so that a successor always fits.
+/// Maximum epoch. The limit leaves room for a successor's epoch.
 pub(crate) const EPOCH_MAX: u64 = 1 << 62;
 
-/// What two site managers say to each other.
+/// A message between two site managers.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Message {
-    /// A page of what the sender knows, by rising overlay.
+    /// A page of the sender's directory, ordered by overlay.
     Digest {
         /// At most `PAGE_MAX`.
         entries: Vec<Entry>,
-        /// Whether more pages follow, on a pull.
+        /// Whether further pages can be pulled.
         more: bool,
     },
-    /// Send these, then the page that follows `after`.
+    /// Requests applications, and the digest page after `after`.
     Pull {
         /// At most `PAGE_MAX`.
         items: Vec<OverlayId>,
         /// The last overlay of the page, if more follow.
         after: Option<OverlayId>,
     },
-    /// A spec, a root, or both, of one application: answer to a pull, or pushed at a change.
+    /// The spec and/or root announcement of one application. Sent in reply to a pull, and after a
+    /// change.
     Have {
-        /// A signed spec, as signed.
+        /// The signed spec.
         signed: Option<ByteBuf>,
-        /// Who roots its overlay.
+        /// The root announcement.
         root: Option<RootNote>,
     },
-    /// Do you root this overlay for a live source?
+    /// Asks whether the receiver roots the overlay for a live source.
     Ask {
-        /// Which overlay.
+        /// The overlay.
         overlay: OverlayId,
     },
-    /// Answer to `Ask`.
+    /// Reply to `Ask`.
     Answer {
-        /// Which overlay.
+        /// The overlay.
         overlay: OverlayId,
-        /// Whether a source is attached at the sender.
+        /// Whether the sender keeps the root role.
         held: bool,
     },
-    /// To the root: take me in.
+    /// To the root: requests admission to the overlay.
     Join {
-        /// Which overlay.
+        /// The overlay.
         overlay: OverlayId,
-        /// As what.
+        /// The sender's role.
         role: Role,
-        /// The sender, and where others reach it.
+        /// The sender's id and address.
         contact: Contact,
-        /// Rises with each attachment to the tree.
+        /// Increases with each attachment to the tree.
         generation: u64,
         /// The sender's restrictions, if it has any.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -92,11 +93,11 @@ pub enum Message {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         stranded: bool,
     },
-    /// From the root: come in.
+    /// From the root: admits the receiver.
     Welcome {
-        /// Which overlay.
+        /// The overlay.
         overlay: OverlayId,
-        /// Of the `Join` that this answers.
+        /// Generation of the `Join` that this answers.
         generation: u64,
         /// The root's epoch.
         epoch: u64,
@@ -108,77 +109,78 @@ pub enum Message {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         rate: Option<Rate>,
     },
-    /// From the root, or who was taken for it: stay out.
+    /// Refuses a `Join`.
     Refuse {
-        /// Which overlay.
+        /// The overlay.
         overlay: OverlayId,
-        /// Why.
+        /// The reason.
         why: Why,
-        /// Who is the root, if the sender knows.
+        /// The root announcement that the sender knows.
         root: Option<RootNote>,
     },
-    /// To the overlay parent, towards the root: news of members.
+    /// To the parent: member states on their way to the root.
     Report {
-        /// Which overlay.
+        /// The overlay.
         overlay: OverlayId,
-        /// The list of senders that the sender knows, where many send.
+        /// Edition of the sender list that the child holds, in overlays with many senders.
         senders: Edition,
         /// At most `ROWS_MAX`.
         rows: Vec<Row>,
     },
-    /// To the agent of the sender's cell: what the sender carries, all of it.
+    /// To the cell's agent: all overlays that the sender carries.
     Carry {
-        /// Where the sender stands.
+        /// The sender's position.
         place: Option<Position>,
-        /// Rising, at most `CARRIED_MAX`.
+        /// In ascending order, at most `CARRIED_MAX`.
         overlays: Vec<OverlayId>,
     },
-    /// From the agent, for an overlay that was news to it: who in the cell carries it too.
+    /// From the agent, for an overlay that the receiver newly listed: other cell members that carry
+    /// it.
     Mates {
-        /// Which overlay.
+        /// The overlay.
         overlay: OverlayId,
         /// The nearest, at most `MATES_MAX`.
         members: Vec<Contact>,
     },
-    /// Down the tree, from its root: who sends, where many do.
+    /// From parent to child: the sender list of an overlay with many senders.
     Senders {
-        /// Which overlay.
+        /// The overlay.
         overlay: OverlayId,
-        /// Which list.
+        /// The list's edition.
         edition: Edition,
         /// At most `SENDERS_MAX`.
         senders: Vec<NodeId>,
-        /// Whether all are to get their frames over two ways, because that pays.
+        /// Whether all members should receive two copies of each frame.
         #[serde(rename = "t", default, skip_serializing_if = "std::ops::Not::not")]
         twice: bool,
     },
-    /// Down the tree, where many send: no way up leads to the root any more.
+    /// From parent to child, in overlays with many senders: the root is unreachable.
     Lost {
-        /// Which overlay.
+        /// The overlay.
         overlay: OverlayId,
     },
-    /// From the root of a timed overlay: help to carry its frames. Said again each 20 s.
+    /// From the root of a timed overlay: asks the receiver to be a relay node. Repeated every 20 s.
     Enlist {
-        /// Which overlay.
+        /// The overlay.
         overlay: OverlayId,
-        /// How.
+        /// The assignment.
         enlistment: Enlistment,
     },
-    /// Answer to `Enlist`.
+    /// Reply to `Enlist`.
     Enlisted {
-        /// Which overlay.
+        /// The overlay.
         overlay: OverlayId,
-        /// Where the sender stands.
+        /// The sender's position.
         place: Option<Position>,
-        /// Near nodes that could help too, at most `NAMED_MAX`.
+        /// Nearby candidates for further relay nodes, at most `NAMED_MAX`.
         mates: Vec<Contact>,
-        /// The sender's policy or limits do not let it take part, or no longer do.
+        /// Whether the sender refuses or resigns because of its policy or limits.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         refused: bool,
     },
-    /// To the roots that enlisted the sender: what it knows of its links.
+    /// To the roots that enlisted the sender: the state of its links.
     Links {
-        /// Of all that it looks at.
+        /// All links that the sender monitors.
         states: Box<LinkStates>,
     },
     /// From a source: the receiver's part of a flow's plan.
@@ -186,42 +188,42 @@ pub enum Message {
         /// Clamped and checked when decoded.
         part: Box<opus_relay::Install>,
     },
-    /// Answer to `Install`.
+    /// Acknowledges an `Install`.
     Installed {
-        /// Which flow.
+        /// The flow.
         flow: FlowId,
-        /// Which plan.
+        /// The plan's epoch.
         epoch: u64,
     },
-    /// To the root: what the sender's sinks got of its frames lately.
+    /// To the root: recent delivery counts of the sender's sinks.
     Served {
-        /// Which overlay.
+        /// The overlay.
         overlay: OverlayId,
         /// Frames that were due.
         due: u64,
-        /// Of those, in time.
+        /// Frames that arrived in time.
         on_time: u64,
     },
-    /// Of services and their replicas.
+    /// A message about the replicas of a service.
     Route {
-        /// Which overlay.
+        /// The service's overlay.
         overlay: OverlayId,
-        /// What.
+        /// The message.
         word: RouteWord,
     },
 }
 
-/// What a carrier of frames is to know.
+/// The assignment of a relay node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Enlistment {
     /// Key of the frame tags.
     pub key: ByteArray<32>,
-    /// Loss and outage to expect of a link that was little tried, in billionths.
+    /// Prior loss and outage probabilities for links with few samples, in billionths.
     pub prior: Option<[u32; 2]>,
-    /// Where links are to be looked at, at most `PEERS_MAX`.
+    /// Peers whose links the node should monitor, at most `PEERS_MAX`.
     pub peers: Vec<Contact>,
-    /// Bytes per second of one copy of the frames; 0: not measured yet. `None` from released
-    /// roots, which also know no refusal.
+    /// Bytes per second of one copy of the frames, or 0 if not yet measured. Roots of earlier
+    /// releases send `None`, and do not understand refusals.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate: Option<u32>,
 }
@@ -233,66 +235,70 @@ pub struct Entry {
     pub overlay: OverlayId,
     /// The spec's version.
     pub version: u64,
-    /// Rank of its root note, if there is one.
+    /// Rank of its root announcement, if there is one.
     pub root: Option<Rank>,
 }
 
-/// Who roots an overlay. The higher [`Rank`] wins everywhere.
+/// Announces the root of an overlay. The announcement with the higher [`Rank`] wins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME-PUB RootNote RootAnnouncement
 pub struct RootNote {
-    /// Which overlay.
+    /// The overlay.
     pub overlay: OverlayId,
-    /// The root and where it is reached.
+    /// The root's id and address.
     pub root: Contact,
-    /// Boot count << 16 | counter of the root, or one more than the epoch it overrides.
+    /// The root's `boots << 16 | counter`, or one more than the epoch that it overrides.
     pub epoch: u64,
-    /// The source left and its time to drain is over.
+    /// Whether the root has withdrawn, after its source left and the drain time passed.
     pub gone: bool,
-    /// Rises when only the root's address changed.
+    /// Increases when only the root's address changes.
     pub revision: u32,
 }
 
-/// Order of root notes: epoch, then root, then whether it is gone, then revision.
+/// Sort key of root announcements: epoch, root, withdrawal flag and revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Rank(pub u64, pub NodeId, pub bool, pub u32);
 
-/// News of one member.
+/// The reported state of one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Row {
-    /// Who.
+    /// The member.
     pub member: NodeId,
-    /// As what.
+    /// Its role.
     pub role: Role,
-    /// What happened.
+    /// Its state.
     pub state: MemberState,
-    /// Of which of its attachments to the tree; news of an older one are ignored.
+    /// The attachment to the tree that the row refers to. Rows of older generations are ignored.
     pub generation: u64,
-    /// Where it stands, as far as it knows.
+    /// Its position, if known.
     #[serde(rename = "p", default, skip_serializing_if = "Option::is_none")]
     pub place: Option<Position>,
-    /// Of ten thousand frames that were due to its sinks lately, those that did not come in time.
+    /// Frames that its sinks recently missed, per ten thousand.
     #[serde(rename = "m", default, skip_serializing_if = "is_zero")]
     pub missed: u16,
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it so")]
+#[expect(
+    clippy::trivially_copy_pass_by_ref,
+    reason = "serde passes a reference"
+)]
 const fn is_zero(count: &u16) -> bool {
     *count == 0
 }
 
-/// Why a newcomer stays out.
+/// The reason why a `Join` was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Why {
-    /// The receiver does not root this overlay.
+    /// The node does not root this overlay.
     NotRoot,
-    /// The root's table of members is full.
+    /// The root's roster is full.
     Full,
-    /// The application takes one sink and has it.
+    /// The application is unicast and already has its sink.
     Taken,
 }
 
 impl RootNote {
-    /// Its place in the order of notes.
+    /// Returns the announcement's sort key.
     pub const fn rank(&self) -> Rank {
         Rank(self.epoch, self.root.id, self.gone, self.revision)
     }
@@ -306,14 +312,16 @@ impl RootNote {
 }
 
 impl Message {
-    /// What a message costs of the sender's allowance: about one per answer it asks for.
+    /// Returns the message's cost against the sender's rate limit: about one for each reply that it
+    /// requests.
     pub(crate) fn cost(&self) -> u32 {
         match self {
             Self::Pull { items, .. } => {
-                1 + u32::try_from(items.len()).expect("checked to be a page at most")
+                1 + u32::try_from(items.len()).expect("validation limits a pull to one page")
             }
             Self::Carry { overlays, .. } => {
-                1 + u32::try_from(overlays.len()).expect("checked to be CARRIED_MAX at most")
+                1 + u32::try_from(overlays.len())
+                    .expect("validation limits the list to CARRIED_MAX")
             }
             Self::Digest { .. }
             | Self::Have { .. }
@@ -338,7 +346,8 @@ impl Message {
 }
 
 impl Wire for Message {
-    /// A spec of 8 KiB with its root note is the largest; 64 rows are the most items.
+    /// The largest message is an 8 KiB spec with its root announcement. A report of 64 rows has the
+    /// most items.
     const LIMITS: Limits = Limits {
         bytes: 12 << 10,
         depth: 8,
@@ -350,9 +359,9 @@ impl Wire for Message {
         match self {
             Self::Digest { entries, .. } => {
                 limit(entries.len(), PAGE_MAX)?;
-                let rises = entries.is_sorted_by(|one, next| one.overlay < next.overlay);
+                let is_sorted = entries.is_sorted_by(|one, next| one.overlay < next.overlay);
                 let unsorted = Malformed::Invalid("digest is not sorted");
-                rises.then_some(()).ok_or(unsorted)
+                is_sorted.then_some(()).ok_or(unsorted)
             }
             Self::Pull { items, .. } => limit(items.len(), PAGE_MAX),
             Self::Have { signed, root } => {
@@ -362,7 +371,7 @@ impl Wire for Message {
                 )?;
                 root.as_ref().map_or(Ok(()), RootNote::check)
             }
-            // The last three were clamped when they were unpacked.
+            // `Links`, `Install` and `Installed` are clamped when they are unpacked.
             Self::Ask { .. }
             | Self::Answer { .. }
             | Self::Lost { .. }
@@ -426,8 +435,8 @@ fn check_rows(rows: &mut [Row]) -> Result<(), Malformed> {
     limit(rows.len(), ROWS_MAX)
 }
 
-fn limit(count: usize, most: usize) -> Result<(), Malformed> {
-    if count > most {
+fn limit(count: usize, max: usize) -> Result<(), Malformed> {
+    if count > max {
         return Err(Malformed::Invalid("list too long"));
     }
     Ok(())

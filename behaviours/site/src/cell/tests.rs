@@ -1,4 +1,4 @@
-//! Pieces of the directory over plain data, and what dicast says in the words of the cell.
+//! Tests of the cell directory and of the translation of dicast events.
 
 use opus_core::{ClusterRef, Seed};
 
@@ -12,7 +12,7 @@ fn contact(index: u32) -> Contact {
     Contact::bare(node(index))
 }
 
-/// So many milliseconds from the origin.
+/// Returns a position `ms` milliseconds from the origin.
 fn place(ms: i32) -> Position {
     Position([ms * 1_000, 0, 0], 100, 100).clamped()
 }
@@ -22,7 +22,7 @@ fn overlays(of: &[u64]) -> BTreeSet<OverlayId> {
 }
 
 #[test]
-fn the_nearest_are_named_and_those_of_unknown_place_last() {
+fn ranks_by_distance_with_unknown_positions_last() {
     let far: Vec<Contact> = (0..7).map(contact).collect();
     let (near, unknown) = (contact(8), contact(7));
     let carriers = [(&unknown, None)]
@@ -36,15 +36,15 @@ fn the_nearest_are_named_and_those_of_unknown_place_last() {
 }
 
 #[test]
-fn only_what_a_mate_did_not_carry_before_is_news() {
+fn update_returns_only_added_overlays() {
     let mut cell = Cell::new(4);
     cell.up(contact(1));
-    let news = |cell: &mut Cell, of| cell.list(node(1), None, overlays(of));
+    let added = |cell: &mut Cell, of| cell.list(node(1), None, overlays(of));
     assert_eq!(
-        news(&mut cell, &[1, 2]),
+        added(&mut cell, &[1, 2]),
         Some(vec![OverlayId(1), OverlayId(2)])
     );
-    assert_eq!(news(&mut cell, &[2, 3]), Some(vec![OverlayId(3)]));
+    assert_eq!(added(&mut cell, &[2, 3]), Some(vec![OverlayId(3)]));
     assert_eq!(cell.carriers(OverlayId(1), node(9)).count(), 0);
     assert_eq!(cell.carriers(OverlayId(3), node(9)).count(), 1);
     assert_eq!(cell.carriers(OverlayId(3), node(1)).count(), 0);
@@ -52,7 +52,7 @@ fn only_what_a_mate_did_not_carry_before_is_news() {
 }
 
 #[test]
-fn a_full_directory_lists_nobody_more_and_keeps_whom_it_has() {
+fn full_cell_keeps_members_and_ignores_newcomers() {
     let mut cell = Cell::new(2);
     for index in 1..=3 {
         cell.up(contact(index));
@@ -63,7 +63,7 @@ fn a_full_directory_lists_nobody_more_and_keeps_whom_it_has() {
 }
 
 #[test]
-fn who_is_not_the_agent_keeps_no_directory() {
+fn former_agent_clears_its_directory() {
     let mut cell = Cell::new(4);
     cell.up(contact(1));
     cell.lead(node(0), node(0));
@@ -73,7 +73,7 @@ fn who_is_not_the_agent_keeps_no_directory() {
 }
 
 #[test]
-fn whom_we_leave_behind_has_not_gone() {
+fn members_of_former_cell_are_apart_not_gone() {
     use opus_dicast::Event;
     let mut watch = Watch::default();
     let gone = |watch: &mut Watch| watch.on_event(&Event::MemberDown(node(3)));
@@ -87,7 +87,7 @@ fn whom_we_leave_behind_has_not_gone() {
 }
 
 #[test]
-fn a_founder_finds_out_once_that_it_is_the_agent() {
+fn founder_is_reported_as_agent_once() {
     use opus_core::{Input, Machine};
     let config = opus_dicast::Config::default();
     let mut dicast = Dicast::new(config, contact(1), 1, Seed::new(1).rng());

@@ -1,7 +1,7 @@
-//! The conversation alone; the test plays the site managers.
+//! Tests of the helper protocol, with the test in the role of the site managers.
 #![expect(
     clippy::wildcard_enum_match_arm,
-    reason = "a test picks the one event it is about"
+    reason = "each test selects the events that it checks"
 )]
 
 use opus_core::{Seed, codec, testing::Net};
@@ -46,7 +46,7 @@ fn call(root: u32) -> Call {
     }
 }
 
-/// Nodes that were asked, in order, as their sites heard it.
+/// Returns the nodes that received a request, in order.
 fn asked(net: &Net<Help>) -> Vec<NodeId> {
     let asked = net.events.iter().filter_map(|(_, at, event)| match event {
         Event::Asked { .. } => Some(*at),
@@ -104,7 +104,7 @@ fn private_nodes_refuse_and_name_others() {
 }
 
 #[test]
-fn silent_helper_is_passed_over() {
+fn skips_unresponsive_helper() {
     let mut net = net(3);
     lend(&mut net, 1, 1);
     lend(&mut net, 2, 1);

@@ -1,4 +1,4 @@
-//! Messages of `/opus/help/1`, and what is refused at the edge.
+//! Messages of `/opus/help/1` and their validation.
 
 use opus_core::{Contact, Limits, Malformed, OverlayId, Wire};
 use serde::{Deserialize, Serialize};
@@ -6,25 +6,25 @@ use serde_bytes::ByteArray;
 
 use crate::wire::EPOCH_MAX;
 
-/// Members that a request names.
+/// Maximum number of members listed in a request.
 pub(crate) const MEMBERS_MAX: usize = 8;
-/// Other helpers that a refusal names.
+/// Maximum number of other helpers listed in a refusal.
 pub(crate) const OTHERS_MAX: usize = 4;
 
 /// Messages between a helper and a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Message {
-    /// Forward the frames of this overlay.
+    /// Asks the receiver to forward the frames of an overlay.
     Ask {
-        /// The overlay, as its members know it.
+        /// The overlay and how to join it.
         call: Box<Call>,
     },
-    /// The sender has a place in the tree, and a slot for the receiver.
+    /// The sender is in the tree and has a child slot for the receiver.
     Yes {
         /// The overlay.
         overlay: OverlayId,
     },
-    /// The sender does not help.
+    /// The sender refuses to help.
     No {
         /// The overlay.
         overlay: OverlayId,
@@ -35,7 +35,7 @@ pub enum Message {
     },
 }
 
-/// An overlay that needs a helper.
+/// Describes an overlay that needs a helper.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Call {
     /// Its identity.
@@ -50,26 +50,26 @@ pub struct Call {
     pub members: Vec<Contact>,
 }
 
-/// Why a node does not help.
+/// The reason why a node refuses to help.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Why {
-    /// It is not proven public, or its owner does not lend it.
-    #[error("strangers cannot dial it, or its owner does not lend it")]
+    /// It is not confirmed public, or its owner's policy forbids helping.
+    #[error("it is not publicly reachable, or its owner does not allow it")]
     Private,
-    /// It helps `overlays_max` overlays.
-    #[error("it helps as many overlays as it may")]
+    /// It already helps `overlays_max` overlays.
+    #[error("it has reached its limit of helped overlays")]
     Busy,
     /// It has no slot for another child.
     #[error("it has no free slot in this overlay")]
     Full,
-    /// It does not know the application, or knows that its owner ended it.
+    /// The application is unknown to it, or retired.
     #[error("it does not know the application")]
     Unknown,
     /// It knows a newer root.
     #[error("it knows a newer root of this overlay")]
     OtherRoot,
-    /// It found no way to the root in time.
-    #[error("it found no way to the root")]
+    /// It could not attach to the tree in time.
+    #[error("it found no path to the root")]
     NoWay,
     /// It is about to stop.
     #[error("it is about to stop")]
@@ -99,8 +99,8 @@ impl Wire for Message {
     }
 }
 
-fn check_all(contacts: &[Contact], most: usize) -> Result<(), Malformed> {
-    if contacts.len() > most {
+fn check_all(contacts: &[Contact], limit: usize) -> Result<(), Malformed> {
+    if contacts.len() > limit {
         return Err(Malformed::Invalid("list too long"));
     }
     contacts.iter().try_for_each(Contact::check)

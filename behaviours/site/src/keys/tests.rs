@@ -1,4 +1,4 @@
-//! Names, definitions and values, against a real dicast.
+//! Tests of key names, definitions and values against a real dicast machine.
 
 use opus_core::{Contact, Input, Machine, Seed};
 use opus_dicast::{Event, aggregate::Value};
@@ -9,14 +9,14 @@ const KEYS_MAX: usize = 4;
 const NOW: Time = Time::from_secs(1);
 const TEMPERATURE: KeySpec = KeySpec::new(Function::Mean, (-40.0, 60.0), 0.5);
 
-/// A node alone in its tree, and what its programs did.
-struct Scene {
+/// A single-node tree and the keys of its programs.
+struct Fixture {
     dicast: Dicast,
     programs: Programs,
     me: NodeId,
 }
 
-impl Scene {
+impl Fixture {
     fn new() -> Self {
         let me = NodeId::from_index(1);
         let rng = Seed::new(1).rng();
@@ -32,21 +32,21 @@ impl Scene {
         }
     }
 
-    /// Has dicast do it, as a driver does.
-    fn carry_out(&mut self, change: Change) {
-        self.tell(change.command(7));
+    /// Applies a change as a driver would.
+    fn apply(&mut self, change: Change) {
+        self.command(change.command(7));
         assert!(change.is_in(NOW, self.me, &self.dicast), "{change:?}");
         self.programs.apply(change);
     }
 
-    fn tell(&mut self, command: Command) {
+    fn command(&mut self, command: Command) {
         self.dicast.handle(NOW, Input::Command(command));
     }
 
     fn define(&mut self, name: &str, spec: KeySpec) -> Result<KeyId, Refusal> {
         let (key, change) = self.programs.define(name, spec, &self.dicast)?;
         if let Some(change) = change {
-            self.carry_out(change);
+            self.apply(change);
         }
         Ok(key)
     }
@@ -59,7 +59,7 @@ impl Scene {
         let change = self
             .programs
             .set(&program(conn), name, sample, &self.dicast)?;
-        self.carry_out(change);
+        self.apply(change);
         Ok(())
     }
 
@@ -68,7 +68,7 @@ impl Scene {
         let answer = self.dicast.view(NOW, key, Scope::Own)?;
         match answer.value {
             Value::Number(number) => Some(number),
-            other @ (Value::Top(_) | Value::Quantiles(_)) => panic!("{other:?} is no number"),
+            other @ (Value::Top(_) | Value::Quantiles(_)) => panic!("{other:?} is not a number"),
         }
     }
 }
@@ -78,7 +78,7 @@ fn program(conn: u64) -> Program {
     Program { conn, app }
 }
 
-/// A name with the number of `name`.
+/// Finds another name with the same number as `name`.
 fn twin_of(name: &str) -> String {
     let number = number_of(name).unwrap();
     let mut names = (0..).map(|n: u32| format!("twin-{n}"));
@@ -86,7 +86,7 @@ fn twin_of(name: &str) -> String {
 }
 
 #[test]
-fn a_name_has_the_same_number_on_all_nodes_of_all_versions() {
+fn key_numbers_are_stable() {
     assert_eq!(number_of("ticker.queue"), Ok(KeyId(33_847)));
     assert_eq!(number_of("a"), Ok(KeyId(12_513)));
     let numbers = (0..2_000).map(|n| number_of(&format!("key-{n}")).unwrap().0);
@@ -94,7 +94,7 @@ fn a_name_has_the_same_number_on_all_nodes_of_all_versions() {
 }
 
 #[test]
-fn names_that_are_none_or_of_every_node_are_refused() {
+fn rejects_invalid_and_built_in_names() {
     let long = "a".repeat(NAME_MAX);
     for name in ["a", "my-app.queue_2", &long] {
         assert!(number_of(name).is_ok(), "{name}");
@@ -104,7 +104,7 @@ fn names_that_are_none_or_of_every_node_are_refused() {
         "", "7", "7up", "-a", "Load", "a b", "\u{e4}", "a/b", &longer,
     ] {
         let refused = number_of(name);
-        assert!(matches!(refused, Err(NameError::Unlawful(_))), "{name:?}");
+        assert!(matches!(refused, Err(NameError::Invalid(_))), "{name:?}");
     }
     for key in summary::KEYS {
         let name = key.name.to_owned();
@@ -113,7 +113,7 @@ fn names_that_are_none_or_of_every_node_are_refused() {
 }
 
 #[test]
-fn functions_are_read_as_they_are_written() {
+fn function_names_round_trip() {
     for function_ in [
         Function::Count,
         Function::Sum,
@@ -136,214 +136,222 @@ fn functions_are_read_as_they_are_written() {
 }
 
 #[test]
-fn a_value_is_set_replaced_and_withdrawn_by_the_connection_that_holds_it() {
-    let mut scene = Scene::new();
+fn only_holding_connection_changes_value() {
+    let mut fixture = Fixture::new();
     let undefined = Refusal::Undefined("t".to_owned());
-    assert_eq!(scene.set(1, "t", 20.0), Err(undefined));
-    scene.define("t", TEMPERATURE).unwrap();
-    scene.set(1, "t", 20.0).unwrap();
-    scene.set(1, "t", 21.0).unwrap();
-    assert_eq!(scene.own("t"), Some(21.0));
+    assert_eq!(fixture.set(1, "t", 20.0), Err(undefined));
+    fixture.define("t", TEMPERATURE).unwrap();
+    fixture.set(1, "t", 20.0).unwrap();
+    fixture.set(1, "t", 21.0).unwrap();
+    assert_eq!(fixture.own("t"), Some(21.0));
     let held = Refusal::Held {
         name: "t".to_owned(),
         app: "program 1".to_owned(),
     };
-    assert_eq!(scene.set(2, "t", 5.0), Err(held));
+    assert_eq!(fixture.set(2, "t", 5.0), Err(held));
     let none = Refusal::NoValue("t".to_owned());
-    assert_eq!(scene.programs.unset(2, "t"), Err(none));
-    let change = scene.programs.unset(1, "t").unwrap();
-    scene.carry_out(change);
-    assert_eq!(scene.own("t"), None);
-    scene.set(2, "t", 5.0).unwrap();
-    assert_eq!(scene.own("t"), Some(5.0));
+    assert_eq!(fixture.programs.unset(2, "t"), Err(none));
+    let change = fixture.programs.unset(1, "t").unwrap();
+    fixture.apply(change);
+    assert_eq!(fixture.own("t"), None);
+    fixture.set(2, "t", 5.0).unwrap();
+    assert_eq!(fixture.own("t"), Some(5.0));
 }
 
 #[test]
-fn values_end_with_their_connection_and_definitions_stay_for_others() {
-    let mut scene = Scene::new();
-    let first = scene.define("first", TEMPERATURE).unwrap();
-    let second = scene.define("second", TEMPERATURE).unwrap();
-    scene.define("third", TEMPERATURE).unwrap();
-    scene.set(1, "first", 1.0).unwrap();
-    scene.set(1, "second", 2.0).unwrap();
-    scene.set(2, "third", 3.0).unwrap();
-    let mut ended = scene.programs.end(1);
+fn closed_connection_withdraws_values_but_keeps_definitions() {
+    let mut fixture = Fixture::new();
+    let first = fixture.define("first", TEMPERATURE).unwrap();
+    let second = fixture.define("second", TEMPERATURE).unwrap();
+    fixture.define("third", TEMPERATURE).unwrap();
+    fixture.set(1, "first", 1.0).unwrap();
+    fixture.set(1, "second", 2.0).unwrap();
+    fixture.set(2, "third", 3.0).unwrap();
+    let mut ended = fixture.programs.end(1);
     ended.sort_unstable();
     let mut both = [first, second];
     both.sort_unstable();
     assert_eq!(ended, both);
-    assert_eq!(scene.programs.end(1), []);
-    assert_eq!(scene.programs.name_of(first), Some("first"));
-    let held = scene.set(1, "third", 3.0);
+    assert_eq!(fixture.programs.end(1), []);
+    assert_eq!(fixture.programs.name_of(first), Some("first"));
+    let held = fixture.set(1, "third", 3.0);
     assert!(matches!(held, Err(Refusal::Held { .. })));
 }
 
 #[test]
-fn what_is_no_value_of_the_key_is_refused() {
-    let mut scene = Scene::new();
+fn rejects_values_outside_definition() {
+    let mut fixture = Fixture::new();
     let weighted = KeySpec::new(Function::WeightedMean, (0.0, 1.0), 0.0);
     let count = KeySpec::new(Function::Count, (0.0, 1.0), 0.0);
-    scene.define("t", TEMPERATURE).unwrap();
-    scene.define("w", weighted).unwrap();
-    scene.define("n", count).unwrap();
-    let refused = scene.set(1, "t", 60.5).unwrap_err().to_string();
-    let said = "60.5 is no value of t, which is the mean of -40 to 60, to within 0.5";
-    assert_eq!(refused, said);
+    fixture.define("t", TEMPERATURE).unwrap();
+    fixture.define("w", weighted).unwrap();
+    fixture.define("n", count).unwrap();
+    let refused = fixture.set(1, "t", 60.5).unwrap_err().to_string();
+    let expected = "60.5 is not a valid value of t, which is the mean of -40 to 60, to within 0.5";
+    assert_eq!(refused, expected);
     for (name, sample) in [
         ("t", Sample::Number(-41.0)),
         ("t", Sample::Number(f64::NAN)),
         ("t", Sample::Weighted(1.0, 0.5)),
         ("w", Sample::Weighted(1.0, 1.5)),
     ] {
-        let refused = scene.set_sample(1, name, sample.clone());
+        let refused = fixture.set_sample(1, name, sample.clone());
         assert!(matches!(refused, Err(Refusal::Value { .. })), "{sample:?}");
     }
-    scene.set(1, "t", 60.0).unwrap();
-    scene
+    fixture.set(1, "t", 60.0).unwrap();
+    fixture
         .set_sample(1, "w", Sample::Weighted(1.0, 0.5))
         .unwrap();
-    scene.set(1, "w", 0.25).unwrap();
-    scene.set(1, "n", 12.0).unwrap();
-    assert_eq!(scene.own("n"), Some(1.0));
+    fixture.set(1, "w", 0.25).unwrap();
+    fixture.set(1, "n", 12.0).unwrap();
+    assert_eq!(fixture.own("n"), Some(1.0));
 }
 
 #[test]
-fn a_key_is_defined_once_and_changed_only_where_it_was_defined_and_has_no_value() {
-    let mut scene = Scene::new();
+fn only_defining_node_redefines_unused_key() {
+    let mut fixture = Fixture::new();
     let finer = KeySpec::new(Function::Mean, (-40.0, 60.0), 0.25);
-    let key = scene.define("t", TEMPERATURE).unwrap();
-    let again = scene.programs.define("t", TEMPERATURE, &scene.dicast);
-    assert_eq!(again, Ok((key, None)), "there is nothing to do");
-    scene.define("t", finer).unwrap();
-    assert_eq!(scene.dicast.spec(key), Some(&finer));
-    scene.set(1, "t", 1.0).unwrap();
+    let key = fixture.define("t", TEMPERATURE).unwrap();
+    let again = fixture.programs.define("t", TEMPERATURE, &fixture.dicast);
+    assert_eq!(
+        again,
+        Ok((key, None)),
+        "an identical definition needs no change"
+    );
+    fixture.define("t", finer).unwrap();
+    assert_eq!(fixture.dicast.spec(key), Some(&finer));
+    fixture.set(1, "t", 1.0).unwrap();
     let in_use = Refusal::InUse("t".to_owned());
-    assert_eq!(scene.define("t", TEMPERATURE), Err(in_use));
-    scene.tell(Command::Spec {
+    assert_eq!(fixture.define("t", TEMPERATURE), Err(in_use));
+    fixture.command(Command::Spec {
         id: 1,
         key: number_of("foreign").unwrap(),
         spec: TEMPERATURE,
     });
-    let refused = scene.define("foreign", finer).unwrap_err().to_string();
+    let refused = fixture.define("foreign", finer).unwrap_err().to_string();
     assert!(
         refused.starts_with("another key has this number: foreign is "),
         "{refused}"
     );
-    assert!(scene.define("foreign", TEMPERATURE).is_ok());
-    assert_eq!(scene.set(1, "foreign", 3.0), Ok(()), "whoever defined it");
+    assert!(fixture.define("foreign", TEMPERATURE).is_ok());
+    assert_eq!(
+        fixture.set(1, "foreign", 3.0),
+        Ok(()),
+        "any node may set a value"
+    );
 }
 
 #[test]
-fn a_definition_that_was_overridden_takes_no_values_here() {
-    let mut scene = Scene::new();
-    let key = scene.define("t", TEMPERATURE).unwrap();
+fn overridden_definition_rejects_values() {
+    let mut fixture = Fixture::new();
+    let key = fixture.define("t", TEMPERATURE).unwrap();
     let spec = KeySpec::new(Function::Sum, (0.0, 1.0), 0.0);
-    scene.tell(Command::Spec { id: 1, key, spec });
-    let refused = scene.set(1, "t", 0.5);
+    fixture.command(Command::Spec { id: 1, key, spec });
+    let refused = fixture.set(1, "t", 0.5);
     assert!(
         matches!(refused, Err(Refusal::Differs { .. })),
         "{refused:?}"
     );
-    scene.define("t", spec).unwrap();
-    assert_eq!(scene.set(1, "t", 0.5), Ok(()), "it is defined alike");
+    fixture.define("t", spec).unwrap();
+    assert_eq!(fixture.set(1, "t", 0.5), Ok(()), "the definitions agree");
 }
 
 #[test]
-fn a_value_is_withdrawn_when_its_key_becomes_another() {
-    let mut scene = Scene::new();
-    let key = scene.define("t", TEMPERATURE).unwrap();
-    scene.set(1, "t", 20.0).unwrap();
+fn withdraws_value_when_function_changes() {
+    let mut fixture = Fixture::new();
+    let key = fixture.define("t", TEMPERATURE).unwrap();
+    fixture.set(1, "t", 20.0).unwrap();
     let finer = KeySpec::new(Function::Mean, (-40.0, 60.0), 0.25);
-    scene.tell(Command::Spec {
+    fixture.command(Command::Spec {
         id: 1,
         key,
         spec: finer,
     });
     assert_eq!(
-        scene.programs.look(&scene.dicast),
+        fixture.programs.look(&fixture.dicast),
         [],
-        "the value is one of it"
+        "the value still fits the key"
     );
     let spec = KeySpec::new(Function::Sum, (-40.0, 60.0), 0.25);
-    scene.tell(Command::Spec { id: 1, key, spec });
+    fixture.command(Command::Spec { id: 1, key, spec });
     let withdrawn = [(key, "t".to_owned())];
-    assert_eq!(scene.programs.look(&scene.dicast), withdrawn);
-    assert_eq!(scene.programs.look(&scene.dicast), []);
+    assert_eq!(fixture.programs.look(&fixture.dicast), withdrawn);
+    assert_eq!(fixture.programs.look(&fixture.dicast), []);
     let none = Refusal::NoValue("t".to_owned());
-    assert_eq!(scene.programs.unset(1, "t"), Err(none));
+    assert_eq!(fixture.programs.unset(1, "t"), Err(none));
 }
 
 #[test]
-fn two_names_of_one_number_are_not_taken_for_one_key() {
-    let mut scene = Scene::new();
-    scene.define("t", TEMPERATURE).unwrap();
+fn rejects_colliding_name() {
+    let mut fixture = Fixture::new();
+    fixture.define("t", TEMPERATURE).unwrap();
     let twin = twin_of("t");
-    let refused = scene.define(&twin, TEMPERATURE).unwrap_err().to_string();
+    let refused = fixture.define(&twin, TEMPERATURE).unwrap_err().to_string();
     assert!(
         refused.starts_with("another key has this number"),
         "{refused}"
     );
     assert!(matches!(
-        scene.set(1, &twin, 1.0),
+        fixture.set(1, &twin, 1.0),
         Err(Refusal::Number { .. })
     ));
 }
 
 #[test]
-fn a_node_has_so_many_keys_and_no_more() {
-    let mut scene = Scene::new();
+fn limits_keys_per_node() {
+    let mut fixture = Fixture::new();
     for n in 1..KEYS_MAX {
-        scene.define(&format!("key-{n}"), TEMPERATURE).unwrap();
+        fixture.define(&format!("key-{n}"), TEMPERATURE).unwrap();
     }
-    scene.tell(Command::Spec {
+    fixture.command(Command::Spec {
         id: 1,
         key: number_of("foreign").unwrap(),
         spec: TEMPERATURE,
     });
-    scene.set(1, "foreign", 1.0).unwrap();
+    fixture.set(1, "foreign", 1.0).unwrap();
     assert_eq!(
-        scene.define("more", TEMPERATURE),
+        fixture.define("more", TEMPERATURE),
         Err(Refusal::Full(KEYS_MAX))
     );
-    let change = scene.programs.unset(1, "foreign").unwrap();
-    scene.carry_out(change);
-    scene.define("more", TEMPERATURE).unwrap();
-    let full = scene.set(1, "foreign", 1.0);
+    let change = fixture.programs.unset(1, "foreign").unwrap();
+    fixture.apply(change);
+    fixture.define("more", TEMPERATURE).unwrap();
+    let full = fixture.set(1, "foreign", 1.0);
     assert_eq!(full, Err(Refusal::Full(KEYS_MAX)));
 }
 
 #[test]
-fn a_key_that_cannot_be_is_refused_with_the_reason() {
-    let mut scene = Scene::new();
+fn rejects_invalid_definition_with_reason() {
+    let mut fixture = Fixture::new();
     let empty = KeySpec::new(Function::Sum, (1.0, 1.0), 0.0);
-    let refused = scene.define("t", empty).unwrap_err().to_string();
+    let refused = fixture.define("t", empty).unwrap_err().to_string();
     assert!(
-        refused.starts_with("no key can be like this: the range is empty"),
+        refused.starts_with("invalid key definition: the range is empty"),
         "{refused}"
     );
     let distinct = KeySpec::new(Function::Distinct, (0.0, 1.0), 0.0);
-    assert_eq!(scene.define("t", distinct), Err(Refusal::Distinct));
+    assert_eq!(fixture.define("t", distinct), Err(Refusal::Distinct));
 }
 
 #[test]
-fn what_dicast_refused_is_not_in() {
-    let mut scene = Scene::new();
+fn change_refused_by_dicast_is_not_applied() {
+    let mut fixture = Fixture::new();
     for key in 1..opus_dicast::aggregate::KEYS_MAX {
-        scene.tell(Command::Spec {
+        fixture.command(Command::Spec {
             id: 1,
             key: KeyId(u16::try_from(key).unwrap()),
             spec: TEMPERATURE,
         });
     }
-    let (_, change) = scene
+    let (_, change) = fixture
         .programs
-        .define("t", TEMPERATURE, &scene.dicast)
+        .define("t", TEMPERATURE, &fixture.dicast)
         .unwrap();
     let change = change.unwrap();
-    while scene.dicast.poll_output().is_some() {}
-    scene.tell(change.command(7));
-    assert!(!change.is_in(NOW, scene.me, &scene.dicast));
-    let outputs = std::iter::from_fn(|| scene.dicast.poll_output());
+    while fixture.dicast.poll_output().is_some() {}
+    fixture.command(change.command(7));
+    assert!(!change.is_in(NOW, fixture.me, &fixture.dicast));
+    let outputs = std::iter::from_fn(|| fixture.dicast.poll_output());
     let refused = Event::Refused {
         id: 7,
         reason: opus_dicast::Refusal::KeysFull,
@@ -359,30 +367,30 @@ fn what_dicast_refused_is_not_in() {
 }
 
 #[test]
-fn a_key_that_nobody_used_is_gone_and_makes_room() {
-    let mut scene = Scene::new();
+fn unused_key_expires_and_frees_capacity() {
+    let mut fixture = Fixture::new();
     for n in 0..KEYS_MAX {
-        scene.define(&format!("key-{n}"), TEMPERATURE).unwrap();
+        fixture.define(&format!("key-{n}"), TEMPERATURE).unwrap();
     }
-    let full = scene.define("more", TEMPERATURE);
+    let full = fixture.define("more", TEMPERATURE);
     assert_eq!(full, Err(Refusal::Full(KEYS_MAX)));
-    scene.set(1, "key-0", 1.0).unwrap();
+    fixture.set(1, "key-0", 1.0).unwrap();
     let until = NOW + opus_dicast::Config::default().key_unused * 2;
-    while let Some(due) = scene.dicast.poll_timeout().filter(|due| due.at < until) {
-        scene.dicast.handle_timeout(due.at);
-        while scene.dicast.poll_output().is_some() {}
+    while let Some(due) = fixture.dicast.poll_timeout().filter(|due| due.at < until) {
+        fixture.dicast.handle_timeout(due.at);
+        while fixture.dicast.poll_output().is_some() {}
     }
-    assert_eq!(scene.programs.look(&scene.dicast), []);
+    assert_eq!(fixture.programs.look(&fixture.dicast), []);
     let names = (0..KEYS_MAX).map(|n| number_of(&format!("key-{n}")).unwrap());
-    let known: Vec<_> = names.map(|key| scene.programs.name_of(key)).collect();
+    let known: Vec<_> = names.map(|key| fixture.programs.name_of(key)).collect();
     assert_eq!(known, [Some("key-0"), None, None, None]);
-    assert!(scene.dicast.spec(number_of("key-0").unwrap()).is_some());
-    let (_, change) = scene
+    assert!(fixture.dicast.spec(number_of("key-0").unwrap()).is_some());
+    let (_, change) = fixture
         .programs
-        .define("key-1", TEMPERATURE, &scene.dicast)
+        .define("key-1", TEMPERATURE, &fixture.dicast)
         .unwrap();
-    scene
+    fixture
         .dicast
         .handle(until, Input::Command(change.unwrap().command(7)));
-    assert!(scene.dicast.spec(number_of("key-1").unwrap()).is_some());
+    assert!(fixture.dicast.spec(number_of("key-1").unwrap()).is_some());
 }

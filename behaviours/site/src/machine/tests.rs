@@ -1,7 +1,8 @@
-//! Site managers among themselves; the test plays their overlay and relay.
+//! Tests of several site managers together, with the test in the role of their overlay and relay
+//! machines.
 #![expect(
     clippy::wildcard_enum_match_arm,
-    reason = "a test picks the one event it is about"
+    reason = "each test selects the events that it checks"
 )]
 
 mod cell;
@@ -48,7 +49,7 @@ fn net(nodes: u32) -> Net<Site> {
     Net::new((0..nodes).map(|index| (node(index), site(index, 1))))
 }
 
-/// A network whose node 0 was given the application "a".
+/// Returns a network in which node 0 has deployed the application "a".
 fn net_with_app(nodes: u32) -> (Net<Site>, OverlayId) {
     let mut net = net(nodes);
     net.connect_all();
@@ -91,7 +92,7 @@ fn attach(net: &mut Net<Site>, at: u32, att: u32, role: Role) {
     net.command(node(at), attach);
 }
 
-/// Plays the overlay machine of a node.
+/// Delivers an `Edges` event as if from the overlay machine of node `at`.
 fn edges(net: &mut Net<Site>, overlay: OverlayId, at: u32, parent: Option<u32>, children: &[u32]) {
     let event = opus_overlay::Event::Edges {
         overlay,
@@ -103,7 +104,7 @@ fn edges(net: &mut Net<Site>, overlay: OverlayId, at: u32, parent: Option<u32>, 
     net.command(node(at), Command::Overlay(event));
 }
 
-/// Everything node `at` said since the test began, as far as `pick` wants it.
+/// Returns the events of node `at` since the start of the test that `pick` selects.
 fn said<T>(net: &Net<Site>, at: u32, pick: impl Fn(&Event) -> Option<T>) -> Vec<T> {
     let said = net.events.iter().filter(|(_, who, _)| *who == node(at));
     said.filter_map(|(_, _, event)| pick(event)).collect()
@@ -135,7 +136,7 @@ fn state(net: &Net<Site>, at: u32, overlay: OverlayId) -> AppState {
 }
 
 #[test]
-fn the_machine_keeps_its_contract() {
+fn keeps_machine_contract() {
     let bytes = signed(&spec("a", 1));
     let attach = |att, role| {
         Input::Command(Command::Attach {

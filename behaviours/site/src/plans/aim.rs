@@ -1,11 +1,11 @@
-//! How far beyond its promise a plan goes: as far as that pays.
+//! Choice of a reliability target above the promised one, where that pays off.
 //!
-//! A plan that misses fewer frames sends more of them twice. What frames are worth to all sinks,
-//! less what the links cost at the network's price, says which plan is best. Targets are tried one
-//! after the other, from the present one on: upwards while that pays, else downwards. Another one
-//! must gain a tenth more than the difference in cost, so that nodes are not told anew for nothing.
+//! A plan that misses fewer frames sends more duplicates. The best plan has the highest utility to
+//! all sinks, net of link costs at the network's price. The search starts at the current target and
+//! moves up while that improves the result, or else down. A new target must gain at least a tenth
+//! of the cost difference, so that small gains do not trigger a new plan.
 //!
-//! What it costs to look at links is not counted, nor what is sent again: few frames are.
+//! The costs of link monitoring and of the few retransmissions are ignored.
 //!
 //! Source: Opus 3.2, 3.4 (redundancy by marginal utility).
 
@@ -15,43 +15,44 @@ use opus_model::{
     network::Network,
 };
 
-/// What is aimed at beyond a promise, each about a third as many misses as the one before.
-const AIMS: [f64; 5] = [0.99, 0.997, 0.999, 0.9997, 0.9999];
-/// See the module.
+/// Candidate targets. Each allows about a third of the misses of its predecessor.
+const TARGETS: [f64; 5] = [0.99, 0.997, 0.999, 0.9997, 0.9999];
+/// Minimum net gain of a new target, as a fraction of the cost difference.
 const MARGIN: f64 = 0.1;
 
-/// How far a plan goes, and what it is worth.
+/// The reliability target of a plan, with its utility and cost.
 #[derive(Clone, Copy, Debug, PartialEq)]
+// RENAME-PUB Aim PlanTarget
 pub struct Aim {
-    /// Share of the frames that each sink is to have in time.
+    /// Fraction of frames that each sink should receive in time.
     pub target: f64,
-    /// What the frames are worth to all sinks, a second.
+    /// Utility per second of the frames to all sinks.
     pub value: f64,
-    /// What the links cost by the network's price, a second.
+    /// Cost per second of the links at the network's price.
     pub cost: f64,
 }
 
-/// What frames are worth, and links cost.
+/// The inputs for choosing a target.
 #[derive(Clone, Debug)]
 pub(crate) struct Stake {
     pub(crate) audience: Audience,
-    /// Of a millisecond of links, a second.
+    /// Price per second of one millisecond of link delay.
     pub(crate) price: f64,
-    /// What is aimed at now, if that was weighed before.
+    /// The current target, if one was chosen earlier.
     pub(crate) present: Option<f64>,
-    /// Whether it is time to weigh it again.
+    /// Whether the target is due for re-evaluation.
     pub(crate) is_due: bool,
 }
 
 impl Stake {
-    /// The plan that leaves most, and what it aims at if that is more than the `promise`. `plan`
-    /// makes the one for a target.
+    /// Returns the plan with the highest net utility, and its target if that exceeds `promise`.
+    /// `plan` computes the plan for a target.
     pub(super) fn choose(
         &self,
         promise: f64,
         plan: impl Fn(f64) -> (Many, Choice),
     ) -> (Option<Aim>, Many) {
-        let beyond = AIMS.into_iter().filter(|&aim| aim > promise);
+        let beyond = TARGETS.into_iter().filter(|&aim| aim > promise);
         let targets: Vec<f64> = std::iter::once(promise).chain(beyond).collect();
         let present = self.present.unwrap_or(promise);
         let from = targets.iter().rposition(|&target| target <= present);
@@ -72,7 +73,7 @@ impl Stake {
         ((target > promise).then_some(aim), many)
     }
 
-    /// Tries `targets` in their order until one is worse. Whether one was better.
+    /// Tries `targets` in order until one is worse than `best`. Returns whether `best` improved.
     fn climb<'a>(
         &self,
         targets: impl IntoIterator<Item = &'a f64>,
@@ -95,17 +96,17 @@ impl Stake {
         is_better
     }
 
-    /// What a plan costs, in milliseconds of round trips, and is worth to all sinks.
+    /// Returns a plan's cost, in milliseconds of round-trip time, and its utility to all sinks.
     pub(super) fn weigh(&self, network: &Network, flow: &Sinks<'_>, many: &Many) -> Choice {
         let reach = flow.reach(network, &many.plan);
         let hot = many.plan.hot.iter();
-        let heard = many.sinks.iter().map(|sink| {
+        let deliveries = many.sinks.iter().map(|sink| {
             let round_trip_ms = 2.0 * reach.since_ms[sink.sink];
             (round_trip_ms, sink.predicted)
         });
         Choice {
             cost: hot.map(|hot| reach.round_trip_ms(hot.link)).sum(),
-            value: self.audience.value(heard),
+            value: self.audience.value(deliveries),
         }
     }
 }
@@ -116,8 +117,9 @@ mod tests {
 
     use super::*;
 
-    /// What is aimed at if frames are worth `worth` and each third of the misses takes 10 ms more.
-    fn aimed(worth: f64, present: Option<f64>, is_due: bool) -> f64 {
+    /// Returns the chosen target if frames are worth `worth`, and cutting the misses to a third
+    /// costs 10 ms of links.
+    fn chosen_target(worth: f64, present: Option<f64>, is_due: bool) -> f64 {
         let stake = Stake {
             audience: Audience {
                 curve: Curve::linear(),
@@ -138,23 +140,23 @@ mod tests {
     }
 
     #[test]
-    #[expect(clippy::float_cmp, reason = "as they are listed")]
-    fn the_more_frames_are_worth_the_fewer_may_be_missed() {
-        let aims = [0.1, 1.0, 5.0, 20.0, 100.0, 1e4].map(|worth| aimed(worth, None, true));
+    #[expect(clippy::float_cmp, reason = "targets are copied from the list")]
+    fn higher_utility_raises_target() {
+        let aims = [0.1, 1.0, 5.0, 20.0, 100.0, 1e4].map(|worth| chosen_target(worth, None, true));
         assert!(aims.is_sorted(), "{aims:?}");
         assert_eq!((aims[0], aims[5]), (0.95, 0.9999));
         for worth in [0.1, 5.0, 100.0] {
-            let chosen = aimed(worth, None, true);
+            let chosen = chosen_target(worth, None, true);
             assert!(
-                aimed(worth, Some(0.9999), true) >= chosen,
-                "comes down, but not for little"
+                chosen_target(worth, Some(0.9999), true) >= chosen,
+                "a small gain does not lower the target"
             );
             assert_eq!(
-                aimed(worth, Some(0.997), false),
+                chosen_target(worth, Some(0.997), false),
                 0.997,
-                "not yet weighed again"
+                "the target is not due for re-evaluation"
             );
         }
-        assert_eq!(aimed(0.1, Some(0.9999), true), 0.95);
+        assert_eq!(chosen_target(0.1, Some(0.9999), true), 0.95);
     }
 }

@@ -1,7 +1,7 @@
-//! The reckoning of a plan: too long for the task that carries messages.
+//! Computation of a plan, which takes too long for the task that handles messages.
 //!
-//! The site manager hands a [`Job`] out as an event; its driver runs it wherever there is time, and
-//! brings [`Planned`] back as a command.
+//! The site manager emits a [`Job`] as an event. The driver runs it elsewhere, and passes
+//! [`Planned`] back as a command.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,76 +23,80 @@ use opus_relay::{FlowId, Install, Terms, parts};
 use super::aim::{Aim, Stake};
 use crate::command::Command;
 
-/// Frames may be this much longer at nodes than their links take: queues and timers.
+/// Minimum safety margin on the deadline, for queues and timers at the nodes.
 const MARGIN: Duration = Duration::from_millis(2);
-/// And this part of their deadline longer on the way: some links take longer than most of the time,
-/// and answers wait for each other while the nearest sinks have time. What is in time by a hair
-/// only was lost half of the time.
-const SPARE: u32 = 20;
+/// Divisor of the deadline that gives the margin for longer deadlines.
+///
+/// Link delays vary, and acknowledgements are batched while the nearest sinks have time to spare.
+/// Without this margin, about half of the frames that are only just in time get lost.
+const MARGIN_DIVISOR: u32 = 20;
 
-/// Whom the plan before served is left to the tree only if it misses so many times as much as it
-/// may: estimates go up and down, and each change costs every node a message.
-const BEARABLE: f64 = 1.5;
+/// Hysteresis for sinks that the previous plan served. They return to the tree only when they miss
+/// this multiple of the allowed frames, because estimates fluctuate and each change costs a message
+/// to every node.
+const MISS_HYSTERESIS: f64 = 1.5;
 
-/// What a plan is reckoned from.
+/// The inputs for computing a plan.
 #[derive(Clone, Debug)]
 pub struct Job {
     pub(crate) overlay: OverlayId,
-    /// Names the answer; each job has its own.
+    /// Unique number, which identifies the result.
     pub(crate) number: u64,
     pub(crate) map: LinkMap,
-    /// The present slot of the links' scenario ring.
+    /// Current slot of the links' scenario ring.
     pub(crate) slot: u64,
     pub(crate) source: NodeId,
     pub(crate) sinks: Vec<NodeId>,
     pub(crate) deadline: Duration,
-    /// Share of the frames that each sink is to have in time.
+    /// Fraction of frames that each sink should receive in time.
     pub(crate) target: f64,
-    /// What more of them is worth; `None` where links have no price.
+    /// Inputs for choosing a higher target, or `None` if links have no price.
     pub(crate) stake: Option<Stake>,
-    /// The plan before, to be mended if it can be.
+    /// The previous plan, which is revised if possible.
     pub(crate) ways: Option<Ways>,
-    /// Frames a second and at once.
+    /// Frames per second, and burst size.
     pub(crate) rate: (u32, u32),
 }
 
-/// What came of a [`Job`].
+/// The result of a [`Job`].
 #[derive(Clone, Debug)]
 pub struct Planned {
     pub(crate) number: u64,
-    /// What each node is told, but for the plan's epoch.
+    /// Each node's part of the plan. The epoch is filled in later.
     pub(crate) parts: BTreeMap<NodeId, Install>,
     pub(crate) ways: Ways,
     pub(crate) forecasts: Vec<Forecast>,
-    /// How far it goes beyond the promise.
+    /// The target, if it exceeds the promise.
     pub(crate) aim: Option<Aim>,
 }
 
-/// What a sink is to get by the plan.
+/// The expected delivery to one sink under a plan.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Forecast {
     /// Its node.
     pub sink: NodeId,
-    /// Share of the frames that it gets in time.
+    /// Predicted fraction of frames that arrive in time.
     pub predicted: f64,
-    /// What it would get if frames went over all links: no plan gives more.
+    /// Upper bound on that fraction, reached by flooding all links.
     pub attainable: f64,
-    /// What it got of late, as it says itself; `None` while that is not known.
+    /// The fraction that the sink has reported recently, if any.
     pub measured: Option<f64>,
 }
 
 impl Forecast {
-    /// What it may expect. Plans reckon with delays that few frames exceed; where the deadline is
-    /// shorter than these, most may be in time all the same.
+    /// Returns the measured fraction if known, or else the predicted one.
+    ///
+    /// Predictions use high delay quantiles. With a shorter deadline than those, most frames may
+    /// still arrive in time.
     pub fn expected(&self) -> f64 {
         self.measured.unwrap_or(self.predicted)
     }
 }
 
-/// A plan by the names of its nodes: positions change with the network.
+/// A plan in terms of node ids, which stay valid when the indices of the link map change.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Ways {
-    /// And how often each misses, as it was planned with.
+    /// The primary links, each with the miss probability that the plan assumed.
     hot: Vec<(Link, Mode, f64)>,
     standby: Vec<(NodeId, Vec<Link>)>,
     /// Sinks that need no frames over the tree.
@@ -100,7 +104,7 @@ pub(crate) struct Ways {
 }
 
 impl Job {
-    /// Reckons the plan, and wraps it up for the site manager.
+    /// Computes the plan, and wraps it in a command for the site manager.
     pub fn answer(&self) -> Command {
         Command::Planned {
             overlay: self.overlay,
@@ -108,16 +112,16 @@ impl Job {
         }
     }
 
-    /// Reckons the plan. `None`: nothing is known yet of links from the source, or to any sink.
+    /// Computes the plan. Returns `None` if no link from the source, or none to any sink, is known.
     fn run(&self) -> Option<Planned> {
         let overlay = self.map.overlay(self.slot);
-        let place = |node: &NodeId| overlay.nodes.binary_search(node).ok();
-        let source = place(&self.source)?;
-        let sinks: Vec<usize> = self.sinks.iter().filter_map(place).collect();
+        let index = |node: &NodeId| overlay.nodes.binary_search(node).ok();
+        let source = index(&self.source)?;
+        let sinks: Vec<usize> = self.sinks.iter().filter_map(index).collect();
         if sinks.is_empty() {
             return None;
         }
-        let margin = MARGIN.max(self.deadline / SPARE);
+        let margin = MARGIN.max(self.deadline / MARGIN_DIVISOR);
         let deadline = self.deadline.saturating_sub(margin).max(self.deadline / 2);
         let flow = Sinks {
             source,
@@ -134,7 +138,7 @@ impl Job {
             }
         };
         let Some(stake) = &self.stake else {
-            return Some(self.told(&overlay, &flow, &plan(self.target)));
+            return Some(self.result(&overlay, &flow, &plan(self.target)));
         };
         let (aim, many) = stake.choose(self.target, |target| {
             let many = plan(target);
@@ -143,11 +147,11 @@ impl Job {
         });
         Some(Planned {
             aim,
-            ..self.told(&overlay, &flow, &many)
+            ..self.result(&overlay, &flow, &many)
         })
     }
 
-    fn told(&self, overlay: &Overlay, flow: &Sinks<'_>, many: &Many) -> Planned {
+    fn result(&self, overlay: &Overlay, flow: &Sinks<'_>, many: &Many) -> Planned {
         let terms = Terms {
             flow: FlowId {
                 overlay: self.overlay,
@@ -159,20 +163,21 @@ impl Job {
             burst: self.rate.1,
         };
         let reach = flow.reach(&overlay.network, &many.plan);
-        // One whom the plan brings less than the tree might is served by both.
+        // A sink for which the plan misses the target also stays in the tree.
         let served = many.sinks.iter().filter(|sink| {
             let was_served = |ways: &Ways| ways.served.contains(&overlay.nodes[sink.sink]);
-            let most = (1.0 - self.target) * BEARABLE;
-            let bears = self.ways.as_ref().is_some_and(was_served) && 1.0 - sink.predicted <= most;
-            sink.predicted >= self.target || bears
+            let miss_max = (1.0 - self.target) * MISS_HYSTERESIS;
+            let is_tolerable =
+                self.ways.as_ref().is_some_and(was_served) && 1.0 - sink.predicted <= miss_max;
+            sink.predicted >= self.target || is_tolerable
         });
         let served: BTreeSet<NodeId> = served.map(|sink| overlay.nodes[sink.sink]).collect();
-        let mut told = BTreeMap::new();
+        let mut installs = BTreeMap::new();
         for (node, mut part) in parts(&reach, &many.plan, &overlay.nodes, terms) {
             let node = overlay.nodes[node];
             part.deadline = self.deadline;
             part.serves = served.contains(&node);
-            told.insert(node, part);
+            installs.insert(node, part);
         }
         let forecast = many.sinks.iter().map(|sink| Forecast {
             sink: overlay.nodes[sink.sink],
@@ -182,7 +187,7 @@ impl Job {
         });
         Planned {
             number: self.number,
-            parts: told,
+            parts: installs,
             ways: Ways::of(overlay, &many.plan, served),
             forecasts: forecast.collect(),
             aim: None,
@@ -208,13 +213,13 @@ impl Ways {
         }
     }
 
-    /// How often a hot link missed when it was planned with.
+    /// Returns the miss probability that the plan assumed for a primary link.
     pub(crate) fn miss(&self, link: Link) -> Option<f64> {
         let hot = self.hot.iter().find(|(hot, ..)| *hot == link);
         hot.map(|&(_, _, miss)| miss)
     }
 
-    /// The plan by positions in `overlay`; `None` if a hot link of it is gone.
+    /// Converts the plan to the indices of `overlay`. Returns `None` if a primary link is missing.
     fn on(&self, overlay: &Overlay) -> Option<Plan> {
         let link = |link: &Link| overlay.links.binary_search(link).ok();
         let hot = self.hot.iter().map(|(name, mode, _)| {

@@ -1,25 +1,24 @@
-//! Which links between the carriers of an overlay are looked at: plans are chosen from them.
+//! Choice of the links that the relay nodes of an overlay monitor. Plans use only these links.
 //!
-//! Few carriers look at all links among them. Of many, each looks at those to the nearest, and to
-//! such as lie on its way from the source: a plan needs ways that are short, and more than one.
+//! A small group monitors all links. In a larger one, each node monitors the links to its nearest
+//! neighbours and to nodes on its path from the source. That gives the plan several short paths.
 
 use std::collections::BTreeSet;
 
 use opus_model::Position;
 
-/// Up to so many carriers all links are looked at.
+/// Maximum number of relay nodes that monitor all links.
 const ALL_MAX: usize = 9;
-/// Nearest neighbours of each.
+/// Nearest neighbours per node.
 const NEAR: usize = 4;
-/// Neighbours of each that are on its way from the source.
-const ON_WAY: usize = 3;
-/// Links of one carrier. Overflow: those to the farthest are left out there.
+/// Neighbours per node that lie on its path from the source.
+const ON_PATH: usize = 3;
+/// Maximum number of links per node. Overflow: the node omits the longest ones.
 pub(crate) const LINKS_MAX: usize = 24;
-/// Round trip between nodes of which one does not know its place, microseconds: far, not absurd.
+/// Assumed round-trip time if a position is unknown, in microseconds. Long, but plausible.
 const UNKNOWN_US: u64 = 200_000;
 
-/// For each carrier, by position, the others to which it looks. `places`: of the carriers;
-/// `source`: position of the source.
+/// Returns the indices of the peers that each node monitors. `source` is an index into `places`.
 pub(crate) fn links(places: &[Option<Position>], source: usize) -> Vec<Vec<usize>> {
     let n = places.len();
     let others = |of: usize| (0..n).filter(move |&other| other != of);
@@ -30,20 +29,20 @@ pub(crate) fn links(places: &[Option<Position>], source: usize) -> Vec<Vec<usize
         Some((a, b)) => u64::from(a.estimate_us(b)),
         None => UNKNOWN_US,
     };
-    // Equal ones are taken in turn, so that not all choose the same.
-    let nearest = |of: usize, most: usize, far: &dyn Fn(usize) -> u64| {
+    // Break ties by rotation, so that nodes choose different neighbours.
+    let nearest = |of: usize, count: usize, far: &dyn Fn(usize) -> u64| {
         let mut ranked: Vec<usize> = others(of).collect();
         ranked.sort_unstable_by_key(|&other| (far(other), (other + n - of) % n));
-        ranked.truncate(most);
+        ranked.truncate(count);
         ranked
     };
     let mut linked: Vec<BTreeSet<usize>> = vec![BTreeSet::new(); n];
     for of in 0..n {
         let near = nearest(of, NEAR, &|other| apart_us(of, other));
-        let on_way = nearest(of, ON_WAY + 1, &|by| {
+        let on_path = nearest(of, ON_PATH + 1, &|by| {
             apart_us(source, by) + apart_us(by, of)
         });
-        for other in near.into_iter().chain(on_way) {
+        for other in near.into_iter().chain(on_path) {
             linked[of].insert(other);
             linked[other].insert(of);
         }
@@ -63,14 +62,14 @@ mod tests {
 
     use super::*;
 
-    /// On a line, 10 ms apart.
+    /// Returns positions on a line, 10 ms apart.
     fn line(n: usize) -> Vec<Option<Position>> {
         let at = |x: usize| Coordinate::clamped([x as f32 * 10.0, 0.0, 0.0], 0.1, 0.1);
         (0..n).map(|x| Some(at(x).into())).collect()
     }
 
-    /// Whether all can be reached from the first over links that both ends look at.
-    fn is_whole(linked: &[Vec<usize>]) -> bool {
+    /// Returns whether all nodes are reachable from the first over links that both ends monitor.
+    fn is_connected(linked: &[Vec<usize>]) -> bool {
         let mut reached = BTreeSet::from([0]);
         let mut next = vec![0];
         while let Some(of) = next.pop() {
@@ -84,11 +83,11 @@ mod tests {
     }
 
     #[test]
-    fn few_look_at_all_and_many_at_some() {
+    fn small_groups_are_complete_and_large_ones_sparse() {
         let few = links(&line(6), 0);
         assert!(few.iter().all(|peers| peers.len() == 5));
         let many = links(&line(60), 0);
-        assert!(is_whole(&many));
+        assert!(is_connected(&many));
         assert!(
             many.iter()
                 .all(|peers| (5..=LINKS_MAX).contains(&peers.len()))
@@ -98,9 +97,9 @@ mod tests {
     }
 
     #[test]
-    fn without_places_all_hang_together() {
+    fn stays_connected_without_positions() {
         let linked = links(&[None; 40], 7);
-        assert!(is_whole(&linked));
+        assert!(is_connected(&linked));
         assert!(linked.iter().all(|peers| peers.len() <= LINKS_MAX));
     }
 }

@@ -1,17 +1,18 @@
-//! Whether an overlay needs a plan: most do well enough by their tree.
+//! Delivery statistics, which decide whether an overlay needs a plan. The tree alone suffices for
+//! most.
 
 use std::time::Duration;
 
 use opus_core::Time;
 
-/// What is believed of a tree before anything is known: one frame in 200 does not come in time.
-const DUE_BEFORE: f64 = 200.0;
-/// See `DUE_BEFORE`.
-const MISSED_BEFORE: f64 = 1.0;
-/// Frames count for a mean of this long.
+/// Prior for the loss of a tree: one frame in 200 is missed. Also the minimum sample size.
+const PRIOR_DUE: f64 = 200.0;
+/// Missed frames of the prior.
+const PRIOR_MISSED: f64 = 1.0;
+/// Time constant of the exponential decay.
 const MEMORY: Duration = Duration::from_secs(60);
 
-/// What a sink's node gets: frames that were due, and those of them that did not come in time.
+/// Decaying counts of the frames that were due at a node, and of the missed ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Service {
     due: f64,
@@ -20,49 +21,49 @@ pub(crate) struct Service {
 }
 
 impl Service {
-    /// Counts `due` frames, `on_time` of which came in time.
+    /// Records `due` frames, of which `on_time` arrived in time.
     pub(crate) fn note(&mut self, now: Time, due: u64, on_time: u64) {
-        let fades = (-now.since(self.at).as_secs_f64() / MEMORY.as_secs_f64()).exp();
+        let decay = (-now.since(self.at).as_secs_f64() / MEMORY.as_secs_f64()).exp();
         self.at = now;
-        self.due = self.due * fades + due as f64;
-        self.missed = self.missed * fades + due.saturating_sub(on_time) as f64;
+        self.due = self.due * decay + due as f64;
+        self.missed = self.missed * decay + due.saturating_sub(on_time) as f64;
     }
 
-    /// Whether nothing was due for so long that what was counts no more.
+    /// Returns whether no frame has been due for so long that the counts are stale.
     pub(crate) fn is_over(&self, now: Time) -> bool {
         now.since(self.at) >= MEMORY
     }
 
-    /// Of ten thousand frames, those that did not come in time; 0 if too few were due to tell.
+    /// Returns the missed frames per ten thousand, or 0 if the sample is too small.
     pub(crate) fn missed(&self, now: Time) -> u16 {
-        if self.is_over(now) || self.due < DUE_BEFORE {
+        if self.is_over(now) || self.due < PRIOR_DUE {
             return 0;
         }
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
-            reason = "a share, at most 1"
+            reason = "a fraction of at most 1"
         )]
         let missed = (self.missed / self.due * 1e4).round() as u16;
         missed
     }
 
-    /// Share that came in time; `None` if too few were due to tell.
+    /// Returns the fraction that arrived in time, or `None` if the sample is too small.
     pub(crate) fn share(&self, now: Time) -> Option<f64> {
-        let tells = !self.is_over(now) && self.due >= DUE_BEFORE;
-        tells.then(|| 1.0 - self.missed / self.due)
+        let is_known = !self.is_over(now) && self.due >= PRIOR_DUE;
+        is_known.then(|| 1.0 - self.missed / self.due)
     }
 
-    /// Whether less than `target` comes in time, as far as can be told.
+    /// Returns whether the estimated fraction in time is below `target`.
     pub(crate) fn lacks(&self, target: f64) -> bool {
-        let missed = (self.missed + MISSED_BEFORE) / (self.due + DUE_BEFORE);
+        let missed = (self.missed + PRIOR_MISSED) / (self.due + PRIOR_DUE);
         self.missed >= 1.0 && missed > 1.0 - target
     }
 }
 
-/// Whether `target` is more than a tree can be trusted with unseen.
+/// Returns whether `target` exceeds the prior for a tree, so that a plan is needed from the start.
 pub(crate) fn is_demanding(target: f64) -> bool {
-    MISSED_BEFORE / DUE_BEFORE > 1.0 - target
+    PRIOR_MISSED / PRIOR_DUE > 1.0 - target
 }
 
 #[cfg(test)]
@@ -70,27 +71,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sink_lacks_frames_when_more_are_missed_than_it_can_bear() {
-        let mut service = Service::default();
-        assert!(!service.lacks(0.999), "nothing is known");
-        assert_eq!(service.share(Time::ZERO), None);
-        service.note(Time::from_secs(1), 1_000, 995);
-        assert!(service.lacks(0.999) && !service.lacks(0.99));
-        service.note(Time::from_secs(2), 1_000, 900);
-        assert!(service.lacks(0.99));
-        assert_eq!(service.missed(Time::from_secs(3)), 529);
-        let share = service.share(Time::from_secs(3));
+    fn detects_loss_above_target() {
+        let mut stats = Service::default();
+        assert!(!stats.lacks(0.999), "there are no samples");
+        assert_eq!(stats.share(Time::ZERO), None);
+        stats.note(Time::from_secs(1), 1_000, 995);
+        assert!(stats.lacks(0.999) && !stats.lacks(0.99));
+        stats.note(Time::from_secs(2), 1_000, 900);
+        assert!(stats.lacks(0.99));
+        assert_eq!(stats.missed(Time::from_secs(3)), 529);
+        let share = stats.share(Time::from_secs(3));
         assert!(share.is_some_and(|share| (share - 0.9471).abs() < 1e-4));
-        assert_eq!(service.share(Time::from_secs(90)), None);
-        assert_eq!(service.missed(Time::from_secs(90)), 0, "it was long ago");
+        assert_eq!(stats.share(Time::from_secs(90)), None);
+        assert_eq!(stats.missed(Time::from_secs(90)), 0, "the counts are stale");
         for second in 3..400 {
-            service.note(Time::from_secs(second), 1_000, 1_000);
+            stats.note(Time::from_secs(second), 1_000, 1_000);
         }
-        assert!(!service.lacks(0.999), "it was long ago");
+        assert!(!stats.lacks(0.999), "the losses have decayed");
     }
 
     #[test]
-    fn only_high_targets_are_planned_for_from_the_start() {
+    fn only_high_targets_need_plan_from_start() {
         assert!(is_demanding(0.999) && !is_demanding(0.99) && !is_demanding(0.5));
     }
 }

@@ -1,4 +1,4 @@
-//! A plan, to look at.
+//! A read-only view of a plan.
 
 use opus_core::{NodeId, OverlayId};
 use opus_relay::Install;
@@ -6,22 +6,22 @@ use opus_relay::Install;
 use super::{Aim, Forecast};
 use crate::machine::Site;
 
-/// A plan as the node shows it.
+/// A plan as the node displays it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PlanView {
-    /// Its number; later ones are higher.
+    /// The plan's epoch. Later plans have higher epochs.
     pub epoch: u64,
-    /// Nodes that take part.
+    /// Number of relay nodes, including the source and the sinks.
     pub carriers: usize,
-    /// Links that carry first copies: from, to.
+    /// Primary links, which carry first copies, as `(from, to)`.
     pub hot: Vec<(NodeId, NodeId)>,
-    /// Links on which nodes fall back, the best of each node first: from, to.
+    /// Standby links as `(from, to)`, with the best of each node first.
     pub standby: Vec<(NodeId, NodeId)>,
-    /// Whether frames follow it already.
+    /// Whether frames already follow the plan.
     pub followed: bool,
-    /// What each of its sinks is to get.
+    /// Expected delivery to each sink.
     pub sinks: Vec<Forecast>,
-    /// How far it goes beyond the promise, and what that is worth, where links have a price.
+    /// The target, if link prices made it worthwhile to exceed the promise.
     pub aim: Option<Aim>,
 }
 

@@ -1,28 +1,29 @@
-//! How strongly each replica pulls clients: less while it is fuller than the others.
+//! Load balancing: the root lowers the *pull*, a weight factor, of replicas that are busier than
+//! the rest.
 //!
-//! Where clients go follows from slots and distance (`replica.rs`), so near replicas fill first.
-//! What that does to their load the root hears seconds later, and clients hear it later still. If
-//! they went by that load itself, all would run to whoever was idle a moment ago, and from half the
-//! capacity on replicas would take turns at being overrun. So the root changes each *pull* a little
-//! at each look, until nobody is much fuller than all are together.
+//! Slots and distance determine where clients go (`replica.rs`), so near replicas fill first. The
+//! resulting load reaches the root seconds later, and clients later still. If clients followed the
+//! load directly, they would all move to the replica that was just idle. Above half the capacity,
+//! the replicas would then be overloaded in turn. Instead, the root adjusts each pull slightly in
+//! every refresh interval, until no replica is much busier than the mean.
 
 use super::{Replica, Served};
 
-/// Up to this load near replicas fill, whatever the others do: beyond it queues grow long.
+/// Load up to which near replicas fill regardless of the others. Queues grow long above it.
 const ENOUGH: f32 = 0.75;
-/// By how much a pull grows at each look for a load that is too small by one, as an exponent. Twice
-/// as much, and loads begin to swing where words take six seconds.
+/// Exponent of the change in pull per step and unit of load. At twice this gain, loads oscillate
+/// when reports take six seconds.
 const GAIN: f32 = 0.4;
-/// Who has this load may be wanted far more than it can tell.
+/// Load from which a replica is saturated, so that its true demand may be far higher.
 const FULL: f32 = 0.98;
-/// And is taken to be this many times too full as the others are idle.
+/// Assumed excess load of a saturated replica, as a multiple of the mean idle fraction.
 const OVERRUN: f32 = 1.5;
-/// Of a replica that does not tell its load.
+/// Assumed load of a replica that reports none.
 const LOAD_UNKNOWN: f32 = 0.5;
-/// Somebody may still ask who is full: its word may be old.
+/// Minimum pull. A saturated replica keeps a few clients, because its report may be outdated.
 pub(super) const PULL_MIN: f32 = 0.005;
 
-/// One step for all replicas of a service.
+/// Runs one balancing step over all replicas of a service.
 pub(super) fn balance<'a>(table: impl Iterator<Item = &'a mut Served>) {
     let mut replicas: Vec<&mut Replica> = table.map(|served| &mut served.replica).collect();
     let known = replicas.iter().map(|replica| {
@@ -35,25 +36,25 @@ pub(super) fn balance<'a>(table: impl Iterator<Item = &'a mut Served>) {
     }
 }
 
-/// The next pull of each replica, by its present one, its load and its slots. The greatest is 1.
+/// Returns the next pull of each replica from its current pull, load and slots. The maximum is 1.
 fn next(replicas: &[(f32, f32, f32)]) -> Vec<f32> {
     let slots: f32 = replicas.iter().map(|(.., slots)| slots).sum();
     let busy: f32 = replicas.iter().map(|(_, load, slots)| load * slots).sum();
     let mean = busy / slots.max(1.0);
     let pull = |&(pull, load, _): &(f32, f32, f32)| {
-        let lacks = mean.max(ENOUGH) - load;
+        let headroom = mean.max(ENOUGH) - load;
         let is_overrun = load >= FULL && mean < FULL;
-        let lacks = if is_overrun {
-            lacks.min(-OVERRUN * (1.0 - mean))
+        let headroom = if is_overrun {
+            headroom.min(-OVERRUN * (1.0 - mean))
         } else {
-            lacks
+            headroom
         };
-        (pull * libm::expf(GAIN * lacks)).min(1.0)
+        (pull * libm::expf(GAIN * headroom)).min(1.0)
     };
     let pulls: Vec<f32> = replicas.iter().map(pull).collect();
-    let most = pulls.iter().copied().fold(PULL_MIN, f32::max);
+    let highest = pulls.iter().copied().fold(PULL_MIN, f32::max);
     let pulls = pulls.into_iter();
-    pulls.map(|pull| (pull / most).max(PULL_MIN)).collect()
+    pulls.map(|pull| (pull / highest).max(PULL_MIN)).collect()
 }
 
 #[cfg(test)]
@@ -62,12 +63,12 @@ mod tests {
 
     use super::*;
 
-    /// The fullest replica at each look. `near`: how much the place of each attracts. Words of load
-    /// take `late` looks.
+    /// Returns the highest load at each step. `near` is each replica's weight by distance, and load
+    /// reports are `late` steps old.
     fn fullest(near: &[f32], all: f32, late: usize) -> Vec<f32> {
         let mut pulls = vec![1.0; near.len()];
-        let mut told: VecDeque<Vec<f32>> = vec![vec![0.0; near.len()]; late].into();
-        let look = |_| {
+        let mut reports: VecDeque<Vec<f32>> = vec![vec![0.0; near.len()]; late].into();
+        let step = |_| {
             let weights: Vec<f32> = near
                 .iter()
                 .zip(&pulls)
@@ -76,20 +77,20 @@ mod tests {
             let sum: f32 = weights.iter().sum();
             let loads = weights.iter().map(|weight| all * weight / sum);
             let loads: Vec<f32> = loads.collect();
-            told.push_back(loads.iter().map(|load| load.min(1.0)).collect());
-            let heard = told.pop_front().unwrap_or_default();
+            reports.push_back(loads.iter().map(|load| load.min(1.0)).collect());
+            let reported = reports.pop_front().unwrap_or_default();
             let known = pulls
                 .iter()
-                .zip(heard)
+                .zip(reported)
                 .map(|(&pull, load)| (pull, load, 1.0));
             pulls = next(&known.collect::<Vec<_>>());
             loads.into_iter().fold(0.0, f32::max)
         };
-        (0..100).map(look).collect()
+        (0..100).map(step).collect()
     }
 
     #[test]
-    fn a_crowd_beside_one_replica_is_spread_and_loads_do_not_swing() {
+    fn spreads_local_overload_without_oscillation() {
         let near = [1.0, 0.5, 0.25, 0.12, 0.06, 0.03, 0.02, 0.01];
         for late in 0..3 {
             for all in [2.0, 4.0, 6.5, 7.2] {
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn while_there_is_room_near_replicas_get_what_their_place_brings() {
+    fn near_replica_keeps_its_share_under_light_load() {
         let fullest = fullest(&[1.0, 0.1], 0.7, 1);
         assert!(
             fullest.iter().all(|load| (load - 0.636).abs() < 0.01),

@@ -1,4 +1,4 @@
-//! One replica of a service, and how much of the clients it should get.
+//! Replicas of a service, and the weights by which clients are distributed among them.
 
 use opus_core::{Contact, Malformed, Rng};
 use opus_model::Position;
@@ -7,40 +7,40 @@ use serde::{Deserialize, Serialize};
 
 use super::balance::PULL_MIN;
 
-/// Ports of one replica: as many as a program may name.
+/// Maximum number of ports of a replica, which is the most that a program may register.
 pub const PORTS_MAX: usize = 16;
-/// Slots of one replica: more than any node offers.
+/// Maximum number of slots of a replica. No node offers this many.
 const SLOTS_MAX: u32 = 1 << 20;
-/// Load is told in thousandths.
+/// Full load on the wire, where load is in thousandths.
 const FULL: u16 = 1_000;
-/// A replica that is farther by this part of what is allowed gets half as many clients: the near
-/// ones are better, and what they can take is seen by their load.
-const HALVES: f64 = 0.125;
+/// Extra distance that halves a replica's weight, as a fraction of the latency bound. Near replicas
+/// are preferred, and load balancing protects them from overload.
+const HALVING_DISTANCE: f64 = 0.125;
 
-/// What a replica of this node says of itself.
+/// The status of a local replica.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Serving {
-    /// Where it listens.
+    /// Its listening ports.
     pub ports: Vec<Port>,
-    /// Slots that the market gave it; 0: it runs on its owner's account.
+    /// Slots leased from the market, or 0 if the node's owner runs it.
     pub slots: u32,
-    /// Share of what it could do, 0 to 1.
+    /// Utilisation, 0 to 1.
     pub load: Option<f32>,
-    /// Requests a second.
+    /// Requests served per second.
     pub served: Option<f32>,
 }
 
-/// Where a program listens.
+/// A port on which a program listens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "u32", into = "u32")]
 pub struct Port {
-    /// UDP; else TCP.
+    /// Whether the port is UDP rather than TCP.
     pub udp: bool,
     /// 1 to 65,535.
     pub port: u16,
 }
 
-/// Above the port: it is of UDP.
+/// Flag bit for UDP in the encoded port.
 const UDP: u32 = 1 << 16;
 
 impl From<Port> for u32 {
@@ -60,25 +60,25 @@ impl From<u32> for Port {
     }
 }
 
-/// One replica, as it tells of itself.
+/// One replica of a service, as nodes exchange it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replica {
     /// Its node.
     pub contact: Contact,
-    /// Where that stands.
+    /// The node's position.
     pub place: Option<Position>,
-    /// Where it listens; at most [`PORTS_MAX`].
+    /// Its listening ports, at most [`PORTS_MAX`].
     pub ports: Vec<Port>,
-    /// Slots that the market gave it; 0: it runs on its owner's account.
+    /// Slots leased from the market, or 0 if the node's owner runs it.
     pub slots: u32,
-    /// Thousandths of what it could do.
+    /// Utilisation in thousandths.
     load: Option<u16>,
-    /// By the root, of 65,535: the share of the clients that its slots and place would bring it.
+    /// Weight factor that the root sets for load balancing, where 65,535 means 1.
     pull: u16,
 }
 
 impl Replica {
-    /// What a replica of a node tells of itself.
+    /// Creates a replica from its node's contact, position and status.
     pub fn new(contact: Contact, place: Option<Position>, serving: &Serving) -> Self {
         let mut ports = serving.ports.clone();
         ports.truncate(PORTS_MAX);
@@ -87,37 +87,38 @@ impl Replica {
             place,
             ports,
             slots: serving.slots.min(SLOTS_MAX),
-            load: serving.load.map(|load| part(load, FULL)),
+            load: serving.load.map(|load| to_fixed_point(load, FULL)),
             pull: u16::MAX,
         }
     }
 
-    /// Share of what it could do, 0 to 1, if it says so.
+    /// Returns the utilisation, 0 to 1, if the replica reports it.
     pub fn load(&self) -> Option<f32> {
         self.load.map(|load| f32::from(load) / f32::from(FULL))
     }
 
-    /// Share of the clients that its slots and place would bring it (`balance.rs`).
+    /// Returns the weight factor from load balancing, 0 to 1. See `balance.rs`.
     pub fn pull(&self) -> f32 {
         f32::from(self.pull) / f32::from(u16::MAX)
     }
 
     pub(super) fn set_pull(&mut self, pull: f32) {
-        self.pull = part(pull, u16::MAX);
+        self.pull = to_fixed_point(pull, u16::MAX);
     }
 
-    /// Slots' worth of requests that it can take.
+    /// Returns the capacity in slots, at least 1.
     #[expect(clippy::cast_precision_loss, reason = "at most 2^20 slots")]
     pub(super) fn capacity(&self) -> f32 {
         self.slots.max(1) as f32
     }
 
-    /// Whether others should hear of it at once: its load they hear soon enough.
+    /// Returns whether the two differ in a way that subscribers must learn immediately. Load
+    /// changes wait for the next refresh.
     pub(super) fn differs(&self, other: &Self) -> bool {
         (&self.contact, &self.ports, self.slots) != (&other.contact, &other.ports, other.slots)
     }
 
-    /// Refuses or mends what no honest peer says.
+    /// Rejects or clamps invalid values from a peer.
     pub(crate) fn check(&mut self) -> Result<(), Malformed> {
         self.contact.check()?;
         if self.ports.len() > PORTS_MAX || self.ports.iter().any(|port| port.port == 0) {
@@ -135,14 +136,16 @@ impl Replica {
     clippy::cast_sign_loss,
     reason = "clamped before, and the cast saturates"
 )]
-fn part(share: f32, all: u16) -> u16 {
+fn to_fixed_point(share: f32, all: u16) -> u16 {
     (share.clamp(0.0, 1.0) * f32::from(all)).round() as u16
 }
 
-/// The share of the clients at `place` that each replica should get, in any unit: by its slots, and
-/// half of that for each eighth of `latency_ms` that it is farther than the nearest. One beyond
-/// `latency_ms` gets none unless all are. So near replicas fill first, and nobody's clients all run
-/// to the same one. Who is fuller than the others pulls less (`balance.rs`).
+/// Returns the relative weight of each replica for clients at `place`.
+///
+/// The weight is the replica's slots times its pull (`balance.rs`). It halves for each eighth of
+/// `latency_ms` by which the replica is further away than the nearest one. Near replicas thus fill
+/// first, but clients still spread. A replica beyond `latency_ms` has weight 0 unless all are
+/// beyond it.
 pub fn weigh<'a>(
     replicas: impl IntoIterator<Item = &'a Replica>,
     place: Option<Position>,
@@ -158,12 +161,12 @@ pub fn weigh<'a>(
         .collect();
     let known = trips.iter().flatten().copied();
     let nearest = known.min_by(f64::total_cmp).unwrap_or(0.0);
-    // Without a bound a delay that everybody notices is the measure.
+    // Cap the bound at one second, a delay that any user notices.
     let allowed = f64::from(latency_ms.clamp(1, 1_000));
     let weight = |(replica, trip): (&&Replica, &Option<f64>)| {
         let trip = trip.unwrap_or(nearest);
         let beyond = trip > allowed && nearest <= allowed;
-        let halves = (trip - nearest) / (HALVES * allowed);
+        let halves = (trip - nearest) / (HALVING_DISTANCE * allowed);
         let near = if beyond { 0.0 } else { libm::exp2(-halves) };
         let pull = replica.pull().max(PULL_MIN);
         #[expect(clippy::cast_possible_truncation, reason = "a share")]
@@ -173,7 +176,7 @@ pub fn weigh<'a>(
     replicas.iter().zip(&trips).map(weight).collect()
 }
 
-/// Up to `n` places in `weights`, each drawn by its weight from those that are left.
+/// Draws up to `n` indices into `weights`, by weight and without replacement.
 pub fn draw(weights: &[f32], n: usize, rng: &mut Rng) -> Vec<usize> {
     let mut left: Vec<(usize, f32)> = weights.iter().copied().enumerate().collect();
     left.retain(|(_, weight)| *weight > 0.0);
@@ -185,7 +188,7 @@ pub fn draw(weights: &[f32], n: usize, rng: &mut Rng) -> Vec<usize> {
             at -= weight;
             at < 0.0
         });
-        // Sums of floats may end a little below their parts.
+        // Rounding can leave `at` just above zero after the last weight.
         let place = place.unwrap_or(left.len() - 1);
         drawn.push(left.remove(place).0);
     }
@@ -220,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn near_replicas_fill_first_and_who_pulls_less_gets_less() {
+    fn weight_follows_distance_pull_and_slots() {
         let mut both = [replica(1, 1, 1, Some(0.0)), replica(2, 41, 1, Some(0.0))];
         let near = shares(&both, 80);
         assert!((near[0] - 16.0 / 17.0).abs() < 0.01, "{near:?}");
@@ -231,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn each_is_drawn_as_often_as_it_weighs_and_nobody_twice() {
+    fn draws_by_weight_without_replacement() {
         let mut rng = Seed::new(1).rng();
         let weights = [3.0, 1.0, 0.0];
         let first = (0..4_000).filter(|_| draw(&weights, 1, &mut rng) == [0]);
@@ -242,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_too_far_gets_nobody_unless_all_are() {
+    fn distant_replica_gets_no_clients_unless_all_are_distant() {
         let far = [replica(1, 10, 1, None), replica(2, 90, 9, None)];
         assert!(shares(&far, 80)[1] <= 0.0);
         assert!(shares(&far[1..], 80)[0] >= 1.0);

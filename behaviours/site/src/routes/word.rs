@@ -1,4 +1,4 @@
-//! What nodes tell each other of the replicas of a service.
+//! Messages about the replicas of a service.
 
 use opus_core::{Contact, Malformed, NodeId};
 use opus_model::Position;
@@ -6,44 +6,43 @@ use serde::{Deserialize, Serialize};
 
 use super::{REPLICAS_MAX, Replica};
 
-/// Asks and requests a second beyond this are a lie.
+/// Maximum plausible rate of lookups or requests, per second.
 const RATE_MAX: f32 = 1e9;
 
-/// See the module.
+/// A message about the replicas of one service.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum RouteWord {
-    /// To the root: how the sender's replica stands, and how many requests it serves a second.
-    /// `None`: it takes no clients any more.
+    /// To the root: the status of the sender's replica and its requests per second, or `None` if it
+    /// has stopped accepting clients.
     Serve(Option<(Replica, Option<f32>)>),
-    /// To the agent of the sender's cell, or to the root: who serves? The answer comes now, and
-    /// again when it changes, for as long as this is said each few seconds.
+    /// To the cell's agent or the root: subscribes to the replica list. The receiver replies
+    /// immediately and after each change, as long as the sender repeats this every few seconds.
     Find {
-        /// Where the sender stands.
+        /// The sender's position.
         place: Option<Position>,
-        /// How often clients ask there, a second.
+        /// Lookups per second at the sender and its subscribers.
         asks: f32,
     },
-    /// Answer to `Find`.
+    /// Reply to `Find`.
     Found {
-        /// The best for who asked, at most `REPLICAS_MAX`.
+        /// The best replicas for the subscriber, at most `REPLICAS_MAX`.
         replicas: Vec<Replica>,
-        /// Slots that one ask a second needs.
+        /// Slots needed for one lookup per second.
         need: f32,
-        /// Whether these are all: a new root does not know them yet.
+        /// Whether the list is complete. A new root does not know all replicas yet.
         settled: bool,
     },
-    /// On its way to a replica: a node that has clients for it cannot dial it, and it shall dial
-    /// that node.
+    /// Forwarded to a replica: asks it to dial a node that has clients for it but cannot dial it.
     Meet {
-        /// Whose node.
+        /// The replica's node.
         replica: NodeId,
-        /// Who has clients.
+        /// The node to dial.
         guest: Contact,
     },
 }
 
 impl RouteWord {
-    /// Refuses or mends what no honest peer says.
+    /// Rejects or clamps invalid values from a peer.
     pub(crate) fn check(&mut self) -> Result<(), Malformed> {
         match self {
             Self::Serve(None) => Ok(()),
@@ -68,11 +67,11 @@ impl RouteWord {
     }
 }
 
-/// The nearest lawful rate.
-const fn rate(said: f32) -> f32 {
-    if said.is_nan() {
+/// Clamps a rate to the valid range.
+const fn rate(value: f32) -> f32 {
+    if value.is_nan() {
         0.0
     } else {
-        said.clamp(0.0, RATE_MAX)
+        value.clamp(0.0, RATE_MAX)
     }
 }

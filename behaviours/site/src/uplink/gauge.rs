@@ -10,7 +10,7 @@ use opus_relay::Forward;
 
 /// Bytes that a frame adds to its payload: its header and tag, and the headers of a packet.
 const FRAME_BYTES: u64 = 128;
-/// Packet headers and encryption add one byte for so many bytes of payload.
+/// Bytes of payload per byte of packet headers and encryption overhead.
 const PAYLOAD_PER_HEADER_BYTE: u64 = 16;
 /// Samples that a gauge keeps, about one per second. A stream that pauses for longer has ended.
 const SAMPLES_MAX: usize = 30;
@@ -19,7 +19,7 @@ const SPAN: usize = 3;
 /// Samples after which the rate is known. The first ones cover only the start of a stream.
 const SETTLED: usize = 5;
 
-/// The frames that a node has taken in so far, by overlay.
+/// Cumulative traffic that a node has received, by overlay.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
     /// Bytes that one copy of these frames takes on the wire.
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_before_and_long_after_a_stream_is_no_sample() {
+    fn ignores_silence_before_and_long_after_stream() {
         assert!(!gauge(&[0, 0, 0, 0, 0, 1_000]).is_settled());
         let mut samples = vec![1_000; SETTLED];
         samples.extend([0; SAMPLES_MAX - 1]);

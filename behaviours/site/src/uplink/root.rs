@@ -33,7 +33,7 @@ const EXTRA_AFTER: Duration = Duration::from_secs(5);
 const LOWER_EVERY: Duration = Duration::from_secs(2);
 /// While none does, one such step is undone in this time.
 const RAISE_EVERY: Duration = Duration::from_secs(300);
-/// A member without a parent that has been silent for so long is probably gone.
+/// A member without a parent is presumed gone after this much silence.
 const SILENT: Duration = Duration::from_secs(20);
 /// Steps from [`PRESUMED_MAX`] to [`RATE_MIN`].
 const STEPS_MAX: u32 = 7;
@@ -60,7 +60,7 @@ pub(super) struct Presumption {
     steady: u64,
     /// Children that the root accepts whatever the presumed rate, since they found no other parent.
     pub(super) cap_min: u8,
-    /// Since when some member has lacked a parent.
+    /// Start of the current period in which some member has lacked a parent.
     short_since: Option<Time>,
     /// How often the presumed rate was quartered, and when that last changed.
     steps: u32,

@@ -1,9 +1,9 @@
-//! The directory of a cell: who is introduced to whom, and who is not.
+//! Tests of introductions within a cell.
 
 use super::*;
 use crate::{CellNews, wire::Message};
 
-/// Members that `at` introduced to its overlay machine since the event numbered `since`.
+/// Returns the members that `at` introduced to its overlay machine from event index `since` on.
 fn introduced(net: &Net<Site>, at: u32, since: usize) -> Vec<Vec<NodeId>> {
     let later = net.events[since..].iter();
     let said = later.filter(|(_, who, _)| *who == node(at));
@@ -16,28 +16,28 @@ fn introduced(net: &Net<Site>, at: u32, since: usize) -> Vec<Vec<NodeId>> {
     .collect()
 }
 
-fn tell(net: &mut Net<Site>, at: u32, news: CellNews) {
-    net.command(node(at), Command::Cell(news));
+fn cell_event(net: &mut Net<Site>, at: u32, event: CellNews) {
+    net.command(node(at), Command::Cell(event));
 }
 
-fn lead(net: &mut Net<Site>, cell: &[u32], agent: u32) {
+fn set_agent(net: &mut Net<Site>, cell: &[u32], agent: u32) {
     for &at in cell {
-        tell(net, at, CellNews::Agent(Contact::bare(node(agent))));
+        cell_event(net, at, CellNews::Agent(Contact::bare(node(agent))));
     }
 }
 
-/// Seats these in one cell.
-fn gather(net: &mut Net<Site>, cell: &[u32], agent: u32) {
+/// Puts the nodes into one cell.
+fn form_cell(net: &mut Net<Site>, cell: &[u32], agent: u32) {
     for &at in cell {
         for &other in cell.iter().filter(|&&other| other != at) {
-            tell(net, at, CellNews::Up(Contact::bare(node(other))));
+            cell_event(net, at, CellNews::Up(Contact::bare(node(other))));
         }
     }
-    lead(net, cell, agent);
+    set_agent(net, cell, agent);
 }
 
-/// Root 0 and sinks 1 and 2; node 3 has nothing to do with the application.
-fn party() -> (Net<Site>, OverlayId) {
+/// Sets up root 0 and sinks 1 and 2. Node 3 is not attached.
+fn two_sinks() -> (Net<Site>, OverlayId) {
     let (mut net, overlay) = net_with_app(4);
     attach(&mut net, 0, 1, Role::Source);
     attach(&mut net, 1, 1, Role::Sink);
@@ -46,8 +46,8 @@ fn party() -> (Net<Site>, OverlayId) {
     (net, overlay)
 }
 
-/// Whom 1 and 2 were introduced to, each other alone expected, and how often in all.
-fn meetings(net: &Net<Site>, since: usize) -> usize {
+/// Counts the introductions at nodes 1 and 2, and checks that they name only each other.
+fn introductions(net: &Net<Site>, since: usize) -> usize {
     let (first, second) = (introduced(net, 1, since), introduced(net, 2, since));
     assert!(
         first.iter().all(|members| *members == [node(2)]),
@@ -61,23 +61,27 @@ fn meetings(net: &Net<Site>, since: usize) -> usize {
 }
 
 #[test]
-fn the_agent_introduces_the_later_of_two_mates_to_the_earlier() {
-    let (mut net, _) = party();
+fn agent_introduces_two_members_once() {
+    let (mut net, _) = two_sinks();
     let since = net.events.len();
-    gather(&mut net, &[1, 2, 3], 3);
+    form_cell(&mut net, &[1, 2, 3], 3);
     net.run_for(Duration::from_secs(1));
-    assert_eq!(meetings(&net, since), 1);
+    assert_eq!(introductions(&net, since), 1);
     net.run_for(Duration::from_secs(300));
-    assert_eq!(meetings(&net, since), 1, "what was said before is no news");
+    assert_eq!(
+        introductions(&net, since),
+        1,
+        "repeated lists cause no introductions"
+    );
 }
 
 #[test]
-fn mates_tell_a_new_agent_again_and_one_that_was_away() {
-    let (mut net, _) = party();
-    gather(&mut net, &[1, 2, 3], 3);
+fn members_resend_overlays_to_new_or_restarted_agent() {
+    let (mut net, _) = two_sinks();
+    form_cell(&mut net, &[1, 2, 3], 3);
     net.run_for(Duration::from_secs(1));
     let since = net.events.len();
-    lead(&mut net, &[1, 2, 3], 2);
+    set_agent(&mut net, &[1, 2, 3], 2);
     net.run_for(Duration::from_secs(1));
     assert_eq!(introduced(&net, 1, since), [[node(2)]]);
     net.crash(node(3));
@@ -85,22 +89,22 @@ fn mates_tell_a_new_agent_again_and_one_that_was_away() {
     net.insert(node(3), site(3, 2));
     net.connect_all();
     let since = net.events.len();
-    gather(&mut net, &[1, 2, 3], 3);
+    form_cell(&mut net, &[1, 2, 3], 3);
     net.run_for(Duration::from_secs(1));
-    assert_eq!(meetings(&net, since), 1);
+    assert_eq!(introductions(&net, since), 1);
 }
 
 #[test]
-fn an_agent_that_carries_the_overlay_is_introduced_and_named() {
-    let (mut net, _) = party();
+fn agent_takes_part_in_introductions() {
+    let (mut net, _) = two_sinks();
     let since = net.events.len();
-    gather(&mut net, &[1, 2], 1);
+    form_cell(&mut net, &[1, 2], 1);
     net.run_for(Duration::from_secs(1));
     assert_eq!(introduced(&net, 2, since), [[node(1)]]);
     attach(&mut net, 3, 1, Role::Sink);
     net.run_for(Duration::from_secs(1));
     let since = net.events.len();
-    gather(&mut net, &[1, 2, 3], 3);
+    form_cell(&mut net, &[1, 2, 3], 3);
     net.run_for(Duration::from_secs(1));
     let last = [introduced(&net, 1, since), introduced(&net, 2, since)].concat();
     assert!(
@@ -111,9 +115,9 @@ fn an_agent_that_carries_the_overlay_is_introduced_and_named() {
 }
 
 #[test]
-fn a_newcomer_to_the_overlay_meets_its_mate_at_once() {
-    let (mut net, _) = party();
-    gather(&mut net, &[1, 3], 1);
+fn new_overlay_member_is_introduced_immediately() {
+    let (mut net, _) = two_sinks();
+    form_cell(&mut net, &[1, 3], 1);
     net.run_for(Duration::from_secs(1));
     let since = net.events.len();
     attach(&mut net, 3, 1, Role::Sink);
@@ -124,35 +128,35 @@ fn a_newcomer_to_the_overlay_meets_its_mate_at_once() {
 }
 
 #[test]
-fn who_has_gone_or_left_the_overlay_is_named_no_more() {
+fn departed_member_is_not_introduced() {
     for detached in [false, true] {
-        let (mut net, _) = party();
-        gather(&mut net, &[1, 2, 3], 3);
+        let (mut net, _) = two_sinks();
+        form_cell(&mut net, &[1, 2, 3], 3);
         net.run_for(Duration::from_secs(1));
         if detached {
             net.command(node(1), Command::Detach { att: 1 });
         } else {
-            tell(&mut net, 3, CellNews::Gone(node(1)));
+            cell_event(&mut net, 3, CellNews::Gone(node(1)));
         }
         net.command(node(2), Command::Detach { att: 1 });
         net.run_for(Duration::from_secs(1));
         let since = net.events.len();
         attach(&mut net, 2, 2, Role::Sink);
         net.run_for(Duration::from_secs(1));
-        // By the root's welcome, to which a node that left the overlay has said so.
+        // Only the root's welcome can introduce node 1, and it omits a member that has left.
         let named = introduced(&net, 2, since).len();
         assert_eq!(named, usize::from(!detached), "detached: {detached}");
     }
 }
 
 #[test]
-fn strangers_are_not_listed_and_answers_that_nobody_asked_for_are_not_taken() {
-    let (mut net, overlay) = party();
+fn ignores_non_members_and_unsolicited_replies() {
+    let (mut net, overlay) = two_sinks();
     let from = |from: u32, message| Input::Received {
         from: node(from),
         message,
     };
-    gather(&mut net, &[1, 3], 3);
+    form_cell(&mut net, &[1, 3], 3);
     let since = net.events.len();
     // Node 2 is not in the cell of 3.
     let carry = Message::Carry {
@@ -174,17 +178,17 @@ fn strangers_are_not_listed_and_answers_that_nobody_asked_for_are_not_taken() {
     assert_eq!(
         introduced(&net, 1, since),
         [[node(2)]],
-        "one for each telling"
+        "only one reply per request is accepted"
     );
 }
 
 #[test]
-fn a_node_that_carries_nothing_says_nothing() {
+fn node_without_overlays_sends_nothing() {
     let mut net = net(2);
     net.connect_all();
     net.run_for(Duration::from_secs(1));
     let sent = net.sent;
-    gather(&mut net, &[0, 1], 1);
+    form_cell(&mut net, &[0, 1], 1);
     net.run_for(Duration::from_secs(10));
     assert_eq!(net.sent, sent);
 }

@@ -1,4 +1,4 @@
-//! Decisions of a helper; the test plays the conversation, overlay and relay.
+//! Tests of a helper's decisions, with the test in the role of the other machines.
 
 use super::*;
 use crate::help::{self, Call, Why};
@@ -20,7 +20,7 @@ fn ask(net: &mut Net<Site>, overlay: OverlayId) {
     net.command(node(2), Command::Help(asked));
 }
 
-/// Answers of node 2.
+/// Returns the replies of node 2.
 fn answers(net: &Net<Site>) -> Vec<Option<Why>> {
     said(net, 2, |event| match event {
         Event::Help(help::Command::Answer { refusal, .. }) => Some(*refusal),
@@ -51,7 +51,7 @@ fn helper_answers_once_attached_and_refuses_beyond_its_limit() {
 }
 
 #[test]
-fn helper_without_a_way_to_the_root_refuses_after_20_seconds() {
+fn helper_without_parent_refuses_after_20_seconds() {
     let (mut net, overlay) = net_with_app(3);
     attach(&mut net, 0, 1, Role::Source);
     net.run_for(Duration::from_secs(1));

@@ -1,4 +1,4 @@
-//! Messages that no honest peer sends: never a panic, never growth past a bound.
+//! Tests that arbitrary messages cause neither a panic nor unbounded growth.
 
 use opus_core::{Hint, Wire, codec};
 use opus_model::Position;
@@ -88,7 +88,7 @@ fn wild_replica(rng: &mut Rng) -> Replica {
     Replica::new(wild_contact(rng), place, &serving)
 }
 
-fn wild_word(rng: &mut Rng) -> RouteWord {
+fn wild_route_message(rng: &mut Rng) -> RouteWord {
     match rng.random_range(0..5) {
         0 => RouteWord::Serve(None),
         3 => RouteWord::Meet {
@@ -213,7 +213,7 @@ fn wild_message(rng: &mut Rng, overlay: OverlayId, spec: &[u8]) -> Message {
         11 => Message::Lost { overlay },
         12 => Message::Route {
             overlay: OverlayId(overlay.0.wrapping_add(pick(rng, &[0, 0, 1, 300]))),
-            word: wild_word(rng),
+            word: wild_route_message(rng),
         },
         _ => Message::Report {
             overlay,
@@ -223,7 +223,8 @@ fn wild_message(rng: &mut Rng, overlay: OverlayId, spec: &[u8]) -> Message {
     }
 }
 
-/// Three nodes in a tree; node 9 is connected to all, parent of some, and says whatever it likes.
+/// Builds a small tree and lets node 9, which is connected to all nodes and the parent of one, send
+/// random messages.
 fn run(seed: u64, kind: Kind) -> Net<Site> {
     let mut rng = Seed::new(seed).derive("hostile", 0).rng();
     let (mut net, overlay) = net_with_app(10);
@@ -246,12 +247,12 @@ fn run(seed: u64, kind: Kind) -> Net<Site> {
     edges(&mut net, overlay, 1, Some(0), &[2, 9]);
     edges(&mut net, overlay, 3, Some(9), &[4]);
     for at in 0..6 {
-        let news = [
+        let events = [
             CellNews::Up(Contact::bare(node(9))),
             CellNews::Agent(Contact::bare(node([9, at][usize::from(at % 2 == 0)]))),
         ];
-        for news in news {
-            net.command(node(at), Command::Cell(news));
+        for event in events {
+            net.command(node(at), Command::Cell(event));
         }
     }
     let spec = signed(&other);
@@ -273,7 +274,7 @@ fn run(seed: u64, kind: Kind) -> Net<Site> {
 }
 
 #[test]
-fn nothing_a_peer_says_makes_a_site_panic_or_grow() {
+fn random_messages_cause_no_panic_or_growth() {
     let kinds = [Kind::Multicast, Kind::MultiSender, Kind::Service];
     for (seed, kind) in (0..6).zip(kinds.into_iter().cycle()) {
         let net = run(opus_core::testing::test_seed(seed), kind);
@@ -292,7 +293,7 @@ fn nothing_a_peer_says_makes_a_site_panic_or_grow() {
 }
 
 #[test]
-fn lists_and_numbers_beyond_their_limits_are_refused_at_the_edge() {
+fn validation_rejects_oversized_lists_and_numbers() {
     let overlay = OverlayId(1);
     let row = Row {
         member: node(1),
@@ -327,9 +328,9 @@ fn lists_and_numbers_beyond_their_limits_are_refused_at_the_edge() {
         place: Some(Position([i32::MAX; 3], u32::MAX, 0)),
         overlays: overlays.into_iter().map(OverlayId).collect(),
     };
-    let mut lawful = carry((1..=64).collect());
-    lawful.check().unwrap();
-    assert_ne!(lawful, carry((1..=64).collect()), "the place is clamped");
+    let mut valid = carry((1..=64).collect());
+    valid.check().unwrap();
+    assert_ne!(valid, carry((1..=64).collect()), "the position is clamped");
     assert!(carry((0..=64).collect()).check().is_err());
     assert!(carry(vec![2, 1]).check().is_err());
     assert!(carry(vec![1, 1]).check().is_err());
@@ -371,7 +372,7 @@ fn largest_replica() -> Replica {
 }
 
 #[test]
-fn the_largest_lawful_messages_fit_their_limits() {
+fn largest_valid_messages_fit_limits() {
     let overlay = OverlayId(u64::MAX);
     let contact = Contact {
         id: NodeId([255; 32]),

@@ -1,4 +1,4 @@
-//! Applications in which many send: how the root learns who sends, and members of each other.
+//! Tests of applications with many senders: the sender list and root takeover.
 
 use std::{
     cell::{Cell, RefCell},
@@ -19,8 +19,8 @@ use crate::{
     wire::{EPOCH_MAX, SENDERS_MAX},
 };
 
-/// What node `at` hears of the first root's list from node `from`.
-fn lie(net: &mut Net<Site>, (at, from): (u32, u32), overlay: OverlayId, number: u64) {
+/// Delivers a forged sender list from node `from` to node `at`, in the name of the current root.
+fn forge_list(net: &mut Net<Site>, (at, from): (u32, u32), overlay: OverlayId, number: u64) {
     let membership = net.machine(node(at)).memberships.get(&overlay).unwrap();
     let (root, epoch) = membership.follows(node(at)).unwrap();
     let edition = Edition {
@@ -39,13 +39,13 @@ fn lie(net: &mut Net<Site>, (at, from): (u32, u32), overlay: OverlayId, number: 
     hear(net, at, from, message);
 }
 
-/// Whom node `at` knows to send.
+/// Returns the sender list of node `at`.
 fn senders(net: &Net<Site>, at: u32, overlay: OverlayId) -> Vec<NodeId> {
     let membership = net.machine(node(at)).memberships.get(&overlay);
     membership.expect("a member").senders.list.clone()
 }
 
-/// Nodes 1 and on receive what node 0 sends, in a chain below it.
+/// Builds a chain of sinks below source 0.
 fn chain(nodes: u32) -> (Net<Site>, OverlayId) {
     let (mut net, overlay) = timed(nodes, Kind::MultiSender);
     for at in 1..nodes {
@@ -61,7 +61,7 @@ fn chain(nodes: u32) -> (Net<Site>, OverlayId) {
 }
 
 #[test]
-fn a_sink_that_begins_to_send_is_heard_though_its_join_is_lost_and_an_older_one_answered() {
+fn sink_becomes_sender_despite_lost_join() {
     let (mut net, overlay) = timed(2, Kind::MultiSender);
     let mut lost = false;
     net.set_fault(move |_, _, _, message| match message {
@@ -80,7 +80,7 @@ fn a_sink_that_begins_to_send_is_heard_though_its_join_is_lost_and_an_older_one_
 }
 
 #[test]
-fn a_member_that_missed_the_newest_list_of_senders_gets_it_after_its_next_report() {
+fn next_report_recovers_lost_sender_list() {
     let (mut net, overlay) = chain(3);
     net.set_fault(|_, _, _, message| match message {
         Message::Senders { .. } => LinkFault::Lose,
@@ -97,7 +97,7 @@ fn a_member_that_missed_the_newest_list_of_senders_gets_it_after_its_next_report
 }
 
 #[test]
-fn where_many_send_all_get_two_copies_if_that_pays() {
+fn many_senders_use_two_copies_when_worth_it() {
     for (worth, copies) in [(1.0, 1), (100.0, 2)] {
         let priced = |at| {
             let config = Config {
@@ -149,11 +149,11 @@ fn where_many_send_all_get_two_copies_if_that_pays() {
 }
 
 #[test]
-fn who_was_lied_to_believes_its_next_parent() {
+fn new_parent_corrects_forged_sender_list() {
     // The root's next list has number 2.
     for number in [2, 3, EPOCH_MAX] {
         let (mut net, overlay) = chain(3);
-        lie(&mut net, (2, 1), overlay, number);
+        forge_list(&mut net, (2, 1), overlay, number);
         assert_eq!(senders(&net, 2, overlay), [node(5)]);
         edges(&mut net, overlay, 1, Some(0), &[]);
         edges(&mut net, overlay, 0, None, &[1, 2]);
@@ -165,7 +165,7 @@ fn who_was_lied_to_believes_its_next_parent() {
 }
 
 #[test]
-fn an_older_list_is_believed_only_if_the_parent_keeps_to_it() {
+fn accepts_older_list_only_if_parent_repeats_it() {
     let (mut net, overlay) = chain(3);
     net.set_fault(|_, _, _, message| match message {
         Message::Senders { .. } => LinkFault::Lose,
@@ -175,18 +175,18 @@ fn an_older_list_is_believed_only_if_the_parent_keeps_to_it() {
         let member = net.machine(node(2)).memberships.get(&overlay).unwrap();
         member.senders.edition.number
     };
-    lie(&mut net, (2, 1), overlay, 9);
-    lie(&mut net, (2, 1), overlay, 8);
+    forge_list(&mut net, (2, 1), overlay, 9);
+    forge_list(&mut net, (2, 1), overlay, 8);
     net.run_for(Duration::from_secs(60));
-    lie(&mut net, (2, 1), overlay, 8);
-    assert_eq!(number(&net), 9, "what was a minute ago is settled");
+    forge_list(&mut net, (2, 1), overlay, 8);
+    assert_eq!(number(&net), 9, "a mismatch from a minute ago has expired");
     net.run_for(Duration::from_secs(30));
-    lie(&mut net, (2, 1), overlay, 8);
+    forge_list(&mut net, (2, 1), overlay, 8);
     assert_eq!(number(&net), 8);
 }
 
 #[test]
-fn a_short_outage_costs_no_root_its_place() {
+fn root_survives_short_outage() {
     let (mut net, overlay) = timed(3, Kind::MultiSender);
     net.set_fault(|_, from, to, _| {
         if [from, to].contains(&node(2)) {
@@ -205,7 +205,7 @@ fn a_short_outage_costs_no_root_its_place() {
 }
 
 #[test]
-fn two_that_do_not_hear_each_other_take_no_turns_as_root() {
+fn disconnected_senders_do_not_alternate_as_root() {
     let (mut net, _) = timed(4, Kind::MultiSender);
     attach(&mut net, 2, 1, Role::Sink);
     attach(&mut net, 3, 1, Role::Source);
@@ -229,16 +229,16 @@ fn two_that_do_not_hear_each_other_take_no_turns_as_root() {
     attach(&mut net, 1, 1, Role::Source);
     net.run_for(Duration::from_secs(500));
     let roots = notes.borrow().len();
-    assert!(roots <= 4, "{roots} in eight minutes");
+    assert!(roots <= 4, "{roots} roots in eight minutes");
 }
 
 #[test]
-fn where_one_sends_nobody_is_told_of_others() {
+fn single_sender_app_ignores_sender_lists() {
     let (mut net, overlay) = timed(2, Kind::Multicast);
     attach(&mut net, 1, 1, Role::Sink);
     net.run_for(Duration::from_secs(1));
     edges(&mut net, overlay, 1, Some(0), &[]);
-    lie(&mut net, (1, 0), overlay, 1);
+    forge_list(&mut net, (1, 0), overlay, 1);
     let told = said(&net, 1, |event| match event {
         Event::Relay(opus_relay::Command::Senders { .. }) => Some(()),
         _ => None,
@@ -247,7 +247,7 @@ fn where_one_sends_nobody_is_told_of_others() {
 }
 
 #[test]
-fn who_joins_again_and_again_keeps_no_tree_busy() {
+fn sender_lists_are_rate_limited_under_repeated_joins() {
     let (mut net, overlay) = chain(3);
     net.input(node(0), Input::Connected(node(7)));
     let lists = Rc::new(Cell::new(0));
@@ -271,14 +271,18 @@ fn who_joins_again_and_again_keeps_no_tree_busy() {
         hear(&mut net, 0, 7, join);
         net.run_for(Duration::from_millis(5));
     }
-    // Ten seconds, two edges.
-    let most = 2 * 3 * u32::from(LISTS_MAX);
-    assert!(lists.get() <= most, "{}", lists.get());
-    assert_eq!(senders(&net, 0, overlay).len(), 2, "at last it sends");
+    // The loop covers ten seconds, and each list crosses two edges.
+    let limit = 2 * 3 * u32::from(LISTS_MAX);
+    assert!(lists.get() <= limit, "{}", lists.get());
+    assert_eq!(
+        senders(&net, 0, overlay).len(),
+        2,
+        "the last join was as a source"
+    );
 }
 
 #[test]
-fn who_begins_to_send_long_after_the_root_died_takes_its_place() {
+fn late_sender_replaces_crashed_root() {
     let (mut net, overlay) = chain(3);
     net.crash(node(0));
     let lost = opus_overlay::Event::RootLost { overlay };
@@ -291,7 +295,7 @@ fn who_begins_to_send_long_after_the_root_died_takes_its_place() {
 }
 
 #[test]
-fn of_two_successors_with_one_epoch_all_hear_the_list_of_the_one_that_stays() {
+fn list_of_winning_root_prevails_at_equal_epochs() {
     let lives = [(0, 5), (1, 1), (2, 1), (3, 1)];
     let mut net = Net::new(lives.map(|(at, boots)| (node(at), site(at, boots))));
     net.connect_all();
@@ -315,7 +319,7 @@ fn of_two_successors_with_one_epoch_all_hear_the_list_of_the_one_that_stays() {
         net.command(node(at), Command::Overlay(lost));
     }
     net.run_for(Duration::from_secs(10));
-    // More lists than the other one has made.
+    // Make node 1 publish more lists than node 2.
     for _ in 0..3 {
         net.command(node(1), Command::Detach { att: 1 });
         attach(&mut net, 1, 1, Role::Source);
@@ -334,7 +338,7 @@ fn of_two_successors_with_one_epoch_all_hear_the_list_of_the_one_that_stays() {
 }
 
 #[test]
-fn a_sender_below_who_lost_the_root_takes_its_place() {
+fn descendant_sender_replaces_lost_root() {
     let (mut net, overlay) = chain(4);
     attach(&mut net, 3, 2, Role::Source);
     net.run_for(Duration::from_secs(2));
@@ -347,9 +351,9 @@ fn a_sender_below_who_lost_the_root_takes_its_place() {
 }
 
 #[test]
-fn of_too_many_senders_those_who_came_first_are_heard() {
+fn full_sender_list_keeps_earlier_senders() {
     let (mut net, overlay) = timed(1, Kind::MultiSender);
-    let most = u32::try_from(SENDERS_MAX).unwrap();
+    let limit = u32::try_from(SENDERS_MAX).unwrap();
     let join = |net: &mut Net<Site>, from: u32| {
         net.input(node(0), Input::Connected(node(from)));
         let contact = Contact::bare(node(from));
@@ -364,7 +368,7 @@ fn of_too_many_senders_those_who_came_first_are_heard() {
         };
         hear(net, 0, from, message);
     };
-    for from in 100..100 + most - 1 {
+    for from in 100..100 + limit - 1 {
         join(&mut net, from);
     }
     net.run_for(Duration::from_secs(6));
@@ -373,11 +377,11 @@ fn of_too_many_senders_those_who_came_first_are_heard() {
     join(&mut net, 7);
     net.run_for(Duration::from_secs(6));
     let then = senders(&net, 0, overlay);
-    assert_eq!(then, first, "a smaller identity takes nobody's place");
+    assert_eq!(then, first, "a smaller node id displaces no sender");
 }
 
 #[test]
-fn a_sender_is_heard_though_its_earlier_join_as_a_sink_comes_later() {
+fn reordered_join_does_not_demote_sender() {
     let (mut net, overlay) = timed(1, Kind::MultiSender);
     net.input(node(0), Input::Connected(node(7)));
     for (role, generation) in [(Role::Source, 2), (Role::Sink, 1)] {
@@ -397,7 +401,7 @@ fn a_sender_is_heard_though_its_earlier_join_as_a_sink_comes_later() {
 }
 
 #[test]
-fn a_root_that_stays_for_others_says_that_it_lives() {
+fn root_without_source_keeps_role_for_its_members() {
     let (mut net, overlay) = timed(3, Kind::MultiSender);
     attach(&mut net, 1, 1, Role::Source);
     net.run_for(Duration::from_secs(1));
@@ -411,7 +415,7 @@ fn a_root_that_stays_for_others_says_that_it_lives() {
 }
 
 #[test]
-fn where_many_send_nothing_is_planned() {
+fn many_senders_use_no_plan() {
     let (mut net, overlay) = timed(2, Kind::MultiSender);
     attach(&mut net, 1, 1, Role::Sink);
     net.run_for(Duration::from_secs(1));
@@ -425,10 +429,10 @@ fn where_many_send_nothing_is_planned() {
 }
 
 #[test]
-fn frames_name_other_plans_after_a_restart() {
+fn low_bits_of_plan_epochs_differ_across_restarts() {
     let low = |boots| {
         let epoch = site(0, boots).fresh_epoch();
-        assert!(epoch >> 32 >= boots, "rises over restarts");
+        assert!(epoch >> 32 >= boots, "epochs increase across restarts");
         epoch & 0xffff
     };
     let names: BTreeSet<u64> = (1..=50).map(low).collect();

@@ -1,4 +1,4 @@
-//! Members: how they are taken in, listed, and forgotten.
+//! Tests of how members join, are listed, and expire.
 
 use super::*;
 use crate::senders::Edition;
@@ -34,7 +34,7 @@ fn tree() -> (Net<Site>, OverlayId) {
 }
 
 #[test]
-fn a_sink_is_attached_at_once_and_joins_when_a_source_comes() {
+fn sink_attaches_immediately_and_joins_once_source_exists() {
     let (mut net, overlay) = net_with_app(2);
     attach(&mut net, 1, 7, Role::Sink);
     assert_eq!(attached(&net, 1), [7]);
@@ -86,7 +86,7 @@ fn members_at_every_depth_are_listed_as_joined() {
 }
 
 #[test]
-fn edges_reach_the_relay_and_the_probe_and_each_peer_is_watched_once() {
+fn edges_reach_relay_and_probe_once() {
     let (net, overlay) = tree();
     assert!(
         relay_commands(&net, 1).contains(&opus_relay::Command::Edges {
@@ -104,7 +104,7 @@ fn edges_reach_the_relay_and_the_probe_and_each_peer_is_watched_once() {
 }
 
 #[test]
-fn a_member_whose_node_dies_is_gone_after_the_hold() {
+fn crashed_member_is_removed_after_hold_time() {
     let (mut net, overlay) = tree();
     net.crash(node(2));
     edges(&mut net, overlay, 1, Some(0), &[]);
@@ -115,7 +115,7 @@ fn a_member_whose_node_dies_is_gone_after_the_hold() {
 }
 
 #[test]
-fn a_member_that_moves_to_another_parent_stays_listed() {
+fn member_stays_listed_after_parent_switch() {
     let (mut net, overlay) = tree();
     edges(&mut net, overlay, 1, Some(0), &[]);
     edges(&mut net, overlay, 0, None, &[1, 2]);
@@ -125,7 +125,7 @@ fn a_member_that_moves_to_another_parent_stays_listed() {
 }
 
 #[test]
-fn a_branch_cut_off_in_silence_is_forgotten() {
+fn silent_branch_expires() {
     let (mut net, overlay) = tree();
     net.crash(node(1));
     net.crash(node(2));
@@ -134,7 +134,7 @@ fn a_branch_cut_off_in_silence_is_forgotten() {
 }
 
 #[test]
-fn the_last_detach_leaves_the_overlay_and_tells_the_parent() {
+fn last_detach_leaves_overlay_and_notifies_parent() {
     let (mut net, overlay) = tree();
     attach(&mut net, 2, 4, Role::Sink);
     net.command(node(2), Command::Detach { att: 3 });
@@ -158,10 +158,10 @@ fn the_last_detach_leaves_the_overlay_and_tells_the_parent() {
 }
 
 #[test]
-fn farewell_of_a_child_counts_before_its_first_report() {
+fn accepts_leave_before_first_report() {
     let (mut net, overlay) = tree();
     edges(&mut net, overlay, 2, Some(0), &[]);
-    // The root has lost the edge already, because the overlay's own message was faster.
+    // The overlay machine's own message arrived first, so the root has already lost the edge.
     edges(&mut net, overlay, 0, None, &[1]);
     net.command(node(2), Command::Detach { att: 3 });
     net.run_for(Duration::from_secs(1));
@@ -174,7 +174,7 @@ fn farewell_of_a_child_counts_before_its_first_report() {
 }
 
 #[test]
-fn a_sink_beside_the_source_is_a_member_too() {
+fn sink_at_root_is_listed_as_member() {
     let (mut net, overlay) = net_with_app(1);
     attach(&mut net, 0, 1, Role::Sink);
     attach(&mut net, 0, 2, Role::Source);
@@ -186,7 +186,7 @@ fn a_sink_beside_the_source_is_a_member_too() {
 }
 
 #[test]
-fn nobody_joins_in_the_name_of_another_and_strangers_reports_count_nothing() {
+fn rejects_forged_join_and_report_from_non_child() {
     let (mut net, overlay) = tree();
     let join = Message::Join {
         uplink: None,
@@ -217,7 +217,7 @@ fn nobody_joins_in_the_name_of_another_and_strangers_reports_count_nothing() {
 }
 
 #[test]
-fn a_root_with_as_many_members_as_it_may_have_refuses_and_the_sink_is_told() {
+fn full_root_refuses_join_and_attachment_ends() {
     let mut net = Net::new((0..3).map(|index| {
         let config = Config {
             members_max: 1,
@@ -240,7 +240,7 @@ fn a_root_with_as_many_members_as_it_may_have_refuses_and_the_sink_is_told() {
 }
 
 #[test]
-fn a_unicast_application_takes_one_sink() {
+fn unicast_accepts_one_sink() {
     let mut net = net(3);
     net.connect_all();
     let mut unicast = spec("a", 1);
@@ -256,7 +256,7 @@ fn a_unicast_application_takes_one_sink() {
 }
 
 #[test]
-fn a_sink_resumes_only_where_the_source_is_the_same() {
+fn sink_resumes_only_with_same_source() {
     let (mut net, overlay) = net_with_app(2);
     for (att, source) in [(5, 0), (6, 9)] {
         let attach = Command::Attach {
@@ -280,7 +280,7 @@ fn a_sink_resumes_only_where_the_source_is_the_same() {
 }
 
 #[test]
-fn a_slow_sink_is_ended_and_detached() {
+fn slow_sink_is_detached() {
     let (mut net, overlay) = tree();
     let slow = opus_relay::Event::SlowSink { overlay, att: 3 };
     net.command(node(2), Command::Relay(slow));
@@ -289,7 +289,7 @@ fn a_slow_sink_is_ended_and_detached() {
 }
 
 #[test]
-fn a_measurement_goes_to_the_probe_and_its_answer_to_the_overlay() {
+fn forwards_measurements_between_overlay_and_probe() {
     let (mut net, _) = net_with_app(1);
     let targets = vec![Contact::bare(node(5))];
     let measure = opus_overlay::Event::Measure {

@@ -1,4 +1,5 @@
-//! What roots and carriers of plans owe each other; the test plays their probes and relays.
+//! Tests of plans between roots and relay nodes, with the test in the role of their probes and
+//! relays.
 
 use std::{cell::Cell, rc::Rc};
 
@@ -14,7 +15,7 @@ use opus_relay::FlowId;
 use super::*;
 use crate::{CellNews, plans::Job, wire::Enlistment};
 
-/// Node 0 has the source of a timed application that all know.
+/// Returns a network in which node 0 is the source of a timed application that all nodes know.
 pub(super) fn timed(nodes: u32, kind: Kind) -> (Net<Site>, OverlayId) {
     started(nodes, &timed_spec(kind, 1, 300))
 }
@@ -41,7 +42,7 @@ pub(super) fn hear(net: &mut Net<Site>, at: u32, from: u32, message: Message) {
     net.input(node(at), Input::Received { from, message });
 }
 
-/// Node 0 asks node 1 to look at `peers`.
+/// Makes node 0 ask node 1 to monitor its links to `peers`.
 fn enlist(net: &mut Net<Site>, overlay: OverlayId, peers: Vec<Contact>) {
     let enlistment = Enlistment {
         rate: None,
@@ -56,7 +57,7 @@ fn enlist(net: &mut Net<Site>, overlay: OverlayId, peers: Vec<Contact>) {
     hear(net, 1, 0, message);
 }
 
-/// The relay of node `at` tells what became of frames of node 0.
+/// Delivers the relay's frame counts for the flow of node 0 at node `at`.
 pub(super) fn flowed(
     net: &mut Net<Site>,
     overlay: OverlayId,
@@ -77,7 +78,7 @@ pub(super) fn flowed(
 }
 
 #[test]
-fn a_peer_that_is_named_twice_is_let_go() {
+fn duplicate_peer_is_monitored_and_released_once() {
     let (mut net, overlay) = timed(2, Kind::Multicast);
     enlist(&mut net, overlay, vec![Contact::bare(node(7)); 2]);
     net.run_for(Duration::from_secs(61));
@@ -90,7 +91,7 @@ fn a_peer_that_is_named_twice_is_let_go() {
 }
 
 #[test]
-fn who_helps_carries_an_overlay_in_the_class_of_its_newest_spec() {
+fn relay_node_uses_class_of_newest_spec() {
     let (mut net, overlay) = timed(2, Kind::Multicast);
     enlist(&mut net, overlay, Vec::new());
     deploy(&mut net, 0, &timed_spec(Kind::Multicast, 2, 900));
@@ -109,7 +110,7 @@ fn who_helps_carries_an_overlay_in_the_class_of_its_newest_spec() {
 }
 
 #[test]
-fn a_helper_that_falls_silent_is_done_without() {
+fn unresponsive_relay_node_is_excluded() {
     let (mut net, overlay) = timed(4, Kind::Multicast);
     for mate in 1..4 {
         let up = CellNews::Up(Contact::bare(node(mate)));
@@ -135,7 +136,7 @@ fn a_helper_that_falls_silent_is_done_without() {
 }
 
 #[test]
-fn who_complains_keeps_no_connection_once_frames_have_ended() {
+fn complaining_sink_releases_root_when_frames_end() {
     let (mut net, overlay) = timed(2, Kind::Multicast);
     attach(&mut net, 1, 1, Role::Sink);
     net.run_for(Duration::from_secs(1));
@@ -150,7 +151,7 @@ fn who_complains_keeps_no_connection_once_frames_have_ended() {
 }
 
 #[test]
-fn only_the_source_of_a_plan_can_tell_it_and_nobody_logs_what_others_make_up() {
+fn accepts_plan_parts_only_from_source() {
     let (mut net, overlay) = timed(3, Kind::Multicast);
     attach(&mut net, 1, 1, Role::Sink);
     net.run_for(Duration::from_secs(1));
@@ -184,7 +185,7 @@ fn only_the_source_of_a_plan_can_tell_it_and_nobody_logs_what_others_make_up() {
     assert_eq!(installs(&net), [node(0)]);
 }
 
-/// Node 1 is a sink in the tree; the probes of both know the links between them.
+/// Returns a network with source 0 and sink 1 in the tree.
 fn with_sink(reliability: f64) -> (Net<Site>, OverlayId) {
     let mut spec = timed_spec(Kind::Multicast, 1, 300);
     spec.sla.reliability = reliability;
@@ -197,7 +198,7 @@ fn with_sink(reliability: f64) -> (Net<Site>, OverlayId) {
     (net, overlay)
 }
 
-/// Frames flow until a plan is to be reckoned.
+/// Sends frames and link states until the root emits a planning job.
 fn job(net: &mut Net<Site>, overlay: OverlayId) -> Job {
     let before = net.events.len();
     for _ in 0..20 {
@@ -239,11 +240,11 @@ fn job(net: &mut Net<Site>, overlay: OverlayId) -> Job {
             return job;
         }
     }
-    panic!("no plan is reckoned");
+    panic!("the root emitted no planning job");
 }
 
 #[test]
-fn a_carrier_cannot_answer_for_the_flow_of_another_source() {
+fn ignores_acknowledgement_for_another_source() {
     let (mut net, overlay) = with_sink(0.999);
     let job = job(&mut net, overlay);
     net.command(node(0), job.answer());
@@ -273,7 +274,7 @@ fn a_carrier_cannot_answer_for_the_flow_of_another_source() {
 }
 
 #[test]
-fn a_plan_that_the_source_itself_has_forgotten_is_made_anew() {
+fn replans_when_own_relay_loses_plan() {
     let (mut net, overlay) = with_sink(0.999);
     let first = job(&mut net, overlay);
     net.command(node(0), first.answer());
@@ -301,7 +302,7 @@ fn a_plan_that_the_source_itself_has_forgotten_is_made_anew() {
 }
 
 #[test]
-fn a_carrier_that_starts_anew_is_told_its_part_when_it_is_back() {
+fn restarted_relay_node_receives_its_part_again() {
     let (mut net, overlay) = with_sink(0.999);
     let job = job(&mut net, overlay);
     net.command(node(0), job.answer());
@@ -331,7 +332,7 @@ fn a_carrier_that_starts_anew_is_told_its_part_when_it_is_back() {
 }
 
 #[test]
-fn a_carrier_that_joins_again_and_again_is_asked_once_a_second() {
+fn rejoining_relay_node_is_enlisted_once_per_second() {
     let (mut net, overlay) = with_sink(0.999);
     let job = job(&mut net, overlay);
     net.command(node(0), job.answer());
@@ -358,17 +359,17 @@ fn a_carrier_that_joins_again_and_again_is_asked_once_a_second() {
 }
 
 #[test]
-fn the_answer_to_a_job_of_before_is_not_taken_for_the_present_one() {
+fn job_numbers_differ_across_planners() {
     let (mut net, overlay) = with_sink(0.999);
     let old = job(&mut net, overlay);
-    // Faster than a plan can carry: it is given up.
+    // The root abandons the plan, because this rate exceeds what a plan supports.
     flowed(&mut net, overlay, 0, (1_000_000, 0));
     let new = job(&mut net, overlay);
     assert_ne!(old.number, new.number);
 }
 
 #[test]
-fn the_complaint_of_a_sink_of_a_slow_flow_is_remembered() {
+fn keeps_complaint_between_frames_of_slow_flow() {
     let (mut net, overlay) = with_sink(0.9);
     let (due, on_time) = (100, 50);
     let served = Message::Served {
@@ -382,12 +383,12 @@ fn the_complaint_of_a_sink_of_a_slow_flow_is_remembered() {
     flowed(&mut net, overlay, 0, (1, 0));
     net.run_for(Duration::from_secs(2));
     let root = net.machine(node(0)).memberships.get(&overlay).unwrap();
-    let planner = root.planner.as_ref().expect("it plans");
+    let planner = root.planner.as_ref().expect("the root has a planner");
     assert_eq!(planner.present().count(), 2);
 }
 
 #[test]
-fn a_root_makes_nobody_dial_without_end() {
+fn dials_requested_by_root_are_rate_limited() {
     let (mut net, overlay) = timed(2, Kind::Multicast);
     for ask in 0..100 {
         let peers = (0..24).map(|peer| Contact::bare(node(1_000 + ask * 24 + peer)));

@@ -1,4 +1,4 @@
-//! Who roots an overlay, and how that changes.
+//! Tests of how the root of an overlay is chosen and replaced.
 
 use super::*;
 
@@ -11,7 +11,7 @@ fn root(net: &Net<Site>, at: u32) -> Option<NodeId> {
 }
 
 #[test]
-fn a_source_roots_the_overlay_and_everybody_learns_it() {
+fn source_becomes_root_and_all_nodes_learn_it() {
     let (mut net, overlay) = net_with_app(3);
     attach(&mut net, 1, 1, Role::Source);
     net.run_for(Duration::from_secs(1));
@@ -32,7 +32,7 @@ fn a_source_roots_the_overlay_and_everybody_learns_it() {
 }
 
 #[test]
-fn a_second_source_elsewhere_is_busy_while_the_first_lives() {
+fn second_source_is_refused_while_first_is_attached() {
     let (mut net, overlay) = net_with_app(3);
     attach(&mut net, 0, 1, Role::Source);
     net.run_for(Duration::from_secs(1));
@@ -45,7 +45,7 @@ fn a_second_source_elsewhere_is_busy_while_the_first_lives() {
 }
 
 #[test]
-fn the_root_of_a_crashed_node_is_overridden() {
+fn crashed_root_is_overridden() {
     let (mut net, overlay) = net_with_app(3);
     attach(&mut net, 0, 1, Role::Source);
     net.run_for(Duration::from_secs(1));
@@ -59,7 +59,7 @@ fn the_root_of_a_crashed_node_is_overridden() {
 }
 
 #[test]
-fn a_root_that_does_not_answer_is_overridden_after_a_while() {
+fn unresponsive_root_is_overridden_after_timeout() {
     let (mut net, overlay) = net_with_app(3);
     attach(&mut net, 0, 1, Role::Source);
     net.run_for(Duration::from_secs(1));
@@ -76,7 +76,7 @@ fn a_root_that_does_not_answer_is_overridden_after_a_while() {
 }
 
 #[test]
-fn a_source_that_restarts_on_its_node_is_root_again_with_a_higher_epoch() {
+fn restarted_root_returns_with_higher_epoch() {
     let (mut net, overlay) = net_with_app(2);
     attach(&mut net, 0, 1, Role::Source);
     attach(&mut net, 1, 5, Role::Sink);
@@ -98,7 +98,7 @@ fn a_source_that_restarts_on_its_node_is_root_again_with_a_higher_epoch() {
     let members = net.machine(node(0)).members(overlay);
     assert_eq!(members.len(), 1);
     assert_eq!(members[0].state, MemberState::Joined);
-    // The same key: the member's relay did not have to begin anew.
+    // The key is unchanged, so the member's relay did not reopen the overlay.
     let closed = said(&net, 1, |event| match event {
         Event::Relay(opus_relay::Command::Close { .. }) => Some(()),
         _ => None,
@@ -107,7 +107,7 @@ fn a_source_that_restarts_on_its_node_is_root_again_with_a_higher_epoch() {
 }
 
 #[test]
-fn of_two_sources_apart_one_yields_when_they_meet() {
+fn one_of_two_roots_yields_after_partition() {
     let mut net = net(2);
     deploy(&mut net, 0, &spec("a", 1));
     deploy(&mut net, 1, &spec("a", 1));
@@ -124,12 +124,13 @@ fn of_two_sources_apart_one_yields_when_they_meet() {
 }
 
 #[test]
-fn a_live_source_contests_a_note_left_by_a_dead_node() {
+fn live_source_contests_announcement_of_crashed_node() {
     let mut net = net(3);
     for at in 0..3 {
         deploy(&mut net, at, &spec("a", 1));
     }
-    // Node 2 has the higher identity: its note would win. It tells node 1, and dies.
+    // Node 2 has the higher id, so its announcement would win. It reaches node 1 before node 2
+    // crashes.
     attach(&mut net, 2, 1, Role::Source);
     net.connect(node(2), node(1));
     net.run_for(Duration::from_secs(1));
@@ -144,7 +145,7 @@ fn a_live_source_contests_a_note_left_by_a_dead_node() {
 }
 
 #[test]
-fn the_overlay_outlives_its_source_for_the_drain_and_then_sinks_wait() {
+fn sinks_wait_after_source_has_drained() {
     let (mut net, overlay) = net_with_app(2);
     attach(&mut net, 0, 1, Role::Source);
     attach(&mut net, 1, 2, Role::Sink);
@@ -161,7 +162,7 @@ fn the_overlay_outlives_its_source_for_the_drain_and_then_sinks_wait() {
 }
 
 #[test]
-fn a_source_that_comes_back_in_the_drain_keeps_the_root() {
+fn source_returning_during_drain_keeps_root() {
     let (mut net, overlay) = net_with_app(2);
     attach(&mut net, 0, 1, Role::Source);
     net.run_for(Duration::from_secs(1));
@@ -175,7 +176,7 @@ fn a_source_that_comes_back_in_the_drain_keeps_the_root() {
 }
 
 #[test]
-fn a_source_may_move_to_another_node_in_the_drain() {
+fn source_can_move_to_another_node_during_drain() {
     let (mut net, overlay) = net_with_app(3);
     attach(&mut net, 0, 1, Role::Source);
     attach(&mut net, 1, 2, Role::Sink);
@@ -193,7 +194,7 @@ fn a_source_may_move_to_another_node_in_the_drain() {
 }
 
 #[test]
-fn a_new_address_of_the_root_spreads_without_a_new_epoch() {
+fn new_root_address_spreads_without_new_epoch() {
     let (mut net, _) = net_with_app(2);
     attach(&mut net, 0, 1, Role::Source);
     net.run_for(Duration::from_secs(1));
@@ -206,7 +207,7 @@ fn a_new_address_of_the_root_spreads_without_a_new_epoch() {
 }
 
 #[test]
-fn draining_ends_everything_and_says_so() {
+fn draining_ends_attachments_and_withdraws_root() {
     let (mut net, overlay) = net_with_app(2);
     attach(&mut net, 0, 1, Role::Source);
     attach(&mut net, 0, 2, Role::Sink);

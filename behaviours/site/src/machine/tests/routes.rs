@@ -1,4 +1,4 @@
-//! Replicas of a service, and who hears of them.
+//! Tests of replica discovery for services.
 
 use super::*;
 use crate::{
@@ -11,7 +11,7 @@ const PORT: Port = Port {
     port: 80,
 };
 
-/// What replica `at` says of itself.
+/// Reports the status of the replica at node `at`.
 fn serve(net: &mut Net<Site>, overlay: OverlayId, at: u32, load: f32, served: f32) {
     let serving = Some(Serving {
         ports: vec![PORT],
@@ -22,7 +22,7 @@ fn serve(net: &mut Net<Site>, overlay: OverlayId, at: u32, load: f32, served: f3
     net.command(node(at), Command::Serving { overlay, serving });
 }
 
-/// A service whose replicas are at these nodes, the first of them its root.
+/// Returns a service with replicas at the given nodes. The first one is the root.
 fn service(nodes: u32, replicas: &[u32]) -> (Net<Site>, OverlayId) {
     let mut net = net(nodes);
     net.connect_all();
@@ -39,11 +39,11 @@ fn service(nodes: u32, replicas: &[u32]) -> (Net<Site>, OverlayId) {
     (net, overlay)
 }
 
-fn follow(net: &mut Net<Site>, overlay: OverlayId, at: u32, asks: f32) {
+fn subscribe(net: &mut Net<Site>, overlay: OverlayId, at: u32, asks: f32) {
     net.command(node(at), Command::Follow { overlay, asks });
 }
 
-/// The replicas that node `at` heard of last, and what an ask needs.
+/// Returns the latest replicas that node `at` emitted, and the slots needed per lookup.
 fn known(net: &Net<Site>, at: u32) -> Option<(Vec<NodeId>, f32)> {
     let heard = said(net, at, |event| match event {
         Event::Replicas { replicas, need, .. } => {
@@ -60,9 +60,9 @@ fn replicas(net: &Net<Site>, at: u32) -> Vec<NodeId> {
 }
 
 #[test]
-fn who_follows_a_service_hears_at_once_who_comes_and_who_dies() {
+fn subscriber_learns_of_new_and_crashed_replicas() {
     let (mut net, overlay) = service(5, &[0, 1]);
-    follow(&mut net, overlay, 4, 1.0);
+    subscribe(&mut net, overlay, 4, 1.0);
     net.run_for(Duration::from_secs(1));
     assert_eq!(replicas(&net, 4), [node(0), node(1)]);
     attach(&mut net, 2, 1, Role::Peer);
@@ -75,7 +75,7 @@ fn who_follows_a_service_hears_at_once_who_comes_and_who_dies() {
 }
 
 #[test]
-fn a_replica_that_leaves_says_so_and_the_agent_of_a_cell_asks_for_all() {
+fn agent_subscribes_for_cell_and_forwards_departures() {
     let (mut net, overlay) = service(5, &[0, 1]);
     for at in [3, 4] {
         let other = Contact::bare(node(7 - at));
@@ -83,14 +83,14 @@ fn a_replica_that_leaves_says_so_and_the_agent_of_a_cell_asks_for_all() {
         let agent = Contact::bare(node(3));
         net.command(node(at), Command::Cell(CellNews::Agent(agent)));
     }
-    follow(&mut net, overlay, 4, 1.0);
+    subscribe(&mut net, overlay, 4, 1.0);
     net.run_for(Duration::from_secs(1));
     assert_eq!(replicas(&net, 4), [node(0), node(1)]);
     let root = net.machine(node(0)).routes.get(&overlay).unwrap();
     assert_eq!(
         root.followers(),
         [node(3)],
-        "the agent asks, and not its mates"
+        "only the agent subscribes at the root"
     );
     net.command(node(1), Command::Detach { att: 1 });
     net.run_for(Duration::from_millis(500));
@@ -98,16 +98,16 @@ fn a_replica_that_leaves_says_so_and_the_agent_of_a_cell_asks_for_all() {
 }
 
 #[test]
-fn a_successor_of_the_root_has_the_replicas_soon() {
+fn replicas_stay_listed_during_root_takeover() {
     let (mut net, overlay) = service(5, &[0, 1, 2]);
-    follow(&mut net, overlay, 4, 1.0);
+    subscribe(&mut net, overlay, 4, 1.0);
     net.run_for(Duration::from_secs(1));
     net.crash(node(0));
     let since = net.events.len();
     for _ in 0..30 {
-        follow(&mut net, overlay, 4, 1.0);
+        subscribe(&mut net, overlay, 4, 1.0);
         net.run_for(Duration::from_secs(1));
-        // What the overlay machine says once its root is silent.
+        // The overlay machine emits this once its root is unresponsive.
         let lost = opus_overlay::Event::RootLost { overlay };
         net.command(node(1), Command::Overlay(lost));
     }
@@ -121,14 +121,14 @@ fn a_successor_of_the_root_has_the_replicas_soon() {
     });
     assert!(
         told.all(|count| count >= 2),
-        "clients always knew who lives"
+        "the surviving replicas stayed listed throughout"
     );
 }
 
 #[test]
-fn the_only_replica_is_missed_though_it_was_the_root() {
+fn crashed_root_is_removed_as_only_replica() {
     let (mut net, overlay) = service(3, &[0]);
-    follow(&mut net, overlay, 2, 1.0);
+    subscribe(&mut net, overlay, 2, 1.0);
     net.run_for(Duration::from_secs(1));
     assert_eq!(replicas(&net, 2), [node(0)]);
     net.crash(node(0));
@@ -137,47 +137,48 @@ fn the_only_replica_is_missed_though_it_was_the_root() {
 }
 
 #[test]
-fn the_last_replica_is_missed_though_the_root_that_knew_it_is_dead() {
+fn cached_replica_expires_without_root() {
     let (mut net, overlay) = service(3, &[0, 1]);
-    follow(&mut net, overlay, 2, 1.0);
+    subscribe(&mut net, overlay, 2, 1.0);
     net.run_for(Duration::from_secs(1));
     assert_eq!(replicas(&net, 2), [node(0), node(1)]);
     net.crash(node(0));
     net.run_for(Duration::from_millis(500));
     assert_eq!(replicas(&net, 2), [node(1)]);
-    // Nobody is the root whom it could tell.
+    // There is no root to notify.
     net.command(node(1), Command::Detach { att: 1 });
     net.run_for(Duration::from_secs(25));
     assert_eq!(replicas(&net, 2), []);
 }
 
 #[test]
-fn what_an_ask_needs_is_learned_while_replicas_keep_up() {
+fn demand_estimate_falls_only_without_overload() {
     let (mut net, overlay) = service(3, &[0]);
     let mut run = |load, served, asks| {
         for _ in 0..60 {
             serve(&mut net, overlay, 0, load, served);
-            follow(&mut net, overlay, 2, asks);
+            subscribe(&mut net, overlay, 2, asks);
             net.run_for(Duration::from_secs(1));
         }
         known(&net, 2).unwrap().1
     };
-    // Four requests follow each ask, half of a slot is 20 a second, and no slot is to be full.
+    // Each lookup leads to four requests, and a slot serves 40 per second at full load. The target
+    // load is 0.7.
     let expected = 0.1 / 0.7;
     let need = run(0.5, 20.0, 5.0);
     assert!((need - expected).abs() < 0.01, "{need}");
-    // A crowd: the slot serves what it can. An ask needs what it did.
+    // The slot is overloaded and serves only part of the demand, so the estimate stays.
     let need = run(1.0, 40.0, 100.0);
     assert!((need - expected).abs() < 0.01, "{need}");
-    // Twice as much follows each ask, and that is seen though the slot is full.
+    // Requests per lookup double. The estimate rises even though the slot is overloaded.
     let need = run(1.0, 40.0, 5.0);
     assert!((need - 2.0 * expected).abs() < 0.01, "{need}");
 }
 
 #[test]
-fn clients_count_once_though_another_is_asked_for_them() {
+fn lookups_count_once_after_agent_change() {
     let (mut net, overlay) = service(5, &[0]);
-    let lead = |net: &mut Net<Site>, agent: u32| {
+    let set_agent = |net: &mut Net<Site>, agent: u32| {
         for at in [3, 4] {
             let other = Contact::bare(node(7 - at));
             net.command(node(at), Command::Cell(CellNews::Up(other)));
@@ -187,18 +188,18 @@ fn clients_count_once_though_another_is_asked_for_them() {
         net.run_for(Duration::from_secs(5));
     };
     let asks = |net: &Net<Site>| net.machine(node(0)).routes.get(&overlay).unwrap().asks();
-    follow(&mut net, overlay, 3, 10.0);
-    follow(&mut net, overlay, 4, 5.0);
+    subscribe(&mut net, overlay, 3, 10.0);
+    subscribe(&mut net, overlay, 4, 5.0);
     for agent in [3, 4, 3] {
-        lead(&mut net, agent);
+        set_agent(&mut net, agent);
         assert!((asks(&net) - 15.0).abs() < 1e-3, "{}", asks(&net));
     }
 }
 
 #[test]
-fn nobody_follows_a_service_for_ever() {
+fn idle_subscription_expires() {
     let (mut net, overlay) = service(3, &[0]);
-    follow(&mut net, overlay, 2, 1.0);
+    subscribe(&mut net, overlay, 2, 1.0);
     net.run_for(Duration::from_secs(1));
     assert!(net.machine(node(2)).routes.contains_key(&overlay));
     net.run_for(Duration::from_secs(120));
@@ -214,36 +215,36 @@ fn nobody_follows_a_service_for_ever() {
 }
 
 #[test]
-fn a_replica_that_cannot_be_dialled_comes_to_who_has_clients_for_it() {
+fn replica_dials_back_to_subscriber() {
     let (mut net, overlay) = service(6, &[0, 1]);
-    // Node 3 is the agent of 4's cell; 5 asks the root by itself.
+    // Node 3 is the agent of node 4. Node 5 subscribes directly at the root.
     let other = Contact::bare(node(3));
     net.command(node(4), Command::Cell(CellNews::Up(other.clone())));
     net.command(node(4), Command::Cell(CellNews::Agent(other.clone())));
     net.command(node(3), Command::Cell(CellNews::Up(Contact::bare(node(4)))));
     net.command(node(3), Command::Cell(CellNews::Agent(other)));
-    let meets = |net: &Net<Site>, replica, guest| {
+    let has_dialled = |net: &Net<Site>, replica, guest| {
         let meetings = &net.machine(replica).meetings;
         meetings.contains_key(&(overlay, node(guest)))
     };
     for asks in [4, 5] {
-        follow(&mut net, overlay, asks, 1.0);
+        subscribe(&mut net, overlay, asks, 1.0);
         net.run_for(Duration::from_secs(3));
         assert_eq!(replicas(&net, asks), [node(0), node(1)]);
-        // The first of them is the root itself.
+        // The first replica is the root itself.
         for replica in [node(0), node(1)] {
             net.command(node(asks), Command::Meet { overlay, replica });
             net.run_for(Duration::from_secs(1));
-            assert!(meets(&net, replica, asks), "{asks} is dialled");
+            assert!(has_dialled(&net, replica, asks), "{asks} is dialled");
             net.run_for(Duration::from_secs(15));
-            assert!(!meets(&net, replica, asks), "{asks} is let go");
-            follow(&mut net, overlay, asks, 1.0);
+            assert!(!has_dialled(&net, replica, asks), "{asks} is released");
+            subscribe(&mut net, overlay, asks, 1.0);
         }
     }
 }
 
 #[test]
-fn a_replica_dials_nobody_at_the_word_of_a_stranger() {
+fn ignores_dial_back_request_from_non_subscriber() {
     let (mut net, overlay) = service(5, &[0, 1]);
     for (to, replica) in [(0, 0), (0, 1), (1, 1)] {
         let word = RouteWord::Meet {

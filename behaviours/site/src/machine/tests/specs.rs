@@ -1,4 +1,4 @@
-//! Specs spread, attachments are admitted or refused.
+//! Tests of spec replication and of the admission of attachments.
 
 use serde_bytes::ByteBuf;
 
@@ -25,7 +25,7 @@ fn versions(net: &Net<Site>) -> Vec<Option<u64>> {
 }
 
 #[test]
-fn a_spec_reaches_every_node_and_an_update_too() {
+fn spec_and_update_reach_every_node() {
     let mut net = chain();
     deploy(&mut net, 0, &spec("a", 1));
     net.run_for(Duration::from_secs(1));
@@ -36,7 +36,7 @@ fn a_spec_reaches_every_node_and_an_update_too() {
 }
 
 #[test]
-fn a_node_that_connects_late_pulls_all_it_lacks() {
+fn late_node_pulls_all_specs() {
     let mut net = net(2);
     for index in 0..50 {
         deploy(&mut net, 0, &spec(&format!("app{index}"), 1));
@@ -47,7 +47,7 @@ fn a_node_that_connects_late_pulls_all_it_lacks() {
 }
 
 #[test]
-fn a_push_that_was_lost_is_mended_by_the_next_digest() {
+fn next_digest_recovers_lost_push() {
     let mut net = chain();
     net.set_fault(|now, _, _, _| {
         if now < Time::from_secs(1) {
@@ -64,7 +64,7 @@ fn a_push_that_was_lost_is_mended_by_the_next_digest() {
 }
 
 #[test]
-fn a_deploy_answers_by_its_id_and_a_dry_run_changes_nothing() {
+fn deploy_replies_by_id_and_dry_run_changes_nothing() {
     let mut net = net(1);
     let command = |signed: Vec<u8>, id, dry_run| Command::Deploy {
         id,
@@ -86,7 +86,7 @@ fn a_deploy_answers_by_its_id_and_a_dry_run_changes_nothing() {
 }
 
 #[test]
-fn attachments_that_cannot_be_are_refused_with_the_reason() {
+fn refuses_invalid_attachments_with_reason() {
     let (mut net, _) = net_with_app(1);
     let mut service = spec("svc", 1);
     service.kind = Kind::Service;
@@ -119,7 +119,7 @@ fn attachments_that_cannot_be_are_refused_with_the_reason() {
 }
 
 #[test]
-fn a_name_that_two_owners_use_is_ambiguous() {
+fn name_shared_by_two_owners_is_ambiguous() {
     let (mut net, _) = net_with_app(1);
     let other = SignedApp::sign(&spec("a", 1), "main", &[1; 32]).unwrap();
     let deploy = Command::Deploy {
@@ -151,7 +151,7 @@ fn retiring_ends_every_attachment_and_admits_no_more() {
 }
 
 #[test]
-fn a_changed_knob_is_turned_at_the_root_only() {
+fn only_root_applies_changed_knob() {
     let (mut net, _) = net_with_app(2);
     attach(&mut net, 0, 1, Role::Source);
     attach(&mut net, 1, 2, Role::Sink);
@@ -159,12 +159,12 @@ fn a_changed_knob_is_turned_at_the_root_only() {
     tuned.sla.knob_milli = Some(2_000);
     deploy(&mut net, 1, &tuned);
     net.run_for(Duration::from_secs(1));
-    assert_eq!(turns(&net, 0), [2_000]);
-    assert!(turns(&net, 1).is_empty());
+    assert_eq!(knob_changes(&net, 0), [2_000]);
+    assert!(knob_changes(&net, 1).is_empty());
 }
 
 #[test]
-fn turning_the_knob_attaches_nothing_anew() {
+fn knob_change_keeps_attachments() {
     let (mut net, overlay) = net_with_app(2);
     attach(&mut net, 0, 1, Role::Source);
     attach(&mut net, 1, 2, Role::Sink);
@@ -188,7 +188,7 @@ fn turning_the_knob_attaches_nothing_anew() {
         net.run_for(Duration::from_secs(1));
     }
     assert_eq!(
-        turns(&net, 0),
+        knob_changes(&net, 0),
         [1_100, 2_000, opus_apps::KNOB_MILLI_DEFAULT]
     );
     assert_eq!((others(&net, 0), others(&net, 1)), before);
@@ -196,7 +196,7 @@ fn turning_the_knob_attaches_nothing_anew() {
 }
 
 #[test]
-fn a_member_that_becomes_the_root_takes_the_knob_of_the_spec_in_force() {
+fn new_root_applies_knob_of_current_spec() {
     let (mut net, overlay) = net_with_app(2);
     attach(&mut net, 0, 1, Role::Source);
     attach(&mut net, 1, 2, Role::Sink);
@@ -208,11 +208,11 @@ fn a_member_that_becomes_the_root_takes_the_knob_of_the_spec_in_force() {
     attach(&mut net, 1, 3, Role::Source);
     net.run_for(Duration::from_secs(10));
     assert_eq!(state(&net, 1, overlay), AppState::Rooted);
-    assert_eq!(turns(&net, 1), [1_200]);
+    assert_eq!(knob_changes(&net, 1), [1_200]);
 }
 
 #[test]
-fn a_forged_spec_is_penalised_and_a_flood_is_cut() {
+fn penalises_forged_spec_and_flood() {
     let (mut net, _) = net_with_app(2);
     let mut forged = signed(&spec("b", 1));
     *forged.last_mut().unwrap() ^= 1;
@@ -238,7 +238,7 @@ fn a_forged_spec_is_penalised_and_a_flood_is_cut() {
 }
 
 #[test]
-fn root_notes_of_unknown_applications_are_not_kept() {
+fn drops_root_announcement_of_unknown_app() {
     let (mut net, _) = net_with_app(2);
     let note = RootNote {
         overlay: OverlayId(99),
@@ -261,7 +261,7 @@ fn root_notes_of_unknown_applications_are_not_kept() {
     assert!(net.machine(node(0)).directory.root(OverlayId(99)).is_none());
 }
 
-fn turns(net: &Net<Site>, at: u32) -> Vec<u32> {
+fn knob_changes(net: &Net<Site>, at: u32) -> Vec<u32> {
     said(net, at, |event| match event {
         Event::Overlay(opus_overlay::Command::SetKnob { alpha_milli, .. }) => Some(*alpha_milli),
         _ => None,
@@ -269,7 +269,7 @@ fn turns(net: &Net<Site>, at: u32) -> Vec<u32> {
 }
 
 #[test]
-fn many_senders_get_a_spanner_and_the_relay_still_takes_one_source() {
+fn complete_multi_sender_app_has_spanner_and_one_source() {
     let mut net = net(3);
     net.connect_all();
     let mut talk = spec("a", 1);
@@ -292,11 +292,11 @@ fn many_senders_get_a_spanner_and_the_relay_still_takes_one_source() {
 }
 
 #[test]
-fn the_delay_of_every_edge_of_a_spanner_is_watched() {
+fn watches_every_spanner_edge() {
     let (mut net, overlay) = net_with_app(2);
     attach(&mut net, 0, 1, Role::Source);
     net.run_for(Duration::from_secs(1));
-    let mut tell = |mesh: &[u32]| {
+    let mut set_mesh = |mesh: &[u32]| {
         let event = opus_overlay::Event::Edges {
             overlay,
             parent: None,
@@ -306,8 +306,8 @@ fn the_delay_of_every_edge_of_a_spanner_is_watched() {
         };
         net.command(node(0), Command::Overlay(event));
     };
-    tell(&[1, 7]);
-    tell(&[1]);
+    set_mesh(&[1, 7]);
+    set_mesh(&[1]);
     let watches = said(&net, 0, |event| match event {
         Event::Probe(opus_probe::Command::Watch(peer)) => Some((peer.index(), true)),
         Event::Probe(opus_probe::Command::Unwatch(peer)) => Some((peer.index(), false)),

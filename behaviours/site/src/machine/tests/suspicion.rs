@@ -1,4 +1,4 @@
-//! Who goes from the cell: suspected, checked, and only then retired.
+//! Tests that a node which leaves the cell is probed before it is removed from overlays.
 
 use super::*;
 use crate::CellNews;
@@ -18,25 +18,25 @@ fn tree() -> (Net<Site>, OverlayId) {
     (net, overlay)
 }
 
-fn goes(net: &mut Net<Site>, at: u32, who: u32) {
-    net.command(node(at), Command::Cell(CellNews::Gone(node(who))));
+fn leaves_cell(net: &mut Net<Site>, at: u32, peer: u32) {
+    net.command(node(at), Command::Cell(CellNews::Gone(node(peer))));
 }
 
-/// The last check that `at` ordered of `who`.
-fn check(net: &Net<Site>, at: u32, who: u32) -> Option<u64> {
+/// Returns the id of the latest liveness check of `peer` that node `at` requested.
+fn check(net: &Net<Site>, at: u32, peer: u32) -> Option<u64> {
     let checks = said(net, at, |event| match event {
         Event::Probe(opus_probe::Command::Measure {
             id,
             targets,
             age_max: Duration::ZERO,
-        }) if *targets == [node(who)] => Some(*id),
+        }) if *targets == [node(peer)] => Some(*id),
         _ => None,
     });
     checks.last().copied()
 }
 
-/// The probe of `at` answers a check.
-fn answers(net: &mut Net<Site>, at: u32, who: u32, lives: bool) {
+/// Delivers the result of that check from the probe of `at`.
+fn finish_check(net: &mut Net<Site>, at: u32, peer: u32, is_alive: bool) {
     let stats = opus_probe::PathStats {
         rtt_min_us: 1_000,
         rtt_smoothed_us: 1_000,
@@ -47,9 +47,9 @@ fn answers(net: &mut Net<Site>, at: u32, who: u32, lives: bool) {
         age: Duration::ZERO,
     };
     let measured = opus_probe::Event::Measured {
-        id: check(net, at, who).expect("it was asked"),
-        peer: node(who),
-        path: lives.then_some(stats),
+        id: check(net, at, peer).expect("a check was requested"),
+        peer: node(peer),
+        path: is_alive.then_some(stats),
         coordinate: None,
     };
     net.command(node(at), Command::Probe(measured));
@@ -78,12 +78,12 @@ fn joined(net: &Net<Site>, overlay: OverlayId) -> Vec<NodeId> {
 }
 
 #[test]
-fn a_neighbour_that_answers_keeps_its_place() {
+fn responsive_neighbour_is_kept() {
     let (mut net, overlay) = tree();
-    for (at, who) in [(0, 1), (1, 0), (1, 2), (2, 1)] {
-        goes(&mut net, at, who);
-        assert_eq!(suspected(&net, at).last(), Some(&node(who)));
-        answers(&mut net, at, who, true);
+    for (at, peer) in [(0, 1), (1, 0), (1, 2), (2, 1)] {
+        leaves_cell(&mut net, at, peer);
+        assert_eq!(suspected(&net, at).last(), Some(&node(peer)));
+        finish_check(&mut net, at, peer, true);
         assert_eq!(retired(&net, at), []);
     }
     net.run_for(Duration::from_secs(20));
@@ -91,15 +91,15 @@ fn a_neighbour_that_answers_keeps_its_place() {
 }
 
 #[test]
-fn a_child_of_the_root_that_does_not_answer_is_retired_and_listed_no_more() {
+fn root_removes_unresponsive_child() {
     let (mut net, overlay) = tree();
-    goes(&mut net, 0, 1);
+    leaves_cell(&mut net, 0, 1);
     assert_eq!(
         joined(&net, overlay).len(),
         2,
-        "the word alone retires nobody"
+        "a suspicion alone removes no member"
     );
-    answers(&mut net, 0, 1, false);
+    finish_check(&mut net, 0, 1, false);
     assert_eq!(retired(&net, 0), [node(1)]);
     assert_eq!(joined(&net, overlay), [node(2)]);
     let gone = said(&net, 0, |event| match event {
@@ -114,20 +114,20 @@ fn a_child_of_the_root_that_does_not_answer_is_retired_and_listed_no_more() {
 }
 
 #[test]
-fn a_dead_child_is_reported_by_its_parent_without_waiting_for_the_hold() {
+fn parent_reports_dead_child_before_hold_time() {
     let (mut net, overlay) = tree();
-    goes(&mut net, 1, 2);
-    answers(&mut net, 1, 2, false);
+    leaves_cell(&mut net, 1, 2);
+    finish_check(&mut net, 1, 2, false);
     assert_eq!(retired(&net, 1), [node(2)]);
     net.run_for(Duration::from_secs(1));
     assert_eq!(joined(&net, overlay), [node(1)]);
 }
 
 #[test]
-fn who_was_taken_for_dead_is_listed_again_by_its_next_report() {
+fn next_report_restores_wrongly_removed_member() {
     let (mut net, overlay) = tree();
-    goes(&mut net, 1, 2);
-    answers(&mut net, 1, 2, false);
+    leaves_cell(&mut net, 1, 2);
+    finish_check(&mut net, 1, 2, false);
     net.run_for(Duration::from_secs(1));
     assert_eq!(joined(&net, overlay), [node(1)]);
     net.run_for(Duration::from_secs(40));
@@ -135,22 +135,22 @@ fn who_was_taken_for_dead_is_listed_again_by_its_next_report() {
 }
 
 #[test]
-fn the_root_checks_a_member_to_which_it_has_no_edge_and_others_do_not() {
+fn only_root_checks_member_without_edge() {
     let (mut net, overlay) = tree();
     for at in 0..2 {
-        goes(&mut net, at, 3);
+        leaves_cell(&mut net, at, 3);
         assert_eq!(suspected(&net, at), [node(3)]);
     }
     assert_eq!(check(&net, 1, 3), None);
-    answers(&mut net, 0, 3, false);
+    finish_check(&mut net, 0, 3, false);
     let listed = net.machine(node(0)).members(overlay);
     assert!(listed.iter().all(|member| member.contact.id != node(3)));
 }
 
 #[test]
-fn a_check_that_the_probe_had_no_room_for_is_repeated() {
+fn retries_check_refused_by_busy_probe() {
     let (mut net, _) = tree();
-    goes(&mut net, 1, 2);
+    leaves_cell(&mut net, 1, 2);
     let id = check(&net, 1, 2).unwrap();
     let refused = opus_probe::Event::Refused {
         id,
@@ -159,33 +159,33 @@ fn a_check_that_the_probe_had_no_room_for_is_repeated() {
     net.command(node(1), Command::Probe(refused));
     net.run_for(Duration::from_secs(2));
     assert!(check(&net, 1, 2).unwrap() > id);
-    answers(&mut net, 1, 2, false);
+    finish_check(&mut net, 1, 2, false);
     assert_eq!(retired(&net, 1), [node(2)]);
 }
 
 #[test]
-fn a_suspect_that_is_back_before_the_answer_is_left_alone() {
+fn suspect_that_rejoins_cell_is_kept() {
     let (mut net, _) = tree();
-    goes(&mut net, 1, 2);
+    leaves_cell(&mut net, 1, 2);
     let back = CellNews::Up(Contact::bare(node(2)));
     net.command(node(1), Command::Cell(back));
-    answers(&mut net, 1, 2, false);
+    finish_check(&mut net, 1, 2, false);
     assert_eq!(retired(&net, 1), []);
 }
 
 #[test]
-fn whom_we_left_behind_is_not_suspected_and_neither_is_anybody_by_who_carries_nothing() {
+fn no_suspicion_after_own_move_or_without_overlays() {
     let (mut net, _) = tree();
     let apart = CellNews::Apart(node(2));
     net.command(node(1), Command::Cell(apart));
     assert_eq!(suspected(&net, 1), []);
     net.command(node(3), Command::Detach { att: 1 });
-    goes(&mut net, 3, 2);
+    leaves_cell(&mut net, 3, 2);
     assert_eq!(suspected(&net, 3), []);
 }
 
 #[test]
-fn no_more_than_so_many_suspects_are_checked_at_once() {
+fn limits_concurrent_checks() {
     let config = Config {
         suspects_max: 1,
         ..config()
@@ -198,10 +198,10 @@ fn no_more_than_so_many_suspects_are_checked_at_once() {
     attach(&mut net, 0, 1, Role::Source);
     let overlay = net.machine(node(0)).overlay_of(&app()).unwrap();
     edges(&mut net, overlay, 0, None, &[1, 2]);
-    goes(&mut net, 0, 1);
-    goes(&mut net, 0, 2);
+    leaves_cell(&mut net, 0, 1);
+    leaves_cell(&mut net, 0, 2);
     assert_eq!(check(&net, 0, 2), None);
-    answers(&mut net, 0, 1, true);
-    goes(&mut net, 0, 2);
+    finish_check(&mut net, 0, 1, true);
+    leaves_cell(&mut net, 0, 2);
     assert!(check(&net, 0, 2).is_some());
 }
