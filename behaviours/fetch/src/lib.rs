@@ -1,26 +1,27 @@
-//! Code on demand: nodes fetch an item by its digest from whoever has it.
+//! Code on demand: nodes fetch an item by its digest from any peer that has it.
 //!
-//! An application may bring a program of its own to nodes that run it in a sandbox. Its spec names
-//! the program by a digest only, and the program travels when a node needs it: the [`Fetch`] asks
-//! its neighbours who has it, and the network's directory, takes it in parts from the first that
-//! answers, and checks the whole by the digest. From then on it hands the item on itself, so that
-//! there are the more sources the more nodes run a program.
+//! An application can bring its own program, which nodes run in a sandbox. The spec contains only
+//! the program's digest. When a node needs the program, [`Fetch`] queries its neighbours and the
+//! network's directory. It downloads the item in parts from the first peer that answers, and
+//! verifies the digest. The node then serves the item itself, so popular programs have more
+//! sources.
 //!
-//! What it deliberately does not do: decide what is run, keep anything on disk (its node does), or
-//! know the directory: [`Event::Seek`] and [`Event::Publish`] ask the node to look and to write.
+//! The crate does not decide which programs run, and it stores nothing on disk. It leaves directory
+//! access to the node, through [`Event::Seek`] and [`Event::Publish`].
 //!
-//! Weaknesses. A whole item is fetched from one peer, and known to be false only at its end: a liar
-//! costs us up to [`ITEM_BYTES_MAX`] and itself its reputation. An item is not secret.
+//! Weaknesses: an item comes from one peer at a time, and can be verified only when it is complete.
+//! A malicious peer can therefore waste up to [`ITEM_BYTES_MAX`] before it is penalised. Items are
+//! not confidential.
 //!
-//! Source: Opus 1 and 2 (sites host code of others; Active Networks, where nodes load code that
-//! they lack from where the packet came); `docs/wasm.md`.
+//! Source: Opus 1 and 2 (sites host third-party code; in Active Networks, nodes load missing code
+//! from the previous hop).
 
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
+mod download;
 mod machine;
-mod quest;
-mod shelf;
+mod store;
 #[cfg(test)]
 mod tests;
 mod wire;

@@ -1,4 +1,4 @@
-//! The protocol: who has it, give it, here it is.
+//! The state machine, which finds sources, downloads items and serves them.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -9,44 +9,44 @@ use opus_core::{
 use rand::seq::IteratorRandom;
 
 use crate::{
-    quest::Quest,
-    shelf::Shelf,
+    download::Download,
+    store::ItemStore,
     wire::{Digest, ITEM_BYTES_MAX, Message, PART_BYTES},
 };
 
-/// Neighbours that are asked at once for an item.
-const ASKED_MAX: usize = 32;
-/// Contacts of the directory that are dialled for an item.
+/// Maximum number of neighbours in one query for an item.
+const QUERIED_MAX: usize = 32;
+/// Maximum number of peers from the directory that are dialled for an item.
 const DIALLED_MAX: usize = 8;
-/// Between two looks at an item on its way.
-const LOOK: Duration = Duration::from_secs(1);
-/// A source that gives nothing for so long is left for the next one.
-const SILENT: Duration = Duration::from_secs(4);
-/// An item that nobody has said to have for so long is missing.
-const MISSING: Duration = Duration::from_secs(15);
-/// Nor is one awaited that has not come in this time, whoever gives parts of it now and then.
+/// Interval between two progress checks of a download.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A source that sends no part for this time is replaced.
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(4);
+/// A download without a source fails once it is this old.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(15);
+/// Deadline for a download, even if parts keep trickling in.
 const DEADLINE: Duration = Duration::from_secs(120);
-/// A node that has found its first neighbour writes into the directory after this.
-const SETTLED: Duration = Duration::from_secs(5);
-/// Between two records in the directory: those live three times as long.
-const PUBLISH: Duration = Duration::from_secs(300);
+/// Delay between the first connection and the publication of all items.
+const PUBLISH_DELAY: Duration = Duration::from_secs(5);
+/// Interval between two publications of an item. Directory records live three times as long.
+const PUBLISH_INTERVAL: Duration = Duration::from_secs(300);
 
-/// Parts that one peer is given at once after a rest.
+/// Number of parts that an idle peer may request in one burst.
 const BURST: u32 = 64;
 
-/// What a [`Fetch`] may use.
+/// Resource limits of a [`Fetch`].
 #[derive(Clone, Copy, Debug)]
 pub struct Config {
-    /// Items kept. Overflow: the one that was of use longest ago goes, and [`Event::Dropped`]
-    /// tells.
+    /// Maximum number of stored items. Overflow: the least recently used item is evicted, with
+    /// [`Event::Dropped`].
     pub items_max: usize,
-    /// Bytes of all of them; the same.
+    /// Maximum total size of the stored items, in bytes. Overflow: as for `items_max`.
     pub bytes_max: usize,
-    /// Items that are fetched at a time. Overflow: a further one is missing at once.
-    pub quests_max: usize,
-    /// Peers that are listened to. Overflow: further ones are not.
+    /// Maximum number of concurrent downloads. Overflow: [`Event::Missing`] at once.
+    pub downloads_max: usize,
+    /// Maximum number of tracked peers. Overflow: messages from further peers are ignored.
     pub peers_max: usize,
-    /// Parts that one peer is given a second. Beyond: it asks again.
+    /// Parts served per second and peer. Overflow: the request is ignored, and the peer repeats it.
     pub parts_per_s: u32,
 }
 
@@ -55,39 +55,40 @@ impl Default for Config {
         Self {
             items_max: 64,
             bytes_max: 64 << 20,
-            quests_max: 8,
+            downloads_max: 8,
             peers_max: 16_384,
             parts_per_s: 256,
         }
     }
 }
 
-/// A wish of our own node.
+/// A command from the local node.
 #[derive(Clone, Debug)]
 pub enum Command {
-    /// Keep this item, and give it to whoever asks. Nothing larger than [`ITEM_BYTES_MAX`].
+    /// Stores an item and serves it to peers. Empty items and items over [`ITEM_BYTES_MAX`] are
+    /// ignored.
     Hold(Bytes),
     /// Fetch an item. Answered by [`Event::Got`] or [`Event::Missing`].
     Want(Digest),
-    /// The directory says that these have it, and the node knows where they are.
+    /// Delivers the peers that the directory lists for an item. The node knows their addresses.
     Found(Digest, Vec<NodeId>),
     /// Whether fetched items are passed on to other nodes; initially they are. Items of
     /// [`Command::Hold`] always are, since their application depends on this node.
     PassOn(bool),
 }
 
-/// What this machine tells its own node.
+/// An event for the local node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// An item that was wanted. Its bytes have this digest.
+    /// A requested item, verified against its digest.
     Got(Digest, Bytes),
-    /// Nobody gave an item that was wanted.
+    /// A requested item could not be fetched.
     Missing(Digest),
-    /// Look an item up in the directory.
+    /// Asks the node to look the item up in the directory.
     Seek(Digest),
-    /// Write into the directory that this node has an item.
+    /// Asks the node to record in the directory that it has the item.
     Publish(Digest),
-    /// An item had to make room.
+    /// An item was evicted from the store.
     Dropped(Digest),
     /// A part of an item was sent.
     Served {
@@ -103,66 +104,66 @@ pub enum Event {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Name {
-    Look(Digest),
+enum Timer {
+    Check(Digest),
     Publish(Digest),
 }
 
-/// What a peer may ask of us.
+/// Rate limits for one peer's requests.
 #[derive(Clone, Debug)]
-struct Link {
-    words: Bucket,
+struct PeerQuota {
+    requests: Bucket,
     parts: Bucket,
 }
 
-/// See the crate.
+/// The fetch protocol of one node; see the crate documentation.
 #[derive(Debug)]
 pub struct Fetch {
     config: Config,
     rng: Rng,
-    timers: Timers<Name>,
+    timers: Timers<Timer>,
     outputs: VecDeque<Output<Message, Event>>,
-    links: BoundedMap<NodeId, Link>,
-    shelf: Shelf,
-    quests: BoundedMap<Digest, Quest>,
+    peers: BoundedMap<NodeId, PeerQuota>,
+    store: ItemStore,
+    downloads: BoundedMap<Digest, Download>,
     /// See [`Command::PassOn`].
     passes_on: bool,
 }
 
 impl Fetch {
-    /// One that has nothing and knows nobody.
+    /// Creates a machine without items or peers.
     pub fn new(config: Config, rng: Rng) -> Self {
         Self {
             config,
             rng,
-            timers: Timers::new(config.items_max.max(1) + config.quests_max),
+            timers: Timers::new(config.items_max.max(1) + config.downloads_max),
             outputs: VecDeque::new(),
-            links: BoundedMap::new(config.peers_max),
-            shelf: Shelf::new(config.items_max, config.bytes_max),
-            quests: BoundedMap::new(config.quests_max),
+            peers: BoundedMap::new(config.peers_max),
+            store: ItemStore::new(config.items_max, config.bytes_max),
+            downloads: BoundedMap::new(config.downloads_max),
             passes_on: true,
         }
     }
 
-    /// Bytes of an item, if this node has it.
+    /// Size of a stored item, in bytes.
     pub fn size(&self, digest: &Digest) -> Option<usize> {
-        self.shelf.size(digest)
+        self.store.size(digest)
     }
 
-    /// What this node has.
+    /// Digests of the stored items.
     pub fn held(&self) -> impl Iterator<Item = &Digest> {
-        self.shelf.digests()
+        self.store.digests()
     }
 
     fn offers(&self, digest: &Digest) -> bool {
-        self.passes_on || self.shelf.is_given(digest)
+        self.passes_on || self.store.is_given(digest)
     }
 
-    fn tell(&mut self, event: Event) {
+    fn emit(&mut self, event: Event) {
         self.outputs.push_back(Output::Event(event));
     }
 
-    fn say(&mut self, to: NodeId, message: Message) {
+    fn send(&mut self, to: NodeId, message: Message) {
         let lane = match message {
             Message::Part(..) => Lane::Bulk,
             Message::Who(_) | Message::Has(..) | Message::Get(..) => Lane::Control,
@@ -170,129 +171,133 @@ impl Fetch {
         self.outputs.push_back(Output::Send { to, message, lane });
     }
 
-    /// `given`: by our own node, and not fetched.
+    /// Stores an item. `given` is set if it comes from the local node.
     fn hold(&mut self, now: Time, bytes: Bytes, given: bool) {
         if bytes.is_empty() || bytes.len() > ITEM_BYTES_MAX {
             return;
         }
         let digest = Digest::of(&bytes);
-        for gone in self.shelf.put(now, digest, bytes, given) {
-            self.timers.clear(Name::Publish(gone));
-            self.tell(Event::Dropped(gone));
+        for evicted in self.store.put(now, digest, bytes, given) {
+            self.timers.clear(Timer::Publish(evicted));
+            self.emit(Event::Dropped(evicted));
         }
-        self.timers.set(Name::Publish(digest), now + PUBLISH);
+        self.timers
+            .set(Timer::Publish(digest), now + PUBLISH_INTERVAL);
         if self.offers(&digest) {
-            self.tell(Event::Publish(digest));
+            self.emit(Event::Publish(digest));
         }
     }
 
     fn want(&mut self, now: Time, digest: Digest) {
-        if let Some(bytes) = self.shelf.take(now, &digest) {
-            self.tell(Event::Got(digest, bytes));
-        } else if self.quests.contains_key(&digest) {
-            // Who wanted it first is answered at the same time.
-        } else if self.quests.insert(digest, Quest::new(now)).is_err() {
-            self.tell(Event::Missing(digest));
+        if let Some(bytes) = self.store.get(now, &digest) {
+            self.emit(Event::Got(digest, bytes));
+        } else if self.downloads.contains_key(&digest) {
+            // The event that ends the running download answers this request too.
+        } else if self.downloads.insert(digest, Download::new(now)).is_err() {
+            self.emit(Event::Missing(digest));
         } else {
-            self.ask_around(digest);
-            self.timers.set(Name::Look(digest), now + LOOK);
-            self.tell(Event::Seek(digest));
+            self.query_neighbours(digest);
+            self.timers.set(Timer::Check(digest), now + CHECK_INTERVAL);
+            self.emit(Event::Seek(digest));
         }
     }
 
-    fn ask_around(&mut self, digest: Digest) {
-        let neighbours = self.links.keys().copied();
-        for peer in neighbours.sample(&mut self.rng, ASKED_MAX) {
-            self.say(peer, Message::Who(digest));
+    fn query_neighbours(&mut self, digest: Digest) {
+        let neighbours = self.peers.keys().copied();
+        for peer in neighbours.sample(&mut self.rng, QUERIED_MAX) {
+            self.send(peer, Message::Who(digest));
         }
     }
 
     fn found(&mut self, digest: Digest, peers: Vec<NodeId>) {
-        let Some(quest) = self.quests.get_mut(&digest) else {
+        let Some(download) = self.downloads.get_mut(&digest) else {
             return;
         };
-        let room = DIALLED_MAX.saturating_sub(quest.dialled.len());
-        let new = peers.into_iter().filter(|peer| quest.dialled.insert(*peer));
+        let room = DIALLED_MAX.saturating_sub(download.dialled.len());
+        let new = peers
+            .into_iter()
+            .filter(|peer| download.dialled.insert(*peer));
         for peer in new.take(room).collect::<Vec<_>>() {
             self.outputs.push_back(Output::Dial(peer));
-            if self.links.contains_key(&peer) {
-                self.say(peer, Message::Who(digest));
+            if self.peers.contains_key(&peer) {
+                self.send(peer, Message::Who(digest));
             }
         }
     }
 
-    /// Begins with the next source, if there is one.
-    fn turn(&mut self, now: Time, digest: Digest) {
-        let Some(quest) = self.quests.get_mut(&digest) else {
+    /// Restarts the download with the next source, if there is one.
+    fn next_source(&mut self, now: Time, digest: Digest) {
+        let Some(download) = self.downloads.get_mut(&digest) else {
             return;
         };
-        if let Some(source) = quest.turn(now) {
-            // It shall not part from us meanwhile.
-            if quest.dialled.insert(source) {
+        if let Some(source) = download.next_source(now) {
+            // Hold the connection for the duration of the download.
+            if download.dialled.insert(source) {
                 self.outputs.push_back(Output::Dial(source));
             }
-            self.ask(digest, false);
+            self.request_parts(digest, false);
         }
     }
 
-    fn ask(&mut self, digest: Digest, again: bool) {
-        let Some(quest) = self.quests.get_mut(&digest) else {
+    fn request_parts(&mut self, digest: Digest, again: bool) {
+        let Some(download) = self.downloads.get_mut(&digest) else {
             return;
         };
-        if let Some(from) = quest.from() {
-            for part in quest.next(again) {
-                self.say(from, Message::Get(digest, part));
+        if let Some(from) = download.source() {
+            for part in download.next_parts(again) {
+                self.send(from, Message::Get(digest, part));
             }
         }
     }
 
-    /// Looks how an item comes on.
-    fn look(&mut self, now: Time, digest: Digest) {
-        let Some(quest) = self.quests.get(&digest) else {
+    /// Checks the progress of a download: repeats requests, changes the source or gives up.
+    fn check_progress(&mut self, now: Time, digest: Digest) {
+        let Some(download) = self.downloads.get(&digest) else {
             return;
         };
-        let idle = now - quest.moved();
-        let is_late = now - quest.began >= DEADLINE;
-        if is_late || quest.from().is_none() && idle >= MISSING {
+        let idle = now - download.last_progress();
+        let is_late = now - download.started >= DEADLINE;
+        if is_late || download.source().is_none() && idle >= SEARCH_TIMEOUT {
             self.end(digest);
-            self.tell(Event::Missing(digest));
+            self.emit(Event::Missing(digest));
             return;
         }
-        if quest.from().is_none() || idle >= SILENT {
-            self.turn(now, digest);
-            // Somebody may have it by now.
-            self.ask_around(digest);
-        } else if idle >= LOOK {
-            self.ask(digest, true);
+        if download.source().is_none() || idle >= SOURCE_TIMEOUT {
+            self.next_source(now, digest);
+            // A neighbour may have obtained the item in the meantime.
+            self.query_neighbours(digest);
+        } else if idle >= CHECK_INTERVAL {
+            self.request_parts(digest, true);
         }
-        self.timers.set(Name::Look(digest), now + LOOK);
+        self.timers.set(Timer::Check(digest), now + CHECK_INTERVAL);
     }
 
-    /// Lets go of whom only this item needed.
+    /// Ends a download, and releases the peers that no other download needs.
     fn end(&mut self, digest: Digest) {
-        self.timers.clear(Name::Look(digest));
-        let quest = self.quests.remove(&digest);
-        for peer in quest.into_iter().flat_map(|quest| quest.dialled) {
-            if !self.quests.values().any(|it| it.dialled.contains(&peer)) {
+        self.timers.clear(Timer::Check(digest));
+        let download = self.downloads.remove(&digest);
+        for peer in download.into_iter().flat_map(|download| download.dialled) {
+            if !self.downloads.values().any(|it| it.dialled.contains(&peer)) {
                 self.outputs.push_back(Output::Release(peer));
             }
         }
     }
 
     fn on_part(&mut self, now: Time, from: NodeId, digest: Digest, at: u32, part: Bytes) {
-        let quest = self.quests.get_mut(&digest);
-        let Some(whole) = quest.and_then(|quest| quest.take(now, from, at, part)) else {
-            self.ask(digest, false);
+        let download = self.downloads.get_mut(&digest);
+        let Some(whole) = download.and_then(|download| download.on_part(now, from, at, part))
+        else {
+            self.request_parts(digest, false);
             return;
         };
         if Digest::of(&whole) == digest {
             self.end(digest);
             self.hold(now, whole.clone(), false);
-            self.tell(Event::Got(digest, whole));
+            self.emit(Event::Got(digest, whole));
         } else {
             self.outputs
                 .push_back(Output::Penalise(from, Offence::Forged));
-            self.turn(now, digest);
+            self.next_source(now, digest);
         }
     }
 
@@ -301,10 +306,10 @@ impl Fetch {
             Message::Who(digest) | Message::Get(digest, _) => self.offers(digest),
             Message::Has(..) | Message::Part(..) => false,
         };
-        let Some(link) = self.links.get_mut(&from) else {
+        let Some(quota) = self.peers.get_mut(&from) else {
             return;
         };
-        if matches!(message, Message::Who(_) | Message::Get(..)) && !link.words.take(now) {
+        if matches!(message, Message::Who(_) | Message::Get(..)) && !quota.requests.take(now) {
             self.outputs
                 .push_back(Output::Penalise(from, Offence::Flood));
             return;
@@ -312,33 +317,33 @@ impl Fetch {
         match message {
             Message::Who(_) | Message::Get(..) if !is_offered => {}
             Message::Who(digest) => {
-                let size = self.shelf.size(&digest);
+                let size = self.store.size(&digest);
                 if let Some(size) = size.and_then(|size| u32::try_from(size).ok()) {
-                    self.say(from, Message::Has(digest, size));
+                    self.send(from, Message::Has(digest, size));
                 }
             }
             Message::Has(digest, bytes) => {
-                if let Some(quest) = self.quests.get_mut(&digest) {
-                    quest.offered(from, bytes as usize);
-                    if quest.from().is_none() {
-                        self.turn(now, digest);
+                if let Some(download) = self.downloads.get_mut(&digest) {
+                    download.add_source(from, bytes as usize);
+                    if download.source().is_none() {
+                        self.next_source(now, digest);
                     }
                 }
             }
             Message::Get(digest, at) => {
                 let begin = at as usize * PART_BYTES;
-                let fits = self.shelf.size(&digest).is_some_and(|size| begin < size);
+                let fits = self.store.size(&digest).is_some_and(|size| begin < size);
                 if fits
-                    && link.parts.take(now)
-                    && let Some(bytes) = self.shelf.take(now, &digest)
+                    && quota.parts.take(now)
+                    && let Some(bytes) = self.store.get(now, &digest)
                 {
                     let end = bytes.len().min(begin + PART_BYTES);
-                    self.say(from, Message::Part(digest, at, bytes.slice(begin..end)));
-                    self.tell(Event::Served {
+                    self.send(from, Message::Part(digest, at, bytes.slice(begin..end)));
+                    self.emit(Event::Served {
                         digest,
                         to: from,
                         bytes: end - begin,
-                        is_given: self.shelf.is_given(&digest),
+                        is_given: self.store.is_given(&digest),
                     });
                 }
             }
@@ -348,31 +353,33 @@ impl Fetch {
 
     fn on_connected(&mut self, now: Time, peer: NodeId) {
         let parts = self.config.parts_per_s;
-        let link = Link {
-            words: Bucket::new(4 * parts, 8 * parts),
-            // The largest item comes without a pause.
+        let quota = PeerQuota {
+            requests: Bucket::new(4 * parts, 8 * parts),
+            // The burst covers the largest item.
             parts: Bucket::new(parts, BURST),
         };
-        if self.links.is_empty() {
-            // What was written without neighbours reached nobody.
-            for digest in self.shelf.digests() {
-                self.timers.set(Name::Publish(*digest), now + SETTLED);
+        if self.peers.is_empty() {
+            // Publications made without any connection were lost.
+            for digest in self.store.digests() {
+                self.timers
+                    .set(Timer::Publish(*digest), now + PUBLISH_DELAY);
             }
         }
-        if self.links.insert(peer, link).is_err() {
+        if self.peers.insert(peer, quota).is_err() {
             return;
         }
-        for digest in self.quests.keys().copied().collect::<Vec<_>>() {
-            self.say(peer, Message::Who(digest));
+        for digest in self.downloads.keys().copied().collect::<Vec<_>>() {
+            self.send(peer, Message::Who(digest));
         }
     }
 
-    fn on_gone(&mut self, now: Time, peer: NodeId) {
-        self.links.remove(&peer);
-        let quests = self.quests.iter_mut();
-        let bereft = quests.filter_map(|(digest, quest)| quest.lost(peer).then_some(*digest));
-        for digest in bereft.collect::<Vec<_>>() {
-            self.turn(now, digest);
+    fn on_disconnected(&mut self, now: Time, peer: NodeId) {
+        self.peers.remove(&peer);
+        let downloads = self.downloads.iter_mut();
+        let interrupted = downloads
+            .filter_map(|(digest, download)| download.on_disconnected(peer).then_some(*digest));
+        for digest in interrupted.collect::<Vec<_>>() {
+            self.next_source(now, digest);
         }
     }
 }
@@ -390,21 +397,21 @@ impl Machine for Fetch {
             Input::Command(Command::Found(digest, peers)) => self.found(digest, peers),
             Input::Command(Command::PassOn(passes_on)) => self.passes_on = passes_on,
             Input::Connected(peer) => self.on_connected(now, peer),
-            Input::Disconnected(peer) => self.on_gone(now, peer),
-            // Others are asked, and the look at the item ends what comes to nothing.
+            Input::Disconnected(peer) => self.on_disconnected(now, peer),
+            // Other sources may still answer. If not, the progress check ends the download.
             Input::DialFailed(_) => {}
             Input::Received { from, message } => self.on_message(now, from, message),
         }
     }
 
     fn handle_timeout(&mut self, now: Time) {
-        while let Some(name) = self.timers.pop_due(now) {
-            match name {
-                Name::Look(digest) => self.look(now, digest),
-                Name::Publish(digest) => {
-                    self.timers.set(name, now + PUBLISH);
+        while let Some(timer) = self.timers.pop_due(now) {
+            match timer {
+                Timer::Check(digest) => self.check_progress(now, digest),
+                Timer::Publish(digest) => {
+                    self.timers.set(timer, now + PUBLISH_INTERVAL);
                     if self.offers(&digest) {
-                        self.tell(Event::Publish(digest));
+                        self.emit(Event::Publish(digest));
                     }
                 }
             }
@@ -412,9 +419,9 @@ impl Machine for Fetch {
     }
 
     fn poll_timeout(&self) -> Option<Deadline> {
-        self.timers.next(|name| match name {
-            Name::Look(_) => "look",
-            Name::Publish(_) => "publish",
+        self.timers.next(|timer| match timer {
+            Timer::Check(_) => "download check",
+            Timer::Publish(_) => "publish",
         })
     }
 

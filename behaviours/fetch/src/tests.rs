@@ -1,4 +1,4 @@
-//! Items find their way, whoever lies, dies or says nothing.
+//! Tests of downloads with honest, faulty and malicious peers.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ fn net(nodes: u32) -> Net<Fetch> {
     Net::new((0..nodes).map(one))
 }
 
-/// What node `at` got or missed, and when, in seconds.
+/// The `Got` and `Missing` events of node `at`, with their times in seconds.
 fn answers(net: &Net<Fetch>, at: u32) -> Vec<(f64, Event)> {
     let answers = net.events.iter().filter(|(_, who, event)| {
         *who == node(at) && matches!(event, Event::Got(..) | Event::Missing(_))
@@ -41,7 +41,7 @@ fn answers(net: &Net<Fetch>, at: u32) -> Vec<(f64, Event)> {
 }
 
 #[test]
-fn an_item_of_any_size_comes_from_a_neighbour_and_goes_on_to_the_next() {
+fn fetches_and_passes_on_items_of_any_size() {
     for bytes in [1, PART_BYTES, PART_BYTES + 1, ITEM_BYTES_MAX] {
         let (item, mut net) = (item(bytes), net(3));
         let digest = Digest::of(&item);
@@ -61,7 +61,7 @@ fn an_item_of_any_size_comes_from_a_neighbour_and_goes_on_to_the_next() {
 }
 
 #[test]
-fn node_that_passes_nothing_on_serves_only_its_own_items() {
+fn serves_only_local_items_when_passing_on_is_off() {
     let (item, mut net) = (item(PART_BYTES + 5), net(3));
     let digest = Digest::of(&item);
     for at in [0, 1] {
@@ -87,7 +87,7 @@ fn node_that_passes_nothing_on_serves_only_its_own_items() {
 }
 
 #[test]
-fn whom_the_directory_names_is_dialled_and_asked() {
+fn dials_and_queries_peers_from_the_directory() {
     let (item, mut net) = (item(99_999), net(4));
     let digest = Digest::of(&item);
     net.connect(node(0), node(1));
@@ -101,7 +101,7 @@ fn whom_the_directory_names_is_dialled_and_asked() {
         net.events
             .contains(&(Time::ZERO, node(0), Event::Seek(digest)))
     );
-    // One of them has lost it, and one is gone.
+    // Node 2 does not have the item, and node 9 does not exist.
     let named = vec![node(2), node(9), node(3)];
     net.command(node(0), Command::Found(digest, named));
     net.run_for(3 * SECOND);
@@ -109,7 +109,7 @@ fn whom_the_directory_names_is_dialled_and_asked() {
 }
 
 #[test]
-fn what_nobody_has_is_missing_after_a_while_and_may_be_asked_for_again() {
+fn unavailable_item_times_out_and_can_be_retried() {
     let mut net = net(2);
     net.connect_all();
     let digest = Digest([7; 32]);
@@ -125,7 +125,7 @@ fn what_nobody_has_is_missing_after_a_while_and_may_be_asked_for_again() {
 }
 
 #[test]
-fn lost_words_are_said_again() {
+fn repeats_requests_after_message_loss() {
     let (item, mut net) = (item(300_000), net(2));
     let mut count = 0;
     net.set_fault(move |_, _, _, message: &Message| {
@@ -145,8 +145,8 @@ fn lost_words_are_said_again() {
     assert_eq!(answers(&net, 1)[0].1, Event::Got(digest, item));
 }
 
-/// A node that wants an item, and hears from two that they have it.
-fn between_two(item: &Bytes) -> (Fetch, Digest) {
+/// A node that is fetching an item, which peers 1 and 2 have offered.
+fn with_two_sources(item: &Bytes) -> (Fetch, Digest) {
     let (mut fetch, digest) = (machine(1, Config::default()), Digest::of(item));
     for peer in [1, 2] {
         fetch.handle(Time::ZERO, Input::Connected(node(peer)));
@@ -154,12 +154,12 @@ fn between_two(item: &Bytes) -> (Fetch, Digest) {
     fetch.handle(Time::ZERO, Input::Command(Command::Want(digest)));
     for peer in [1, 2] {
         let bytes = u32::try_from(item.len()).unwrap();
-        hear(&mut fetch, Time::ZERO, peer, Message::Has(digest, bytes));
+        receive(&mut fetch, Time::ZERO, peer, Message::Has(digest, bytes));
     }
     (fetch, digest)
 }
 
-fn hear(fetch: &mut Fetch, now: Time, from: u32, message: Message) {
+fn receive(fetch: &mut Fetch, now: Time, from: u32, message: Message) {
     let from = node(from);
     fetch.handle(now, Input::Received { from, message });
 }
@@ -168,8 +168,8 @@ fn outputs(fetch: &mut Fetch) -> Vec<Output<Message, Event>> {
     std::iter::from_fn(|| fetch.poll_output()).collect()
 }
 
-/// Whom this node asks for parts now.
-fn asks(fetch: &mut Fetch) -> Vec<NodeId> {
+/// Drains the outputs, and returns the receivers of part requests.
+fn requested_from(fetch: &mut Fetch) -> Vec<NodeId> {
     let mut asked = Vec::new();
     for output in outputs(fetch) {
         if let Output::Send { to, message, .. } = output
@@ -182,46 +182,48 @@ fn asks(fetch: &mut Fetch) -> Vec<NodeId> {
 }
 
 #[test]
-fn who_gives_another_item_than_was_named_is_punished_and_the_next_one_asked() {
+fn penalises_forged_item_and_tries_next_source() {
     let item = item(100);
-    let (mut fetch, digest) = between_two(&item);
-    assert_eq!(asks(&mut fetch), [node(1)]);
+    let (mut fetch, digest) = with_two_sources(&item);
+    assert_eq!(requested_from(&mut fetch), [node(1)]);
     let false_part = Message::Part(digest, 0, Bytes::from(vec![0; 100]));
-    hear(&mut fetch, Time::ZERO, 1, false_part);
-    let told = outputs(&mut fetch);
-    assert!(told.contains(&Output::Penalise(node(1), Offence::Forged)));
-    hear(
+    receive(&mut fetch, Time::ZERO, 1, false_part);
+    let emitted = outputs(&mut fetch);
+    assert!(emitted.contains(&Output::Penalise(node(1), Offence::Forged)));
+    receive(
         &mut fetch,
         Time::ZERO,
         2,
         Message::Part(digest, 0, item.clone()),
     );
-    let told = outputs(&mut fetch);
-    assert!(told.contains(&Output::Event(Event::Got(digest, item))));
-    assert!(told.contains(&Output::Release(node(1))) && told.contains(&Output::Release(node(2))));
+    let emitted = outputs(&mut fetch);
+    assert!(emitted.contains(&Output::Event(Event::Got(digest, item))));
+    assert!(
+        emitted.contains(&Output::Release(node(1))) && emitted.contains(&Output::Release(node(2)))
+    );
 }
 
 #[test]
-fn who_dies_or_falls_silent_is_left_for_the_next() {
-    let (mut fetch, _) = between_two(&item(100));
-    assert_eq!(asks(&mut fetch), [node(1)]);
+fn replaces_disconnected_or_silent_source() {
+    let (mut fetch, _) = with_two_sources(&item(100));
+    assert_eq!(requested_from(&mut fetch), [node(1)]);
     fetch.handle(Time::ZERO, Input::Disconnected(node(1)));
-    assert_eq!(asks(&mut fetch), [node(2)]);
+    assert_eq!(requested_from(&mut fetch), [node(2)]);
 
-    let (mut fetch, _) = between_two(&item(100));
+    let (mut fetch, _) = with_two_sources(&item(100));
     let mut asked = Vec::new();
     for second in 0..6 {
         fetch.handle_timeout(Time::from_secs(second));
-        asked.extend(asks(&mut fetch));
+        asked.extend(requested_from(&mut fetch));
     }
     assert_eq!(asked.first(), Some(&node(1)));
     assert_eq!(asked.last(), Some(&node(2)));
 }
 
 #[test]
-fn parts_of_a_wrong_length_or_from_others_count_for_nothing() {
+fn ignores_parts_with_wrong_length_or_sender() {
     let item = item(PART_BYTES + 10);
-    let (mut fetch, digest) = between_two(&item);
+    let (mut fetch, digest) = with_two_sources(&item);
     let (first, last) = (item.slice(..PART_BYTES), item.slice(PART_BYTES..));
     for (from, at, part) in [
         (1, 0, &last),
@@ -231,7 +233,7 @@ fn parts_of_a_wrong_length_or_from_others_count_for_nothing() {
         (3, 1, &last),
         (1, 0, &first),
     ] {
-        hear(
+        receive(
             &mut fetch,
             Time::ZERO,
             from,
@@ -239,12 +241,12 @@ fn parts_of_a_wrong_length_or_from_others_count_for_nothing() {
         );
         assert_eq!(fetch.size(&digest), None);
     }
-    hear(&mut fetch, Time::ZERO, 1, Message::Part(digest, 1, last));
+    receive(&mut fetch, Time::ZERO, 1, Message::Part(digest, 1, last));
     assert_eq!(fetch.size(&digest), Some(item.len()));
 }
 
 #[test]
-fn a_full_shelf_drops_what_was_of_use_longest_ago() {
+fn full_store_evicts_least_recently_used_item() {
     let config = Config {
         items_max: 2,
         ..Config::default()
@@ -264,18 +266,20 @@ fn a_full_shelf_drops_what_was_of_use_longest_ago() {
 }
 
 #[test]
-fn who_asks_without_end_gets_little_and_is_reported() {
+fn limits_and_penalises_request_flood() {
     let item = item(PART_BYTES);
     let digest = Digest::of(&item);
     let mut fetch = machine(1, Config::default());
     fetch.handle(Time::ZERO, Input::Connected(node(1)));
     fetch.handle(Time::ZERO, Input::Command(Command::Hold(item)));
     for _ in 0..10_000 {
-        hear(&mut fetch, Time::ZERO, 1, Message::Get(digest, 0));
+        receive(&mut fetch, Time::ZERO, 1, Message::Get(digest, 0));
     }
-    let told = outputs(&mut fetch);
-    assert!(told.contains(&Output::Penalise(node(1), Offence::Flood)));
-    let sent = told.iter().filter(|it| matches!(it, Output::Send { .. }));
+    let emitted = outputs(&mut fetch);
+    assert!(emitted.contains(&Output::Penalise(node(1), Offence::Flood)));
+    let sent = emitted
+        .iter()
+        .filter(|it| matches!(it, Output::Send { .. }));
     assert_eq!(sent.count(), 64);
 }
 
@@ -284,7 +288,7 @@ fn the_machine_keeps_its_contract() {
     let item = item(50_000);
     let digest = Digest::of(&item);
     let command = |at, command| (Time::from_secs(at), Input::Command(command));
-    let hear = |at, message| {
+    let receive = |at, message| {
         let from = node(1);
         (Time::from_secs(at), Input::Received { from, message })
     };
@@ -292,11 +296,11 @@ fn the_machine_keeps_its_contract() {
         (Time::ZERO, Input::Connected(node(1))),
         command(1, Command::Want(digest)),
         command(1, Command::Found(digest, vec![node(1), node(2)])),
-        hear(2, Message::Has(digest, 50_000)),
-        hear(3, Message::Part(digest, 0, item.slice(..PART_BYTES))),
+        receive(2, Message::Has(digest, 50_000)),
+        receive(3, Message::Part(digest, 0, item.slice(..PART_BYTES))),
         command(40, Command::Hold(item)),
-        hear(41, Message::Who(digest)),
-        hear(900, Message::Get(digest, 3)),
+        receive(41, Message::Who(digest)),
+        receive(900, Message::Get(digest, 3)),
     ];
     let make = || machine(1, Config::default());
     let log = contract::check::<Fetch, _>(make, &inputs);
@@ -305,7 +309,7 @@ fn the_machine_keeps_its_contract() {
 
 proptest! {
     #[test]
-    fn messages_are_read_as_they_were_written(
+    fn messages_round_trip(
         digest: [u8; 32], bytes in 1..=PART_BYTES, at in 0..62_u32,
     ) {
         let digest = Digest(digest);
@@ -321,7 +325,7 @@ proptest! {
     }
 
     #[test]
-    fn hostile_bytes_harm_nobody(bytes: Vec<u8>, cut: usize) {
+    fn decoding_survives_random_and_truncated_bytes(bytes: Vec<u8>, cut: usize) {
         drop(codec::decode_wire::<Message>(&bytes));
         let whole = codec::encode(&Message::Part(Digest([1; 32]), 1, item(64)));
         prop_assert!(codec::decode_wire::<Message>(&whole[..cut % whole.len()]).is_err());
@@ -329,7 +333,7 @@ proptest! {
 }
 
 #[test]
-fn sizes_that_no_item_has_are_refused() {
+fn rejects_invalid_sizes_and_indices() {
     let digest = Digest([1; 32]);
     for message in [
         Message::Has(digest, 0),

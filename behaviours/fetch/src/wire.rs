@@ -1,4 +1,4 @@
-//! What nodes say to each other about items.
+//! Messages of `/opus/fetch/1`, and their limits.
 
 use std::fmt;
 
@@ -6,21 +6,21 @@ use bytes::Bytes;
 use opus_core::{Limits, Malformed, Wire};
 use serde::{Deserialize, Serialize};
 
-/// Bytes of an item at most: what one request of the node's socket carries.
+/// Maximum size of an item in bytes. It must fit into one request on the node's socket.
 pub const ITEM_BYTES_MAX: usize = 1_000_000;
 
-/// Bytes of each part of an item but the last one.
+/// Size of each part except the last, in bytes.
 pub const PART_BYTES: usize = 16 << 10;
 
-/// Parts of the largest item.
+/// Number of parts in the largest item.
 pub(crate) const PARTS_MAX: usize = ITEM_BYTES_MAX.div_ceil(PART_BYTES);
 
-/// BLAKE3 of an item's bytes: its name.
+/// The BLAKE3 hash that identifies an item.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Digest(#[serde(with = "serde_bytes")] pub [u8; 32]);
 
 impl Digest {
-    /// The name of these bytes.
+    /// Computes the digest of `bytes`.
     pub fn of(bytes: &[u8]) -> Self {
         Self(*blake3::hash(bytes).as_bytes())
     }
@@ -33,19 +33,19 @@ impl fmt::Debug for Digest {
     }
 }
 
-/// A message. One letter stands for it on the wire.
+/// A message between two nodes. Each variant has a one-letter tag on the wire.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Message {
-    /// Has the receiver this item? Who lacks it says nothing.
+    /// Asks whether the receiver has an item. A receiver without it does not reply.
     #[serde(rename = "w")]
     Who(Digest),
-    /// The sender has it, and it has so many bytes.
+    /// The sender has the item, with this size in bytes.
     #[serde(rename = "h")]
     Has(Digest, u32),
-    /// Give this part, counted from 0.
+    /// Requests the part with this zero-based index.
     #[serde(rename = "g")]
     Get(Digest, u32),
-    /// The part.
+    /// Carries the part with this index.
     #[serde(rename = "p")]
     Part(Digest, u32, Bytes),
 }
@@ -60,16 +60,16 @@ impl Wire for Message {
 
     fn check(&mut self) -> Result<(), Malformed> {
         let part = |part: u32| (part as usize) < PARTS_MAX;
-        let lawful = match self {
+        let is_valid = match self {
             Self::Who(_) => true,
             Self::Has(_, bytes) => (1..=ITEM_BYTES_MAX).contains(&(*bytes as usize)),
             Self::Get(_, at) => part(*at),
             Self::Part(_, at, bytes) => part(*at) && (1..=PART_BYTES).contains(&bytes.len()),
         };
-        if lawful {
+        if is_valid {
             Ok(())
         } else {
-            Err(Malformed::Invalid("an item has 1 to 1,000,000 bytes"))
+            Err(Malformed::Invalid("item size or part index out of range"))
         }
     }
 }

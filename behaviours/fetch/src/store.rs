@@ -1,4 +1,4 @@
-//! What this node has.
+//! The in-memory store of items.
 
 use std::collections::BTreeMap;
 
@@ -7,16 +7,16 @@ use opus_core::Time;
 
 use crate::wire::Digest;
 
-/// Items, whether each was given by our own node, and when it was last of use. Overflow: the one
-/// that was of use longest ago goes, of those that were fetched if there are any.
+/// Items, each with a flag for local origin and the time of its last use. Overflow: the least
+/// recently used item is evicted, fetched items before local ones.
 #[derive(Clone, Debug)]
-pub(crate) struct Shelf {
+pub(crate) struct ItemStore {
     items_max: usize,
     bytes_max: usize,
     items: BTreeMap<Digest, (Bytes, bool, Time)>,
 }
 
-impl Shelf {
+impl ItemStore {
     pub(crate) const fn new(items_max: usize, bytes_max: usize) -> Self {
         Self {
             items_max,
@@ -25,7 +25,7 @@ impl Shelf {
         }
     }
 
-    /// Keeps an item. Gives those that had to go; the new one is never among them.
+    /// Stores an item, and returns the evicted items. The new item is never evicted.
     pub(crate) fn put(
         &mut self,
         now: Time,
@@ -35,7 +35,7 @@ impl Shelf {
     ) -> Vec<Digest> {
         let given = given || self.items.get(&digest).is_some_and(|item| item.1);
         self.items.insert(digest, (bytes, given, now));
-        let mut gone = Vec::new();
+        let mut evicted = Vec::new();
         while self.items.len() > self.items_max.max(1) || self.bytes() > self.bytes_max {
             let others = self.items.iter().filter(|(of, _)| **of != digest);
             let oldest = others.min_by_key(|(_, (_, given, used))| (*given, *used));
@@ -43,13 +43,13 @@ impl Shelf {
                 break;
             };
             self.items.remove(&oldest);
-            gone.push(oldest);
+            evicted.push(oldest);
         }
-        gone
+        evicted
     }
 
-    /// An item, which is of use now.
-    pub(crate) fn take(&mut self, now: Time, digest: &Digest) -> Option<Bytes> {
+    /// Returns an item and marks it as used.
+    pub(crate) fn get(&mut self, now: Time, digest: &Digest) -> Option<Bytes> {
         let (bytes, _, used) = self.items.get_mut(digest)?;
         *used = now;
         Some(bytes.clone())
@@ -59,7 +59,7 @@ impl Shelf {
         self.items.get(digest).map(|(bytes, ..)| bytes.len())
     }
 
-    /// Whether the item was given by our own node, and not fetched.
+    /// Whether the item came from the local node.
     pub(crate) fn is_given(&self, digest: &Digest) -> bool {
         self.items.get(digest).is_some_and(|(_, given, _)| *given)
     }
