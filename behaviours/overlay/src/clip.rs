@@ -1,10 +1,11 @@
-//! The triangle clip: what a common acquaintance says about a delay that nobody measured.
+//! Bounds on an unmeasured RTT, from the triangle inequality.
 //!
-//! Coordinates alone mislead: nodes far apart in truth come out as neighbours. If q measured both
-//! v and u, the delay of v and u lies between the difference and the sum of what q measured, and a
-//! node is rarely on the far side of its acquaintance: the estimate is kept within the lower half.
+//! Network coordinates alone often place distant nodes next to each other. If q has measured both v
+//! and u, the RTT between v and u lies between the difference and the sum of q's measurements. The
+//! two nodes are rarely on opposite sides of q, so the estimate is clipped to the lower half of
+//! that interval.
 
-/// What is known about the delay of a pair: it lies between both, microseconds of round trip.
+/// Lower and upper bound on the RTT of a pair, in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Interval {
     low_us: u32,
@@ -12,13 +13,13 @@ pub(crate) struct Interval {
 }
 
 impl Interval {
-    /// Nothing is known.
+    /// No bounds.
     pub(crate) const UNKNOWN: Self = Self {
         low_us: 0,
         high_us: u32::MAX,
     };
 
-    /// The other end measured it.
+    /// An RTT that the peer has measured.
     pub(crate) const fn exactly(rtt_us: u32) -> Self {
         Self {
             low_us: rtt_us,
@@ -26,12 +27,13 @@ impl Interval {
         }
     }
 
-    /// Landmarks say so. `None` where delays are no metric and both contradict each other.
+    /// The bounds from landmarks. `None` if they contradict each other, which happens when delays
+    /// violate the triangle inequality.
     pub(crate) fn of_landmarks((low_us, high_us): (u32, u32)) -> Option<Self> {
         (low_us <= high_us).then_some(Self { low_us, high_us })
     }
 
-    /// The triangle over an acquaintance that is `near_us` and `far_us` away from both.
+    /// The bounds from a third node that is `near_us` from one end and `far_us` from the other.
     pub(crate) fn triangle(near_us: u32, far_us: u32) -> Self {
         Self {
             low_us: near_us.abs_diff(far_us),
@@ -39,7 +41,7 @@ impl Interval {
         }
     }
 
-    /// What both intervals say. Where delays are no metric they may contradict; the newer holds.
+    /// Intersects two intervals. If they are disjoint, the newer one wins.
     pub(crate) fn and(self, newer: Self) -> Self {
         let both = Self {
             low_us: self.low_us.max(newer.low_us),
@@ -52,14 +54,17 @@ impl Interval {
         }
     }
 
-    /// A quarter above the lower end: the best single value for the order of many, once landmarks
-    /// have made the interval narrow.
+    /// The point a quarter above the lower bound. It is the best single value for ranking peers
+    /// once landmarks have narrowed the interval.
     pub(crate) fn quarter(self) -> u32 {
         self.low_us + (self.high_us - self.low_us) / 4
     }
 
-    /// The estimate within the lower half; the middle if there is none. Of whom nothing is known is
-    /// taken for far: else it would take the place of those known to be near.
+    /// Clips the estimate to the lower half of the interval, or returns the midpoint if there is no
+    /// estimate.
+    ///
+    /// A peer without bounds and estimate counts as infinitely far. Otherwise such peers would push
+    /// the known neighbours out of the view, and the tree would cost about 1.5 times as much.
     pub(crate) fn clip(self, estimate_us: Option<u32>) -> u32 {
         if self == Self::UNKNOWN {
             return estimate_us.unwrap_or(u32::MAX);
@@ -76,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_estimate_is_kept_within_the_lower_half_of_the_triangle() {
+    fn clips_estimate_to_lower_half_of_the_interval() {
         let interval = Interval::triangle(30, 50);
         assert_eq!(interval.clip(Some(5)), 20);
         assert_eq!(interval.clip(Some(40)), 40);
@@ -86,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_contradicting_triangles_the_newer_holds() {
+    fn newer_interval_wins_when_two_are_disjoint() {
         let older = Interval::triangle(10, 10);
         let newer = Interval::triangle(10, 90);
         assert_eq!(older.and(newer), newer);

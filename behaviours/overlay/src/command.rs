@@ -1,4 +1,4 @@
-//! What our node asks of the overlay, and what the overlay tells it.
+//! The interface to the local node: commands, events and status.
 
 use std::time::Duration;
 
@@ -7,61 +7,62 @@ use opus_model::coordinate::Coordinate;
 
 use crate::{spanner::MeshSums, wire::Rate};
 
-/// A wish of our own node. A refusal is [`Event::Refused`] with the same `id`.
+/// A command from the local node. A failed command yields [`Event::Refused`] with the same `id`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Command {
-    /// Become a member of an overlay. `root` is this node itself at the sender.
+    /// Joins an overlay. On the sender's node, `root` is the node itself.
     Join {
-        /// Chosen by the caller.
+        /// Request id, chosen by the caller.
         id: u64,
-        /// Which overlay.
+        /// The overlay.
         overlay: OverlayId,
-        /// The sender's node: the root of the LAST tree. Of a spanner: any member that all know.
+        /// Root of the tree: the sender's node for a LAST, or any well-known member for a spanner.
         root: Contact,
-        /// Who sends, and the knob; only the root's value counts.
+        /// Topology and initial knob. The root's knob overrides the knob of other members.
         kind: Kind,
-        /// Most children, 1 to 64.
+        /// Maximum number of children, 1 to 64.
         cap: u8,
     },
-    /// Stop being a member; children are told where to go.
+    /// Leaves an overlay and refers the children to this member's parent.
     Leave {
-        /// Chosen by the caller.
+        /// Request id, chosen by the caller.
         id: u64,
-        /// Which overlay.
+        /// The overlay.
         overlay: OverlayId,
     },
-    /// Turn the knob; only at the root. A higher epoch wins everywhere.
+    /// Sets the knob and starts a new epoch. Valid only at the root.
     SetKnob {
-        /// Chosen by the caller.
+        /// Request id, chosen by the caller.
         id: u64,
-        /// Which overlay.
+        /// The overlay.
         overlay: OverlayId,
-        /// Alpha, or k of a spanner, thousandths.
+        /// Alpha of a LAST or k of a spanner, in thousandths.
         alpha_milli: u32,
     },
-    /// Members that this one may not know yet.
+    /// Adds members to this member's view.
     Introduce {
-        /// Which overlay.
+        /// The overlay.
         overlay: OverlayId,
-        /// At most 64.
+        /// The members; only the first 64 are used.
         members: Vec<Contact>,
-        /// Whether they are known to be near, and worth a measurement before all others.
+        /// Whether they are known to be nearby. Nearby members are measured first.
         near: bool,
     },
-    /// A member that keeps a slot for this one. Without a parent, this member asks it first.
+    /// Names a member that has reserved a slot for this node. A running parent search tries it
+    /// next.
     Try {
-        /// Which overlay.
+        /// The overlay.
         overlay: OverlayId,
-        /// The member.
+        /// The member with the reserved slot.
         parent: Contact,
     },
-    /// Whether this node only forwards the overlay for others, without programs of its own. Said
-    /// before [`Command::Join`]. Parents have extra slots for such a member, since it brings more
-    /// than it takes.
+    /// Marks this node as a helper, which forwards the overlay without a program of its own. Must
+    /// precede [`Command::Join`]. Parents have extra slots for helpers, because a helper adds more
+    /// slots than it takes.
     Lend {
-        /// Which overlay.
+        /// The overlay.
         overlay: OverlayId,
-        /// At first `false`.
+        /// Initially `false`.
         lends: bool,
     },
     /// Changes how many children this member feeds. Surplus children move to other parents.
@@ -84,44 +85,48 @@ pub enum Command {
         /// Microseconds; 0 at first.
         half_us: u32,
     },
-    /// Answer to [`Event::Measure`], or news of a watched edge.
+    /// Delivers the result of an [`Event::Measure`], or a new RTT of a monitored edge.
     Measured {
-        /// The far end.
+        /// The measured peer.
         peer: NodeId,
-        /// Round trip in microseconds (the smallest of the window); `None`: unreachable.
+        /// Smallest RTT in the measurement window, in microseconds. `None` if the peer is
+        /// unreachable.
         rtt_us: Option<u32>,
-        /// What it would be at the best of moments; at most `rtt_us`.
+        /// Estimate of the RTT without queueing, in microseconds; at most `rtt_us`.
         floor_us: u32,
         /// The peer's coordinate if known.
         coordinate: Option<Coordinate>,
     },
-    /// A node that may be dead. Where no overlay relies on it, as an edge or the root, it leaves
-    /// all views at once, and nobody's word brings it back within a minute but its own. An edge
-    /// stays: whoever suspects checks it, and says [`Command::Retire`] or nothing.
+    /// Reports a node that may have failed.
+    ///
+    /// The node is removed from all views, unless an overlay has an edge to it or uses it as root.
+    /// For one minute, only a message from the node itself restores it. Edges stay: the caller
+    /// checks the node, and sends [`Command::Retire`] if it has failed.
     Suspect(NodeId),
-    /// A node that is dead: its edges end at once, and it leaves all views. It may come back.
+    /// Reports a failed node. Its edges close at once and it is removed from all views. It may
+    /// rejoin.
     Retire(NodeId),
-    /// Our own network coordinate.
+    /// Updates this node's network coordinate.
     Coordinate(Coordinate),
-    /// Our own address hint, whenever the node learns a better one: members pass it on.
+    /// Updates this node's address hint, which other members pass on.
     Hint(Hint),
-    /// What one more link at our end costs, in all overlays; see [`crate::price`].
+    /// Sets the price of a link at this node, in all overlays; see [`crate::price`].
     Price {
-        /// Microseconds, at most [`crate::price::HALF_US_MAX`]; 0 at first.
+        /// Microseconds, at most [`crate::price::HALF_US_MAX`]; initially 0.
         half_us: u32,
     },
-    /// Which provider we are with, in all overlays; `None` at first.
+    /// Sets this node's network provider, in all overlays; initially `None`.
     Provider(Option<Inside>),
-    /// What links to one peer cost by our operator's word, in all overlays.
+    /// Overrides the cost of links to one peer, in all overlays.
     LinkCost {
-        /// The far end; at most [`crate::price::LINKS_MAX`], a further one is passed over.
+        /// The peer. Overrides beyond [`crate::price::LINKS_MAX`] peers are ignored.
         peer: NodeId,
-        /// Microseconds, 1 to [`crate::price::COST_US_MAX`]; `None`: what its price says.
+        /// Microseconds, 1 to [`crate::price::COST_US_MAX`]. `None` removes the override.
         cost_us: Option<u32>,
     },
-    /// The root of the overlay moved to another node (the source re-attached elsewhere).
+    /// Replaces the root, because the source has attached to another node.
     Reroot {
-        /// Which overlay.
+        /// The overlay.
         overlay: OverlayId,
         /// The new root.
         root: Contact,
@@ -131,27 +136,28 @@ pub enum Command {
 /// The number of children that a member can feed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Capacity {
-    /// Most children that it accepts, from 0 to the `cap` of [`Command::Join`]. Further children
-    /// are asked to move, and leave once another parent has accepted them.
+    /// Maximum number of children, from 0 to the `cap` of [`Command::Join`]. Surplus children are
+    /// evicted, and leave once another parent has accepted them.
     pub cap: u8,
-    /// Most children that may stay when they find no other parent; counts as at least `cap`.
-    /// Further children are dropped after [`crate::Config::evict`].
+    /// Maximum number of children that may stay if they find no other parent; raised to at least
+    /// `cap`. Further children are dropped after [`crate::Config::evict`].
     pub keep: u8,
     /// Whether the owner's policy forbids forwarding. Other members then send no offers.
     pub leaf: bool,
-    /// How much upload the search for a better parent may cost.
+    /// Upload that the search for a better parent may use.
     pub exploration: Exploration,
 }
 
-/// How a member that has a parent looks for a better one.
+/// Effort that an attached member spends on finding a better parent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exploration {
-    /// As fast as the protocol can. A newcomer sends over 20 kB/s at first.
+    /// Full speed. A new member initially sends over 20 kB/s.
     Full,
-    /// Without early ticks, one measurement per tick, and no view entries in answers.
+    /// No early ticks, one measurement per tick, and no view entries in gossip replies.
     Slow,
-    /// Not at all: each new connection would delay the acknowledgements of its frames. The member
-    /// moves only when it loses its parent or is evicted.
+    /// No exploration. At 160 kbit/s, one new connection per second is enough to stall the
+    /// acknowledgements of frames. The member switches parents only when it loses its parent or is
+    /// evicted.
     Off,
 }
 
@@ -167,68 +173,70 @@ impl Capacity {
     }
 }
 
-/// A provider, inside of which ways are cheap.
+/// A network provider with its own price for internal links.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME-PUB Inside Provider
 pub struct Inside {
-    /// Its number, the same at all its nodes; not 0.
+    /// Non-zero identifier, the same at all nodes of the provider.
     pub label: u32,
-    /// What a round trip between two of its nodes costs, thousandths of one outside; 1 to 10,000.
+    /// Cost of an internal link relative to its RTT, in thousandths; 1 to 10,000.
     pub permille: u32,
 }
 
-/// Which edges an overlay needs. A member of the one kind has no edges to members of the other.
+/// Topology of an overlay. All members of an overlay must use the same kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME-PUB Kind OverlayKind
 pub enum Kind {
     /// One sender, the root: a LAST tree.
     Last {
-        /// The knob, thousandths (1500 = 1.5), 1000 to 16000, or [`crate::wire::UNBOUNDED`].
+        /// The knob in thousandths, 1000 to 16000, or [`crate::wire::UNBOUNDED`].
         alpha_milli: u32,
     },
-    /// Every member sends: a k-spanner, over a tree without a bound that carries its knob.
+    /// Every member sends: a k-spanner. An underlying tree without a delay bound carries the knob.
     Spanner {
-        /// The knob, thousandths, 1000 to 16000.
+        /// The knob in thousandths, 1000 to 16000.
         k_milli: u32,
     },
 }
 
-/// What the overlay tells our own node.
+/// An event for the local node.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event {
-    /// Please measure these (through `probe`), then say [`Command::Measured`] for each.
+    /// Requests RTT measurements. The node answers each target with [`Command::Measured`].
     Measure {
-        /// At most 64.
+        /// At most 64 peers.
         targets: Vec<Contact>,
-        /// What was measured longer ago is measured again.
+        /// Maximum age of a cached measurement that may serve as the answer.
         age_max: Duration,
     },
-    /// Our edges changed. The relay forwards along them.
+    /// This member's edges have changed. The relay forwards frames along them.
     Edges {
-        /// Which overlay.
+        /// The overlay.
         overlay: OverlayId,
         /// The parent; `None` at the root and while unattached.
         parent: Option<NodeId>,
-        /// The children, rising.
+        /// The children, in ascending order.
         children: Vec<NodeId>,
-        /// From our parent to the root.
+        /// The ancestors, from the parent to the root.
         path: Vec<NodeId>,
-        /// The other ends of the edges of a spanner, rising; none in a LAST tree.
+        /// The spanner neighbours, in ascending order; empty in a LAST tree.
         mesh: Vec<NodeId>,
     },
-    /// The member has no parent and looks for one; again at each change.
+    /// The member has no parent and has started a search.
     Unattached {
-        /// Which overlay.
+        /// The overlay.
         overlay: OverlayId,
     },
-    /// No parent within the bound exists; the best beyond it was taken.
+    /// The member stays over its delay bound, because no known parent satisfies it.
     BoundMissed {
-        /// Which overlay.
+        /// The overlay.
         overlay: OverlayId,
     },
-    /// A child has another parent and said so: that one answers for it from here on.
+    /// A child has switched to another parent, which is now responsible for it.
     ChildMoved {
-        /// Which overlay.
+        /// The overlay.
         overlay: OverlayId,
-        /// Who.
+        /// The former child.
         child: NodeId,
     },
     /// A search for a parent failed, and members refused because of their limits.
@@ -243,110 +251,113 @@ pub enum Event {
         /// `None`: no member has an upload limit, or an ancestor does not pass the rate on.
         rate: Option<Rate>,
     },
-    /// The root says goodbye, or nobody knows it any more.
+    /// The root has left the overlay or cannot be reached.
     RootLost {
-        /// Which overlay.
+        /// The overlay.
         overlay: OverlayId,
     },
     /// A command was refused; state is unchanged.
     Refused {
         /// The command's id.
         id: u64,
-        /// Why.
+        /// The cause.
         reason: Refusal,
     },
 }
 
-/// Why a command was refused.
+/// Reason for [`Event::Refused`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// This node is not a member.
+    /// This node is not a member of the overlay.
     #[error("not a member of this overlay")]
     NotMember,
-    /// This node is a member already.
+    /// This node is already a member of the overlay.
     #[error("already a member of this overlay")]
     Member,
-    /// Only the root may do this.
+    /// Only the root may set the knob.
     #[error("only the root may turn the knob")]
     NotRoot,
-    /// Outside 1 to 16.
+    /// The knob is outside the range 1 to 16.
     #[error("the knob must be from 1 to 16")]
     Knob,
-    /// 64 overlays.
+    /// This node has reached [`crate::Config::overlays_max`].
     #[error("too many overlays on this node")]
     TooMany,
 }
 
-/// What one overlay looks like from here, live.
+/// Current state of one overlay at this node.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Status {
-    /// Which overlay.
+    /// The overlay.
     pub overlay: OverlayId,
     /// The root.
     pub root: NodeId,
     /// The parent, if attached.
     pub parent: Option<NodeId>,
-    /// Children, rising, with the round trip of the edge in microseconds.
+    /// The children in ascending order, each with the RTT of its edge in microseconds.
     pub children: Vec<(NodeId, u32)>,
-    /// Members in the branch of each child, as it last said.
+    /// Last reported size of each child's branch, in the order of `children`.
     pub branches: Vec<u32>,
-    /// From the parent to the root.
+    /// The ancestors, from the parent to the root.
     pub path: Vec<NodeId>,
-    /// Round trip of the edge to the parent, microseconds.
+    /// RTT of the edge to the parent, in microseconds.
     pub parent_rtt_us: u32,
-    /// What that edge costs, microseconds; see [`crate::price`].
+    /// Cost of the edge to the parent, in microseconds; see [`crate::price`].
     pub parent_cost_us: u32,
-    /// Tree delay to the root as a round trip, microseconds.
+    /// RTT to the root along the tree, in microseconds.
     pub delay_us: u32,
-    /// Direct round trip to the root, microseconds; 0 at the root, `None` before it is measured.
+    /// Direct RTT to the root, in microseconds; 0 at the root, `None` until measured.
     pub direct_us: Option<u32>,
-    /// How much later it may hear without breaking anyone in its branch, microseconds; below 0 it
-    /// or somebody there is over the bound. `None` at the root.
+    /// Extra delay that this member's branch tolerates, in microseconds. Negative if a member of
+    /// the branch is over its bound; `None` at the root.
     pub slack_us: Option<i64>,
-    /// Changes of parent since it joined.
+    /// Parent switches since the member joined.
     pub moves: u32,
-    /// The knob in force, thousandths: alpha, or k of a spanner.
+    /// Current knob in thousandths: alpha of a LAST, or k of a spanner.
     pub alpha_milli: u32,
     /// The knob's epoch.
     pub epoch: u32,
-    /// Sums over the branch below and including this node, from beats: at the root, the overlay.
+    /// Totals for this member's branch, including the member. At the root they cover the whole
+    /// overlay.
     pub sums: Sums,
     /// The edges of a spanner; `None` in a LAST tree.
     pub mesh: Option<Mesh>,
 }
 
-/// A spanner as one member sees it.
+/// A member's part of a spanner.
 #[derive(Clone, Debug, PartialEq, Eq)]
+// RENAME-PUB Mesh MeshStatus
 pub struct Mesh {
-    /// The other end of each own edge, rising, with the round trip in microseconds.
+    /// The neighbours in ascending order, each with the RTT of its edge in microseconds.
     pub edges: Vec<(NodeId, u32)>,
-    /// Members that are reached over edges that this one knows, itself included.
+    /// Number of members reachable over the known edges, including this member.
     pub reached: usize,
 }
 
-/// Sums over a branch, carried up on beats: of `covered` members, at most `age_ms` old.
+/// Totals for a branch of the tree, aggregated by heartbeats.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+// RENAME-PUB Sums BranchSums
 pub struct Sums {
     /// Members in the branch.
     pub covered: u32,
-    /// Sum of edge costs, microseconds; of round trip, unless operators set prices.
+    /// Sum of the edge costs, in microseconds. Without prices, an edge costs its RTT.
     pub cost_us: u64,
-    /// What of it could be saved at most: the cost less the floor ([`Sums::floor_us`]).
+    /// Upper bound on the possible saving: the cost minus [`Sums::floor_us`].
     pub excess_us: u64,
-    /// Largest relative delay penalty, thousandths.
+    /// Largest relative delay penalty (RDP), in thousandths.
     pub rdp_max_milli: u32,
-    /// Sum of relative delay penalties, thousandths; divide by members with a parent.
+    /// Sum of the RDPs, in thousandths. Divide by `attached` for the mean.
     pub rdp_sum_milli: u64,
     /// Members with a parent.
     pub attached: u32,
-    /// Members over the bound.
+    /// Members over their delay bound.
     pub violators: u32,
-    /// Changes of parent within the last minute.
+    /// Parent switches in the last minute.
     pub moves: u32,
-    /// Measurements that members asked for within the last minute.
+    /// Measurements requested in the last minute.
     pub probes: u32,
-    /// Age of the oldest part, milliseconds.
+    /// Age of the oldest contribution, in milliseconds.
     pub age_ms: u32,
-    /// Of a spanner: its own edges. All else is of the tree beneath it.
+    /// Totals for the edges of a spanner. The other fields describe the underlying tree.
     pub mesh: Option<MeshSums>,
 }

@@ -1,71 +1,78 @@
-//! Overlay edges from measured delays: a light approximate shortest path tree (LAST) per overlay
-//! with one sender, a k-spanner ([`spanner`]) per overlay with many, built by its members from
-//! partial knowledge.
+//! Builds overlay topologies from measured delays, without global knowledge.
 //!
-//! Each member hears over the tree at most alpha times later than it would directly, and the sum of
-//! the edges is small. No member knows the overlay: each keeps two views of some `3 log2 n` others,
-//! the cheapest known and the cheapest that could be its parent within the bound, and drifts step
-//! by step towards the cheapest parent it may have. Bounds are of round trips; costs are too,
-//! unless operators set prices ([`price`]).
+//! An overlay with one sender is a light approximate shortest-path tree (LAST). An overlay with
+//! many senders is a k-spanner; see [`spanner`].
+//!
+//! In a LAST, each member's delay along the tree is at most alpha times its direct delay to the
+//! root, and the total edge cost is low. Each member knows only `O(log n)` others, and switches
+//! step by step to the cheapest parent that the bound allows. Delays are round-trip times (RTTs).
+//! The cost of an edge is its RTT, unless operators set a [`price`].
+//!
+//! # Terms
+//!
+//! - *Knob*: alpha of a LAST, or k of a spanner. The root sets it, and each change starts an
+//!   *epoch*.
+//! - *Branch*: a member and all its descendants.
+//! - *Slack*: the extra delay that a branch tolerates before one of its members exceeds its bound.
+//! - *Violator*: a member that is over its delay bound.
+//! - *Orphan*: a member without a parent, other than the root.
 //!
 //! # How it works
 //!
-//! - *Attach.* A newcomer offers itself to the root. A full member refuses and names children with
-//!   room, so newcomers walk down. Each edge, each path to the root and each delay is explicit.
-//! - *Landmarks.* The root names a few members that all measure; with what they heard any two tell
-//!   how far they are apart, and the nearest landmark tells each who is near (`landmarks.rs`).
-//! - *Tick*, 5 s at rest, 0.5 s for newcomers and for members over the bound: gossip with a near
-//!   member; an estimate of each member heard of, by landmarks and by the triangle over who told
-//!   it; measurement of the best unmeasured ones, as far as tokens go; at most one move. What the
-//!   other end of a pair has measured counts here too.
-//! - *Move* to the cheapest candidate that (a) is not below, has room and nothing pending, (b)
-//!   keeps the own bound, (c) is cheaper by half a percent and (d) raises the delay by no more than
-//!   the slack of the branch: how much later its tightest member may hear. A violator skips (c),
-//!   and without such a candidate takes any shorter way.
-//! - *Flip*, if there is no move: the path to an ancestor turns round, and the dearest edge of it
-//!   goes (`flip.rs`).
-//! - *Commit.* `Offer` to the new parent, which sends a `Claim` up its path to the root; each hop
-//!   may object because it has a change pending itself (`Busy`), because the change would close a
-//!   loop, or because delays are not as believed; `Verdict` comes back the same way. Nobody locks,
-//!   nobody waits for more than a deadline. Why no loop can arise is told in `commit.rs`.
-//! - *Beats*, 2 s: down the knob, the delay and the path; up the slack, the sums, room. Three
-//!   missed beats, or a closed connection, and the edge is gone. An orphan asks the nearest living
-//!   ancestor, then the root, then others; in a metric its branch is within the bound at once.
-//! - *Room.* An eighth of each member's slots is kept for orphans and violators. Once it is in use
-//!   a child is asked to move; and where no slot is left, the nearest violators come first
-//!   (`room.rs`). Members near the root need its slots, far ones do not. A member that only
-//!   forwards for others gets an extra slot: it brings more than it takes.
-//! - *Capacity.* The node may lower a member's number of children at any time, down to 0. Surplus
-//!   children move first and leave afterwards, and members with capacity displace those without
-//!   (`capacity.rs`).
-//! - *Knob.* The root sets alpha; beats carry it down. A slack reckoned under another epoch counts
-//!   0.
-//! - *Deaths that others notice.* `Command::Suspect` takes a node out of the views unless the tree
-//!   hangs on it, `Command::Retire` ends its edges too, without waiting for its silence.
+//! - **Joining** (`search.rs`). A new member sends an offer to the root. A full member refuses and
+//!   names children with free slots, so the search walks down the tree. An orphan tries its nearest
+//!   ancestors first.
+//! - **Discovery** (`discovery.rs`). All members measure a few landmarks, which lets any two
+//!   estimate their RTT. Members gossip with close peers, and spend a small probe budget on the
+//!   most promising ones.
+//! - **Ticks** (`schedule.rs`). A tick runs gossip, probes and at most one parent switch. The
+//!   interval is 5 s, or 0.5 s for new members and violators.
+//! - **Parent choice** (`drift.rs`). A member picks the cheapest candidate that keeps its own
+//!   bound, saves at least 0.5 %, and adds no more delay than the slack of its branch.
+//! - **Edge reversal** (`reversal.rs`). If no switch helps, a member can reverse the path to an
+//!   ancestor, which removes an expensive edge higher up.
+//! - **Parent switch** (`switch.rs`). The new parent sends a claim up to the root. Each hop can
+//!   refuse it because of a loop, a concurrent switch or outdated delays. No member takes a lock.
+//! - **Heartbeats** (`member/heartbeat.rs`). Every 2 s they carry knob, delay and path down, and
+//!   slack and sums up. An edge closes after three missed heartbeats, or with its connection.
+//! - **Slots** (`tree/slots.rs`, `crowding.rs`). An eighth of a member's child slots is reserved
+//!   for orphans and violators. When slots run out, closer children take precedence.
+//! - **Capacity** (`tree/capacity.rs`). The node can lower a member's number of children at any
+//!   time, down to 0. Surplus children find a new parent before they leave.
+//! - **Sums** (`census.rs`). The root learns the size, cost and delay penalty of the whole tree,
+//!   and a lower bound on the cost of the best tree.
 //!
-//! The node measures (`Event::Measure`, `Command::Measured`), forwards along `Event::Edges`, and
-//! may read [`Overlay::status`]: its place, its branch, and at the root sums over the whole tree,
-//! with a floor under the cost of any tree within the bound (`census.rs`).
+//! The node performs the measurements ([`Event::Measure`], [`Command::Measured`]) and forwards
+//! frames along [`Event::Edges`]. It can report failures early with [`Command::Suspect`] and
+//! [`Command::Retire`], and read [`Overlay::status`] at any time.
 //!
-//! # What it deliberately does not do
+//! # Structure
 //!
-//! It knows no probe, no relay and no sibling; it opens no connection but by `Dial`. The edges of a
-//! spanner are chosen by round trips alone: only the tree beneath it heeds prices.
+//! [`Overlay`] dispatches inputs to one `Member` per overlay. A member consists of parts with
+//! private state. The parts share the node's `Local` and the member's `TreeState` through a `Ctx`.
+//! A part that needs another part returns a value, on which the member acts.
+//!
+//! # Non-goals
+//!
+//! The crate does not measure delays or forward frames, and it depends on no other protocol.
+//! Spanner edges are chosen by RTT alone; only the underlying tree follows prices.
 //!
 //! # Weaknesses
 //!
-//! - A member that lies about its delay or slack misplaces its neighbours; nothing checks it.
-//! - A newcomer without children is accepted without a claim: for a moment an ancestor may raise it
-//!   over its bound. Who invents many identities fills slots for three beats each.
-//! - With few slots there may be no tree within the bound; then [`Event::BoundMissed`] and the best
-//!   found. Displacing children of the root for violators pushes others over the bound for a few
-//!   ticks.
-//! - Every claim climbs to the root: a message per level and move. It could stop at the first
-//!   common ancestor, were old paths never stale.
-//! - Sums at the root are as old as the tree is deep, in beats; `Sums::age_ms` says how old.
-//! - All members dial the landmarks when these are chosen: of 10,000 that join at once each
-//!   landmark hears within seconds.
-//! - After the root crashed nobody but the root mends the tree: its children wait for it.
+//! - Delays and slack are not verified. A member that misreports them misplaces its neighbours.
+//! - A new member without children is accepted without a claim, so a concurrent switch of an
+//!   ancestor can briefly push it over its bound. An attacker with many identities can occupy a
+//!   slot with each for three heartbeats.
+//! - With few slots, no tree within the bound may exist. Members then keep the best parent found
+//!   and emit [`Event::BoundMissed`]. Making room at the root for a violator pushes other members
+//!   over their bounds for a few ticks.
+//! - Every claim travels to the root, which costs one message per level. It cannot stop at the
+//!   first common ancestor, because known paths may be outdated.
+//! - The sums at the root lag by one heartbeat per level of the tree.
+//! - All members contact the landmarks as soon as they are chosen. If 10,000 members join together,
+//!   each landmark receives all their probes within seconds.
+//! - This crate does not elect a root. After a crash of the root, its children wait for it to
+//!   return or for [`Command::Reroot`].
 //!
 //! Source: Opus 3.1; Khuller, Raghavachari, Young 1995, "Balancing minimum spanning trees and
 //! shortest-path trees"; Kostic, Vahdat 2001, "Latency versus cost optimizations in hierarchical

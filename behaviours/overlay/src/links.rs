@@ -1,4 +1,4 @@
-//! Who is connected, whom this machine keeps connected, and what waits for a connection.
+//! Connection tracking: connected peers, held connections, and messages that wait for a dial.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,14 +6,14 @@ use opus_core::{NodeId, Time};
 
 use crate::wire::Message;
 
-/// Messages that wait for one dial. Overflow: the newest is dropped.
+/// Maximum number of messages that wait for one dial. Overflow: the newest is dropped.
 const WAITING_MAX: usize = 4;
 
-/// Connections as the driver tells them, and the interests this machine has in them.
+/// The open connections, and the holds with which this machine keeps them open.
 #[derive(Debug)]
 pub(crate) struct Links {
     max: usize,
-    /// As many as the driver allows connections.
+    /// Bounded by the driver's connection limit.
     connected: BTreeSet<NodeId>,
     held: BTreeMap<NodeId, Held>,
 }
@@ -24,17 +24,17 @@ struct Held {
     waiting: Vec<Message>,
 }
 
-/// What became of a message.
+/// Outcome of an attempt to send.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Sent {
-    /// The peer is connected: send it.
+    /// The peer is connected, so the message can go out.
     Now(Message),
-    /// It waits; the peer must be dialled if `true`.
+    /// The message waits for a connection. If `true`, the caller must dial the peer.
     Later(bool),
 }
 
 impl Links {
-    /// No connection; interest in at most `max` peers. Overflow: the new interest is refused.
+    /// Creates a table for at most `max` holds. Overflow: the new hold is refused.
     pub(crate) fn new(max: usize) -> Self {
         Self {
             max,
@@ -43,7 +43,7 @@ impl Links {
         }
     }
 
-    /// Takes an interest until `until` at least; tells whether the driver must hear of it.
+    /// Holds the connection to `peer` until at least `until`. Returns whether the hold is new.
     pub(crate) fn hold(&mut self, peer: NodeId, until: Time) -> bool {
         if let Some(held) = self.held.get_mut(&peer) {
             held.until = held.until.max(until);
@@ -57,7 +57,7 @@ impl Links {
         true
     }
 
-    /// A message to `peer`: now, or when the dial that it may need has succeeded.
+    /// Returns the message if `peer` is connected, and queues it otherwise.
     pub(crate) fn send(&mut self, peer: NodeId, message: Message, until: Time) -> Sent {
         if self.connected.contains(&peer) {
             return Sent::Now(message);
@@ -71,7 +71,7 @@ impl Links {
         Sent::Later(dial)
     }
 
-    /// The peer is connected; gives what waited for it.
+    /// Marks `peer` as connected, and returns the messages queued for it.
     pub(crate) fn on_connected(&mut self, peer: NodeId) -> Vec<Message> {
         self.connected.insert(peer);
         self.held
@@ -80,13 +80,13 @@ impl Links {
             .unwrap_or_default()
     }
 
-    /// The peer is gone or could not be reached; tells whether there was an interest, which ends.
+    /// Handles a disconnect or a failed dial. Returns whether this ended a hold.
     pub(crate) fn on_gone(&mut self, peer: NodeId) -> bool {
         self.connected.remove(&peer);
         self.held.remove(&peer).is_some()
     }
 
-    /// Ends the interests that are over and not needed; gives the peers to release.
+    /// Ends expired holds on peers that are not `needed`, and returns these peers.
     pub(crate) fn sweep(&mut self, now: Time, needed: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
         let over =
             |(&peer, held): (&NodeId, &Held)| (held.until <= now && !needed(peer)).then_some(peer);
@@ -97,12 +97,11 @@ impl Links {
         released
     }
 
-    /// Whether there is no interest that a sweep could end.
+    /// Whether there are no holds, so that no sweep is necessary.
     pub(crate) fn idle(&self) -> bool {
         self.held.is_empty()
     }
 
-    /// Whether `peer` is connected.
     pub(crate) fn connected(&self, peer: NodeId) -> bool {
         self.connected.contains(&peer)
     }

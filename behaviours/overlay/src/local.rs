@@ -1,4 +1,4 @@
-//! What all memberships of one node share: its identity, what it measured, its connections.
+//! State shared by all memberships of a node: identity, measurements, connections and outputs.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -17,35 +17,35 @@ use crate::{
     wire::{Body, Message},
 };
 
-/// Most targets of one [`Event::Measure`]; more are asked for at a later tick.
+/// Maximum number of targets in one [`Event::Measure`]. Overflow: requested again in a later tick.
 const TARGETS_MAX: usize = 64;
 
-/// Names of the timers; one table for all overlays.
+/// Timers of all overlays. The order of the variants breaks ties between equal deadlines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Timer {
-    /// Interests that are over are released.
+    /// Releases expired holds and resets the message counters.
     Sweep,
-    /// Gossip, probes, a move.
+    /// Runs gossip, probes and at most one parent switch.
     Tick(OverlayId),
-    /// Beats are sent, silent edges end.
+    /// Sends heartbeats and closes silent edges.
     Beat(OverlayId),
-    /// The pending change is given up.
+    /// Abandons the pending parent switch.
     Pending(OverlayId),
-    /// The search for a parent goes on.
+    /// Continues the search for a parent.
     Search(OverlayId),
-    /// Changes of the mesh are told.
+    /// Sends changed link-state rows to the spanner neighbours.
     Mesh(OverlayId),
 }
 
-/// Shared by all memberships. Every method of a membership gets it.
+/// State shared by all memberships.
 #[derive(Debug)]
 pub(crate) struct Local {
     pub(crate) config: Config,
     pub(crate) rng: Rng,
     pub(crate) timers: Timers<Timer>,
-    /// Drained after each mutation; holds what one mutation makes.
+    /// Drained after each mutation.
     pub(crate) outputs: VecDeque<Output<Message, Event>>,
-    /// Of the present input.
+    /// Time of the current input.
     pub(crate) now: Time,
     pub(crate) id: NodeId,
     pub(crate) hint: Hint,
@@ -53,16 +53,16 @@ pub(crate) struct Local {
     pub(crate) rtts: Rtts,
     pub(crate) links: Links,
     pub(crate) prices: Prices,
-    /// Overlays that this node only forwards for others; at most `Config::overlays_max`. Overflow:
-    /// not marked, so that parents have no extra slot for this node.
+    /// Overlays in which this node is a helper; at most `Config::overlays_max`. Overflow: the
+    /// overlay is not marked, so parents have no extra slot for this node.
     pub(crate) lent: BTreeSet<OverlayId>,
-    /// How many overlays share what this node may measure.
+    /// Number of memberships that share the node's probe budget.
     pub(crate) overlays: usize,
-    /// Measurements asked for so far, of all overlays.
+    /// Measurements requested so far, in all overlays.
     pub(crate) asked: u32,
-    /// What the present mutation wants measured.
+    /// Peers to measure, collected during the current mutation.
     targets: Vec<Contact>,
-    /// The same, of round trips that are known but doubted.
+    /// Peers to measure although their RTT is known.
     doubted: Vec<Contact>,
     /// Messages of each connected peer since the last sweep.
     received: BTreeMap<NodeId, u32>,
@@ -92,7 +92,7 @@ impl Local {
         }
     }
 
-    /// Sends, after a dial if need be. Offers, claims, verdicts, beats and partings go first.
+    /// Sends a message, and dials the peer first if necessary.
     pub(crate) fn send(&mut self, to: NodeId, message: Message) {
         self.timers
             .set_earliest(Timer::Sweep, self.now + self.config.tick);
@@ -104,7 +104,7 @@ impl Local {
         }
     }
 
-    /// Keeps `peer` connected for a while; for longer as long as it is an edge.
+    /// Keeps `peer` connected for the hold time, and beyond that while there is an edge to it.
     pub(crate) fn hold(&mut self, peer: NodeId) {
         self.timers
             .set_earliest(Timer::Sweep, self.now + self.config.tick);
@@ -114,7 +114,7 @@ impl Local {
         }
     }
 
-    /// Counts a message; `false` if `from` sent too many since the last sweep.
+    /// Counts a message. Returns `false` if `from` has exceeded its limit since the last sweep.
     pub(crate) fn admit(&mut self, from: NodeId) -> bool {
         let at = self.now + self.config.tick;
         self.timers.set_earliest(Timer::Sweep, at);
@@ -128,7 +128,7 @@ impl Local {
         *count <= max
     }
 
-    /// Releases the peers of no more interest, and begins to count anew.
+    /// Releases the peers whose hold has expired, and resets the message counters.
     pub(crate) fn sweep(&mut self, needed: impl Fn(NodeId) -> bool) {
         for peer in self.links.sweep(self.now, needed) {
             self.outputs.push_back(Output::Release(peer));
@@ -139,7 +139,7 @@ impl Local {
         }
     }
 
-    /// Asks the node to measure `contact`, unless that is under way or was in vain.
+    /// Requests a measurement of `contact`, unless one is in progress or has recently failed.
     pub(crate) fn measure(&mut self, asker: OverlayId, contact: &Contact) {
         let wanted = self.targets.len() < TARGETS_MAX
             && contact.id != self.id
@@ -150,7 +150,8 @@ impl Local {
         }
     }
 
-    /// The same, though its round trip is known: the smallest of several is nearer the truth.
+    /// Like [`Self::measure`], but bypasses cached results. The minimum of several measurements is
+    /// closer to the true RTT.
     pub(crate) fn measure_again(&mut self, asker: OverlayId, contact: &Contact) {
         if self.doubted.len() < TARGETS_MAX && self.rtts.open(self.now, contact.id, asker) {
             self.asked = self.asked.wrapping_add(1);
@@ -158,7 +159,7 @@ impl Local {
         }
     }
 
-    /// The round trip to `peer`, if measured lately enough to rely on it.
+    /// The RTT to `peer`, if it is recent enough to base a decision on.
     pub(crate) fn rtt(&self, peer: NodeId) -> Option<u32> {
         self.rtts.fresh(self.now, peer, self.config.rtt_age)
     }
@@ -167,7 +168,7 @@ impl Local {
         self.outputs.push_back(Output::Event(event));
     }
 
-    /// Ends the mutation: what it wants measured becomes one event.
+    /// Ends the mutation by emitting its measurement requests in batches.
     pub(crate) fn flush(&mut self) {
         let targets = std::mem::take(&mut self.targets);
         let doubted = std::mem::take(&mut self.doubted);
@@ -185,14 +186,14 @@ impl Local {
         }
     }
 
-    /// The peer is gone: the interest ends with it, and begins anew with the next message.
+    /// Ends the hold on a disconnected peer. The next message starts a new hold.
     pub(crate) fn on_gone(&mut self, peer: NodeId) {
         if self.links.on_gone(peer) {
             self.outputs.push_back(Output::Release(peer));
         }
     }
 
-    /// `period` give or take a fifth: ticks of different nodes must not fall into step.
+    /// Adds ±20 % of jitter to `period`, so that the timers of different nodes do not synchronise.
     pub(crate) fn jittered(&mut self, period: Duration) -> Duration {
         let permille = self.rng.random_range(800..=1_200);
         period * permille / 1_000

@@ -1,4 +1,4 @@
-//! The machine: inputs to memberships. Dispatch only.
+//! The state machine, which dispatches inputs and timers to the memberships.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,8 @@ use crate::{
     wire::{ALPHA_MILLI, Answer, Beat, Body, Parting, Purpose, Reason, UNBOUNDED, Verdict},
 };
 
-/// All memberships of one node. See the crate for how, [`Machine`] for the calls.
+/// All overlay memberships of one node. The crate documentation describes the protocol, and
+/// [`Machine`] the calling convention.
 #[derive(Debug)]
 pub struct Overlay {
     local: Local,
@@ -25,7 +26,7 @@ pub struct Overlay {
 }
 
 impl Overlay {
-    /// The machine of node `id`, a member of nothing.
+    /// Creates the machine of node `id`, without memberships.
     pub fn new(id: NodeId, config: Config, rng: Rng) -> Self {
         Self {
             local: Local::new(id, config, rng),
@@ -34,12 +35,12 @@ impl Overlay {
         }
     }
 
-    /// The overlays this node is a member of, rising.
+    /// The overlays that this node has joined, in ascending order.
     pub fn overlays(&self) -> impl Iterator<Item = OverlayId> {
         self.members.keys().copied()
     }
 
-    /// What `overlay` looks like from here; `None` if this node is no member.
+    /// Current state of `overlay`, or `None` if this node is not a member.
     pub fn status(&self, overlay: OverlayId) -> Option<Status> {
         Some(self.members.get(&overlay)?.status(&self.local))
     }
@@ -65,8 +66,8 @@ impl Overlay {
                 overlay,
                 alpha_milli,
             } => {
-                let turned = self.set_knob(overlay, alpha_milli);
-                self.refuse(id, turned);
+                let result = self.set_knob(overlay, alpha_milli);
+                self.refuse(id, result);
             }
             Command::Introduce {
                 overlay,
@@ -129,13 +130,13 @@ impl Overlay {
         if self.members.contains_key(&overlay) {
             return Err(Refusal::Member);
         }
-        let lawful = match kind {
+        let is_valid = match kind {
             Kind::Last { alpha_milli } => {
                 alpha_milli == UNBOUNDED || ALPHA_MILLI.contains(&alpha_milli)
             }
             Kind::Spanner { k_milli } => ALPHA_MILLI.contains(&k_milli),
         };
-        if !lawful {
+        if !is_valid {
             return Err(Refusal::Knob);
         }
         if self.members.len() >= self.local.config.overlays_max {
@@ -226,13 +227,14 @@ impl Overlay {
     fn retire(&mut self, peer: NodeId) {
         let used = |member: &Member| member.relies_on(peer) || member.knows(peer);
         if self.members.values().any(used) {
-            // Dismissed first: an orphan must not ask the dead.
+            // Dismiss the peer first, so that the parent search that may follow skips it.
             self.dismiss(peer);
             self.on_gone(peer);
         }
     }
 
-    /// Takes `peer` for unreachable until it speaks, for a minute at most, and out of all views.
+    /// Removes `peer` from all views, and treats it as unreachable for a minute or until it sends a
+    /// message.
     fn dismiss(&mut self, peer: NodeId) {
         let now = self.local.now;
         self.local.rtts.on_measured(now, peer, None, None);
@@ -253,7 +255,7 @@ impl Overlay {
             body,
         } = message;
         if !self.members.contains_key(&overlay) {
-            self.on_stranger(from, overlay, &body);
+            self.on_unknown_overlay(from, overlay, &body);
             return;
         }
         self.on_member(overlay, |member, local| match body {
@@ -271,8 +273,8 @@ impl Overlay {
         });
     }
 
-    /// A message of an overlay that this node is no member of.
-    fn on_stranger(&mut self, from: NodeId, overlay: OverlayId, body: &Body) {
+    /// Answers a message for an overlay that this node has not joined.
+    fn on_unknown_overlay(&mut self, from: NodeId, overlay: OverlayId, body: &Body) {
         let answer = match body {
             Body::Offer(offer) => Body::Verdict(Box::new(Verdict {
                 of: from,
@@ -326,7 +328,7 @@ impl Overlay {
         self.local.sweep(needed);
     }
 
-    /// One mutation of one membership, and what the node must hear of it.
+    /// Applies `act` to one membership, if it exists.
     fn on_member(&mut self, overlay: OverlayId, act: impl FnOnce(&mut Member, &mut Local)) {
         if let Some(member) = self.members.get_mut(&overlay) {
             mutate(member, &mut self.local, act);
@@ -370,9 +372,9 @@ impl Machine for Overlay {
             Timer::Sweep => "sweep",
             Timer::Tick(_) => "tick",
             Timer::Beat(_) => "beat",
-            Timer::Pending(_) => "pending change",
-            Timer::Search(_) => "search for a parent",
-            Timer::Mesh(_) => "news of the mesh",
+            Timer::Pending(_) => "pending parent switch",
+            Timer::Search(_) => "parent search",
+            Timer::Mesh(_) => "spanner update",
         })
     }
 
@@ -381,7 +383,7 @@ impl Machine for Overlay {
     }
 }
 
-/// One mutation of one membership: what it did is counted, and the node hears of changed edges.
+/// Applies `act` to a membership, and then reports its effects.
 fn mutate(member: &mut Member, local: &mut Local, act: impl FnOnce(&mut Member, &mut Local)) {
     let (version, asked) = (member.version, local.asked);
     act(member, local);
@@ -401,17 +403,17 @@ fn no_edge() -> Body {
 
 #[cfg(test)]
 impl Overlay {
-    /// Whether `peer` is in the views or among the strangers of `overlay`.
+    /// Whether `peer` is in the view or the pool of `overlay`.
     pub(crate) fn knows(&self, overlay: OverlayId, peer: NodeId) -> bool {
         self.members[&overlay].knows(peer)
     }
 
-    /// What the edges above the parent, its parent, and so on cost, as the path to it says.
+    /// Costs of the edges above the parent, nearest first, according to the known path.
     pub(crate) fn path_costs_us(&self, overlay: OverlayId) -> Vec<u32> {
         self.members[&overlay].path_costs_us()
     }
 
-    /// Entries in all collections.
+    /// Total number of entries in all collections.
     pub(crate) fn state_len(&self) -> usize {
         let members = self.members.values().map(Member::state_len).sum::<usize>();
         members + self.local.state_len()

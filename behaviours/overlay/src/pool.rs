@@ -1,8 +1,8 @@
-//! Members beyond the views: a random sample, for searches, and at a landmark the directory of
-//! those near it.
+//! A random sample of members beyond the view, for parent searches and random probes.
 //!
-//! A landmark is asked by every member to which it is the nearest one, and thereby knows them. What
-//! others know of themselves stands beside them, so that who asks can be told of its neighbours.
+//! On a landmark, the pool also serves as a directory. Members contact their nearest landmarks, so
+//! a landmark learns the members around it. The pool stores their bearings, which lets the landmark
+//! name each visitor's neighbours.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -12,7 +12,7 @@ use rand::RngExt;
 
 use crate::clip::Interval;
 
-/// A member that was heard of.
+/// A member in the pool.
 #[derive(Clone, Debug)]
 pub(crate) struct Stranger {
     pub(crate) contact: Contact,
@@ -30,7 +30,7 @@ pub(crate) struct Pool {
 }
 
 impl Pool {
-    /// Nobody.
+    /// Creates an empty pool.
     pub(crate) fn new(max: usize) -> Self {
         Self {
             max,
@@ -39,7 +39,7 @@ impl Pool {
         }
     }
 
-    /// Room for so many from here on, or for as many as there are.
+    /// Sets the capacity. It never falls below the current number of entries.
     pub(crate) fn resize(&mut self, max: usize) {
         self.max = max.max(self.strangers.len());
     }
@@ -98,7 +98,7 @@ impl Pool {
         }
     }
 
-    /// Forgets who was not heard of for longer than `age`.
+    /// Removes the entries that were last refreshed more than `age` ago.
     pub(crate) fn expire(&mut self, now: Time, age: Duration) {
         let old = self.strangers.iter().filter(|it| it.heard + age < now);
         let old: Vec<NodeId> = old.map(|it| it.contact.id).collect();
@@ -107,7 +107,7 @@ impl Pool {
         }
     }
 
-    /// A random one, if there is any.
+    /// Picks a random entry.
     pub(crate) fn draw(&self, rng: &mut Rng) -> Option<&Contact> {
         if self.strangers.is_empty() {
             return None;
@@ -126,7 +126,8 @@ impl Pool {
     }
 }
 
-/// How far apart two members are by their bearings, for the order of many; `None`: nobody knows.
+/// Estimates the RTT between two members from their bearings, for ranking. `None` if the bearings
+/// are missing or inconclusive.
 pub(crate) fn apart_us(one: Option<&Bearings>, other: Option<&Bearings>) -> Option<u32> {
     let between = one?.between_us(other?)?;
     Some(Interval::of_landmarks(between)?.quarter())

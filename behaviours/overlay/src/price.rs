@@ -1,15 +1,16 @@
-//! What a link costs: a number of its own beside its round trip.
+//! Link costs, which operators can set independently of delay.
 //!
-//! A cost is in microseconds, so that it is the round trip where nobody has set a price: `w * RTT +
-//! half(u) + half(v)`. *Half* is what a node asks for one more link at its end. The weight w is 1,
-//! but between nodes of one *provider* what their operators say that a round trip inside costs. An
-//! operator may also set the whole cost of links to one peer; of two such values the larger counts,
-//! before all else. Bounds and slacks are of round trips alone, whatever they cost.
+//! The cost of a link is `w * RTT + half(u) + half(v)` microseconds, so it equals the RTT unless an
+//! operator sets a price. `half` is a node's price for one more link at its end. The weight `w` is
+//! 1, except between nodes of the same provider. An operator can also override the whole cost of
+//! the links to one peer. If both ends do so, the larger value applies.
 //!
-//! What both ends of a link pay is reckoned by the child. For that, nodes tell their prices, where
-//! they have any, in standings, to their children, and in what gossip says of others.
+//! Costs decide which edge is best. Delay bounds and slack depend only on RTTs.
 //!
-//! Source: Opus 3.1: link costs are arbitrary, and change.
+//! The child computes the cost of an edge. Prices travel in tree positions, in heartbeats and in
+//! gossip entries. A node without prices omits these fields.
+//!
+//! Source: Opus 3.1 (link costs are arbitrary, and change).
 
 use std::collections::BTreeMap;
 
@@ -23,26 +24,26 @@ use crate::{
     wire::RTT_US_MAX,
 };
 
-/// Peers with a cost of their own. Overflow: a further one is passed over.
+/// Maximum number of peers with a cost override. Overflow: the new override is ignored.
 pub const LINKS_MAX: usize = 1_024;
-/// Ten seconds: half of a link beyond that says "never", and so does this.
+/// Maximum price of one end of a link. Ten seconds already rule the link out.
 pub const HALF_US_MAX: u32 = 10_000_000;
-/// No link costs more than the longest round trip.
+/// Maximum cost of a link, equal to the maximum RTT.
 pub const COST_US_MAX: u32 = RTT_US_MAX;
-/// What a round trip inside a provider may cost, thousandths of one outside.
+/// Valid weights of a link inside a provider, in thousandths.
 pub const INSIDE_PERMILLE: std::ops::RangeInclusive<u32> = 1..=10_000;
-/// A cost that moved by less than this share is no news to those below.
+/// Descendants learn of a changed edge cost only if it differs by more than a tenth.
 const NEWS_SHARE: u32 = 10;
 
-/// What a node tells of its price. Nothing is told where it has none.
+/// The prices that a node announces.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Price {
-    /// For one more link at its end, microseconds.
+    /// Price of one more link at the node's end, in microseconds.
     pub half_us: u32,
-    /// Its provider, [`Inside::label`]; 0: none.
+    /// The [`Inside::label`] of the node's provider, or 0 without a provider.
     pub provider: u32,
-    /// What its operator says that a link to the receiver costs, microseconds. Nobody else's word
-    /// on that counts.
+    /// The sender's cost override for the link to the receiver, in microseconds. Ignored in prices
+    /// that a third party relays.
     pub link_us: Option<u32>,
 }
 
@@ -57,15 +58,15 @@ pub(crate) struct Prices {
     links: BTreeMap<NodeId, u32>,
 }
 
-/// The edge above a member as far as its cost goes.
+/// Inputs to the cost of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Link {
     rtt_us: u32,
-    /// Of a round trip, thousandths.
+    /// Weight of the RTT, in thousandths.
     weight_permille: u32,
-    /// Of both ends together.
+    /// Sum of the prices of both ends.
     halves_us: u32,
-    /// What either operator says instead.
+    /// The larger of the two operators' overrides.
     set_us: Option<u32>,
 }
 
@@ -75,7 +76,7 @@ packed!(Price {
     link_us,
 });
 
-/// Many entries of one gossip carry a price: without names it takes a dozen bytes.
+/// Uses the packed encoding of about 12 bytes, because one gossip message can carry many prices.
 impl Serialize for Price {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         pack::serialize(self, to)
@@ -89,7 +90,7 @@ impl<'de> Deserialize<'de> for Price {
 }
 
 impl Price {
-    /// Within what a message may say.
+    /// Clamps the values to the ranges that a message allows.
     pub(crate) fn clamped(self) -> Self {
         Self {
             half_us: self.half_us.min(HALF_US_MAX),
@@ -98,7 +99,7 @@ impl Price {
         }
     }
 
-    /// The same as others may pass it on.
+    /// The part of the price that third parties may relay.
     pub(crate) fn hearsay(self) -> Self {
         Self {
             link_us: None,
@@ -106,14 +107,14 @@ impl Price {
         }
     }
 
-    /// As it is told: nothing if there is nothing to tell.
+    /// The price as a message field: `None` if all values are defaults.
     pub(crate) fn told(self) -> Option<Self> {
         (self != Self::default()).then_some(self)
     }
 }
 
 impl Prices {
-    /// Sets what one more link at this end costs.
+    /// Sets the price of one more link at this end.
     pub(crate) fn set_half(&mut self, half_us: u32) {
         self.half_us = half_us.min(HALF_US_MAX);
     }
@@ -138,7 +139,7 @@ impl Prices {
         });
     }
 
-    /// Sets the cost of links to `peer`; `None`: it follows from the delay again.
+    /// Sets or removes the cost override for links to `peer`.
     pub(crate) fn set_link(&mut self, peer: NodeId, cost_us: Option<u32>) {
         match cost_us {
             Some(us) if self.links.len() < LINKS_MAX || self.links.contains_key(&peer) => {
@@ -151,7 +152,7 @@ impl Prices {
         }
     }
 
-    /// What `peer` is told.
+    /// The price to announce to `peer`.
     pub(crate) fn told(&self, peer: NodeId) -> Option<Price> {
         let price = Price {
             half_us: self.half_us(),
@@ -161,7 +162,7 @@ impl Prices {
         price.told()
     }
 
-    /// What a link of round trip `rtt_us` to `peer` costs, who told `theirs`.
+    /// Cost of a link with RTT `rtt_us` to `peer`, which has announced the price `theirs`.
     pub(crate) fn cost_us(&self, peer: NodeId, theirs: Price, rtt_us: u32) -> u32 {
         let inside = self.inside.filter(|ours| ours.label == theirs.provider);
         let link = Link {
@@ -224,7 +225,7 @@ impl Member {
 
 #[cfg(test)]
 impl Price {
-    /// Any numbers.
+    /// A price with random, unclamped values.
     pub(crate) fn any(rng: &mut opus_core::Rng) -> Self {
         use rand::RngExt as _;
         Self {
@@ -235,7 +236,7 @@ impl Price {
     }
 }
 
-/// The larger of what operators say; else the weighted round trip and both halves.
+/// The override if there is one, otherwise the weighted RTT plus the prices of both ends.
 fn cost_us(link: Link) -> u32 {
     if let Some(us) = link.set_us {
         return us;
@@ -245,7 +246,7 @@ fn cost_us(link: Link) -> u32 {
     u32::try_from(sum_us).unwrap_or(u32::MAX).min(COST_US_MAX)
 }
 
-/// Whether those below should hear of another cost.
+/// Whether an edge cost has changed enough to inform the descendants.
 fn is_news(known_us: Option<u32>, us: Option<u32>) -> bool {
     match (known_us, us) {
         (Some(known_us), Some(us)) => known_us.abs_diff(us) > known_us / NEWS_SHARE,
@@ -265,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn without_prices_a_link_costs_its_round_trip() {
+    fn link_costs_its_rtt_without_prices() {
         let prices = Prices::default();
         for rtt_us in [1, 999, RTT_US_MAX] {
             assert_eq!(cost(&prices, Price::default(), rtt_us), rtt_us);
@@ -274,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn both_halves_are_paid_and_inside_a_provider_less_for_the_way() {
+    fn cost_adds_both_prices_and_applies_provider_weight() {
         let mut prices = Prices::default();
         prices.set_half(500);
         prices.set_inside(Some(Inside {
@@ -293,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn the_larger_of_what_operators_say_counts_before_all_else() {
+    fn larger_override_replaces_the_computed_cost() {
         let mut prices = Prices::default();
         prices.set_half(500);
         let theirs = Price {
@@ -309,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn prices_beyond_the_limits_are_those_limits_and_the_table_is_bounded() {
+    fn clamps_prices_and_bounds_the_override_table() {
         let mut prices = Prices::default();
         prices.set_half(u32::MAX);
         prices.set_inside(Some(Inside {
@@ -334,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn small_changes_are_no_news() {
+    fn ignores_cost_changes_up_to_a_tenth() {
         assert!(!is_news(None, None));
         assert!(!is_news(Some(100), Some(110)));
         assert!(is_news(Some(100), Some(111)));

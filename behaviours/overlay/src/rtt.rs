@@ -1,7 +1,6 @@
-//! Round trips that this node has measured, shared by all its overlays.
+//! Cache of measured round-trip times (RTTs).
 //!
-//! A pair is measured once however many overlays want it: what one membership asked for, the next
-//! finds here.
+//! All overlays of a node share the cache, so a peer is measured once for all of them.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -9,23 +8,23 @@ use opus_core::{NodeId, OverlayId, Time};
 
 use opus_model::Position;
 
-/// A question unanswered for this long may be asked again: the probe gives up earlier.
+/// An unanswered request may be repeated after this time. The probe's own timeout is shorter.
 const OPEN: Duration = Duration::from_secs(15);
-/// A peer that could not be reached is left alone for this long.
+/// An unreachable peer is not measured again for this time.
 const UNREACHABLE: Duration = Duration::from_secs(60);
 
-/// Two measurements of one pair see different moments of the path if they are so far apart.
+/// Minimum interval between two measurements that count as independent samples of a path.
 pub(crate) const APART: Duration = Duration::from_secs(60);
 
-/// After such a pause a path may be another.
+/// After a pause of this length the route may have changed, and the sample count restarts.
 const SERIES: Duration = Duration::from_secs(600);
 
-/// Measured round trips, questions under way.
+/// Measured RTTs and outstanding measurement requests.
 #[derive(Debug)]
 pub(crate) struct Rtts {
     max: usize,
     known: BTreeMap<NodeId, Path>,
-    /// Since when, and for which overlay.
+    /// Outstanding requests, with their start time and the requesting overlay.
     open: BTreeMap<NodeId, (Time, OverlayId)>,
 }
 
@@ -34,14 +33,14 @@ struct Path {
     rtt_us: Option<u32>,
     position: Option<Position>,
     at: Time,
-    /// Which overlay had it measured; none if the far end told it.
+    /// The overlay that requested the measurement; `None` if the peer reported the RTT.
     asker: Option<OverlayId>,
-    /// Measurements so far, at least [`APART`] after each other, without a pause of [`SERIES`].
+    /// Number of independent samples in the current series.
     checks: u8,
 }
 
 impl Rtts {
-    /// Nothing measured; at most `max` peers. Overflow: the oldest is forgotten.
+    /// Creates a cache for at most `max` peers. Overflow: the oldest entry is evicted.
     pub(crate) fn new(max: usize) -> Self {
         Self {
             max,
@@ -50,7 +49,7 @@ impl Rtts {
         }
     }
 
-    /// The answer to a question, or news.
+    /// Stores a measurement, whether it was requested or not.
     pub(crate) fn on_measured(
         &mut self,
         now: Time,
@@ -79,7 +78,7 @@ impl Rtts {
         self.known.insert(peer, path);
     }
 
-    /// The far end measured it: taken as long as we have not, and displaces nothing measured here.
+    /// Stores an RTT that the peer has measured. It never replaces or evicts a local measurement.
     pub(crate) fn on_told(&mut self, now: Time, peer: NodeId, rtt_us: u32) {
         let full = self.known.len() >= self.max && !self.known.contains_key(&peer);
         if full {
@@ -94,7 +93,8 @@ impl Rtts {
         }
     }
 
-    /// Notes that `peer` is about to be measured; `false` if it is under way or was in vain lately.
+    /// Records a request to measure `peer`. Returns `false` if one is outstanding, the peer was
+    /// recently unreachable, or the table is full.
     pub(crate) fn open(&mut self, now: Time, peer: NodeId, asker: OverlayId) -> bool {
         self.open.retain(|_, &mut (since, _)| since + OPEN > now);
         if self.unreachable(now, peer) || self.open.contains_key(&peer) {
@@ -103,47 +103,47 @@ impl Rtts {
         self.open.len() < self.max && self.open.insert(peer, (now, asker)).is_none()
     }
 
-    /// Questions under way.
+    /// Number of outstanding requests.
     pub(crate) fn open_len(&self) -> usize {
         self.open.len()
     }
 
-    /// The last measured round trip, however old.
+    /// The last measured RTT, regardless of its age.
     pub(crate) fn get(&self, peer: NodeId) -> Option<u32> {
         self.known.get(&peer)?.rtt_us
     }
 
-    /// The same if it is younger than `age`.
+    /// The last measured RTT, if it is younger than `age`.
     pub(crate) fn fresh(&self, now: Time, peer: NodeId, age: Duration) -> Option<u32> {
         let rtt = self.known.get(&peer)?;
         rtt.rtt_us.filter(|_| rtt.at + age > now)
     }
 
-    /// Whether another overlay of this node had `peer` measured.
+    /// Whether `peer` was measured at the request of an overlay other than `overlay`.
     pub(crate) fn is_gift(&self, peer: NodeId, overlay: OverlayId) -> bool {
         let asker = self.known.get(&peer).and_then(|path| path.asker);
         asker.is_some_and(|asker| asker != overlay)
     }
 
-    /// How often `peer` was measured, and when last.
+    /// Number of independent samples of `peer`, and the time of the last measurement.
     pub(crate) fn checks(&self, peer: NodeId) -> (u8, Time) {
         let path = self.known.get(&peer);
         path.map_or((0, Time::ZERO), |path| (path.checks, path.at))
     }
 
-    /// The coordinate that came with the last answer.
+    /// The peer's last known network coordinate.
     pub(crate) fn position(&self, peer: NodeId) -> Option<Position> {
         self.known.get(&peer)?.position
     }
 
-    /// Whether the last measurement, not long ago, found nobody.
+    /// Whether a recent measurement of `peer` failed.
     pub(crate) fn unreachable(&self, now: Time, peer: NodeId) -> bool {
         self.known
             .get(&peer)
             .is_some_and(|rtt| rtt.rtt_us.is_none() && rtt.at + UNREACHABLE > now)
     }
 
-    /// Forgets that `peer` could not be reached: it is connected, or speaks.
+    /// Clears the unreachable mark of a peer that has connected or sent a message.
     pub(crate) fn on_heard(&mut self, peer: NodeId) {
         if self
             .known
@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_round_trip_is_forgotten_when_full() {
+    fn evicts_oldest_rtt_when_full() {
         let mut rtts = Rtts::new(2);
         for index in 0..3 {
             let peer = NodeId::from_index(index);
@@ -179,18 +179,18 @@ mod tests {
     }
 
     #[test]
-    fn what_another_overlay_had_measured_is_a_gift_and_what_the_far_end_told_is_none() {
-        let [ours, told] = [1, 2].map(NodeId::from_index);
+    fn only_measurements_by_other_overlays_count_as_shared() {
+        let [measured, reported] = [1, 2].map(NodeId::from_index);
         let mut rtts = Rtts::new(8);
-        assert!(rtts.open(Time::ZERO, ours, OverlayId(1)));
-        rtts.on_measured(Time::ZERO, ours, Some(5), None);
-        rtts.on_told(Time::ZERO, told, 5);
-        assert!(rtts.is_gift(ours, OverlayId(2)) && !rtts.is_gift(ours, OverlayId(1)));
-        assert!(!rtts.is_gift(told, OverlayId(2)));
+        assert!(rtts.open(Time::ZERO, measured, OverlayId(1)));
+        rtts.on_measured(Time::ZERO, measured, Some(5), None);
+        rtts.on_told(Time::ZERO, reported, 5);
+        assert!(rtts.is_gift(measured, OverlayId(2)) && !rtts.is_gift(measured, OverlayId(1)));
+        assert!(!rtts.is_gift(reported, OverlayId(2)));
     }
 
     #[test]
-    fn only_measurements_some_time_apart_count_as_several() {
+    fn close_measurements_count_as_one_sample() {
         let peer = NodeId::from_index(1);
         let mut rtts = Rtts::new(8);
         for second in [0, 1, 2, 70] {
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pair_is_asked_for_once_and_again_after_its_answer() {
+    fn allows_one_outstanding_request_per_peer() {
         let peer = NodeId::from_index(1);
         let mut rtts = Rtts::new(8);
         assert!(rtts.open(Time::ZERO, peer, OverlayId(1)));
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unreachable_peer_is_left_alone_until_it_connects() {
+    fn skips_unreachable_peer_until_it_connects() {
         let peer = NodeId::from_index(1);
         let mut rtts = Rtts::new(8);
         rtts.on_measured(Time::ZERO, peer, None, None);

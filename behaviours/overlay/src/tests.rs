@@ -1,5 +1,4 @@
-//! A world in virtual time for the tests: the machines, a matrix of delays, and a stand-in for the
-//! site manager and the probe that answers what the machines want measured.
+//! Test harness: overlay machines on a delay matrix in virtual time, with a stand-in for the probe.
 
 mod broken;
 mod build;
@@ -28,8 +27,8 @@ use crate::{Command, Config, Event, Kind, Message, Overlay, Status};
 
 /// The overlay of most tests.
 const OVERLAY: OverlayId = OverlayId(7);
-/// How often the world looks at what the machines said.
-const LOOK: Duration = Duration::from_millis(5);
+/// Interval at which the harness polls the machines' events.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 struct World {
     net: Net<Overlay>,
@@ -37,14 +36,14 @@ struct World {
     matrix: Rc<Matrix>,
     rng: Rng,
     coordinates: BTreeMap<NodeId, Coordinate>,
-    /// Measurements under way: when the answer comes, who asked, for whom.
+    /// Measurements in progress: completion time, requester and target.
     answers: BTreeSet<(Time, NodeId, NodeId)>,
-    /// Events looked at.
+    /// Number of events processed.
     seen: usize,
     /// Measurements started by each node.
     probes: BTreeMap<NodeId, u32>,
     alpha_milli: u32,
-    /// Of an overlay with many senders.
+    /// Set if the overlay is a spanner.
     k_milli: Option<u32>,
     cap: u8,
 }
@@ -61,7 +60,7 @@ fn contact(index: usize) -> Contact {
     }
 }
 
-/// Sites in clusters on a plane of 80 by 40 ms, each with an access link of its own: a metric.
+/// Metric delays: clustered sites on a plane of 80 by 40 ms, each with its own access link.
 fn metric(seed: Seed, nodes: usize) -> Matrix {
     let mut rng = seed.derive("metric", 0).rng();
     let clusters = nodes.div_ceil(8).max(2);
@@ -95,7 +94,7 @@ fn micros(ms: f64) -> u32 {
 }
 
 impl World {
-    /// `nodes` machines, none a member; node 0 will be the root.
+    /// Creates `nodes` machines that have not joined yet. Node 0 will be the root.
     fn new(seed: u64, nodes: usize) -> Self {
         println!("OPUS_SEED={seed}");
         let seed = Seed::new(seed);
@@ -103,7 +102,7 @@ impl World {
         Self::on(seed, matrix)
     }
 
-    /// The same, all delays `factor` times as long.
+    /// Like `new`, with all delays multiplied by `factor`.
     fn stretched(seed: u64, nodes: usize, factor: f64) -> Self {
         println!("OPUS_SEED={seed}");
         let seed = Seed::new(seed);
@@ -164,7 +163,7 @@ impl World {
         self.net.command(id(index), join);
     }
 
-    /// What the root's welcome carries: 2 log2 n random members.
+    /// Introduces 2 log2 n random members, as the root's welcome message does.
     fn introduce(&mut self, index: usize, nodes: usize) {
         let count = 2 * (usize::ilog2(nodes) as usize + 1);
         let members = (0..count)
@@ -184,10 +183,10 @@ impl World {
         let end = self.net.now() + duration;
         while self.net.now() < end {
             let answer = self.answers.first().map_or(Time::MAX, |&(at, ..)| at);
-            let stop = answer.min(self.net.now() + LOOK).min(end);
+            let stop = answer.min(self.net.now() + POLL_INTERVAL).min(end);
             self.net.run_until(stop.max(self.net.now()));
-            self.look();
-            self.answer();
+            self.start_measurements();
+            self.finish_measurements();
         }
     }
 
@@ -195,8 +194,8 @@ impl World {
         self.run_for(Duration::from_secs(secs));
     }
 
-    /// Takes up what the machines want measured: a dial and an echo take two round trips.
-    fn look(&mut self) {
+    /// Starts the requested measurements. Each takes two round trips, for a dial and an echo.
+    fn start_measurements(&mut self) {
         while let Some((at, asker, event)) = self.net.events.get(self.seen) {
             self.seen += 1;
             if let Event::Measure { targets, .. } = event {
@@ -214,7 +213,7 @@ impl World {
         }
     }
 
-    fn answer(&mut self) {
+    fn finish_measurements(&mut self) {
         while let Some(&(at, asker, peer)) = self.answers.first() {
             if at > self.net.now() {
                 return;
@@ -257,7 +256,7 @@ impl World {
             .then(|| self.net.machine(node).status(OVERLAY))?
     }
 
-    /// The parent that each living node claims.
+    /// The parent that each live node reports.
     fn parents(&self) -> BTreeMap<usize, Option<usize>> {
         let parent = |index| {
             Some((
@@ -268,21 +267,21 @@ impl World {
         (0..self.matrix.len()).filter_map(parent).collect()
     }
 
-    /// The tree of the living as matrix and model see it: rows are those of the living, in order.
-    /// Panics if the claimed parents are no tree.
+    /// The delay matrix and the tree of the live nodes, renumbered in order. Panics if the reported
+    /// parents do not form a tree.
     fn tree(&self) -> (Matrix, Tree) {
         let parents = self.parents();
         let rows: Vec<usize> = parents.keys().copied().collect();
-        let row = |index: usize| rows.binary_search(&index).expect("the parent lives");
+        let row = |index: usize| rows.binary_search(&index).expect("the parent is alive");
         let dense = parents.values().map(|parent| parent.map(row)).collect();
         let matrix = self.matrix.restricted_to(&rows).unwrap();
         (
             matrix,
-            Tree::new(dense).expect("the claimed parents are a tree"),
+            Tree::new(dense).expect("the reported parents form a tree"),
         )
     }
 
-    /// Living nodes without a parent, or whose true delay over the claimed tree is over the bound.
+    /// Number of live nodes that lack a parent, or else whose true delay is over the bound.
     fn violators(&self) -> usize {
         let parents = self.parents();
         let orphans = parents.values().filter(|parent| parent.is_none()).count() - 1;
@@ -299,7 +298,7 @@ impl World {
         self.parents().values().flatten().count()
     }
 
-    /// A node on a loop of claimed parents, if there is one.
+    /// A node whose chain of reported parents runs into a loop.
     fn looped(&self) -> Option<usize> {
         let parents = self.parents();
         parents.keys().copied().find(|&start| {
@@ -317,8 +316,8 @@ impl World {
     fn cost_to_last(&self) -> f64 {
         let (matrix, tree) = self.tree();
         let alpha = Stretch::new(f64::from(self.alpha_milli) / 1e3).unwrap();
-        let yardstick = last(&matrix, 0, alpha);
-        tree.cost(&matrix) / yardstick.cost(&matrix)
+        let baseline = last(&matrix, 0, alpha);
+        tree.cost(&matrix) / baseline.cost(&matrix)
     }
 
     fn report(&self, what: &str) {
@@ -349,7 +348,7 @@ fn machine(seed: Seed, index: usize, life: u64) -> Overlay {
     Overlay::new(id(index), Config::default(), rng)
 }
 
-/// One input to one machine; gives its outputs.
+/// Passes one input to a machine, and returns its outputs.
 fn feed(
     machine: &mut Overlay,
     now: Time,

@@ -1,7 +1,9 @@
-//! The decisions of the drift tree, on plain data: where a member should move next.
+//! Parent choice: the rule by which a member improves its position in the tree.
 //!
-//! Each member drifts to the cheapest parent it knows that keeps everyone within the bound; that
-//! is a LAST built from partial knowledge. Source: Opus 3.1; Khuller, Raghavachari, Young 1995.
+//! Each member drifts to the cheapest known parent that keeps its whole branch within the delay
+//! bound. Together, the members build a LAST from partial knowledge.
+//!
+//! Source: Opus 3.1; Khuller, Raghavachari, Young 1995.
 
 use opus_core::NodeId;
 
@@ -10,31 +12,32 @@ use crate::{
     wire::OfferKind,
 };
 
-/// An edge weighs what it costs and this part of the delay that it gives, so that of edges that
-/// cost about the same the shorter way is taken: who is early leaves slack, and with it more of
-/// the cheap edges below are within the bound. Over ten networks of 200 members at alpha 1.5 the
-/// cost by the central LAST was .968 without it, and .969, .959, .965, .964, .964 with 3, 6, 10,
-/// 15 and 20 per cent. Where an operator set prices, a little is paid for less delay too.
+/// The weight of an edge is its cost plus the resulting tree delay divided by this number.
+///
+/// Among edges of similar cost, this prefers the shorter path. That leaves slack for the
+/// descendants, so more of their cheap edges satisfy the bound. On ten networks of 200 members at
+/// alpha 1.5, the tree cost 0.968 of the central LAST without the term, and 0.959 with 6 %. With 3,
+/// 10, 15 and 20 % it cost 0.964 to 0.969.
 const DELAY_PART: u64 = 16;
 
-/// Where a member sits. Delays are round trips in microseconds.
+/// A member's current attachment to the tree. Delays are RTTs in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Seat {
-    /// Direct to the root.
+    /// Direct RTT to the root.
     pub(crate) direct_us: u32,
-    /// Over the tree to the root.
+    /// RTT to the root along the tree.
     pub(crate) delay_us: u32,
-    /// What the edge to the parent costs.
+    /// Cost of the edge to the parent.
     pub(crate) cost_us: u32,
-    /// How much later the branch may hear.
+    /// Extra delay that the branch tolerates.
     pub(crate) slack_us: i64,
     /// The knob.
     pub(crate) alpha_milli: u32,
-    /// A new edge must weigh less than this share of the present one.
+    /// A new edge must weigh less than this fraction of the current edge, in thousandths.
     pub(crate) gain_milli: u32,
-    /// Whether delay weighs: a dearer edge may be taken for a shorter way.
+    /// Whether delay counts in the weight, so that a costlier edge can win with a shorter path.
     pub(crate) may_rise: bool,
-    /// The parent needs the slot for somebody nearer, whatever that costs this member.
+    /// Whether the parent needs the slot for a closer member, at any cost to this one.
     pub(crate) must_go: bool,
 }
 
@@ -42,28 +45,28 @@ pub(crate) struct Seat {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Candidate {
     pub(crate) id: NodeId,
-    /// Measured.
+    /// Measured RTT to the candidate.
     pub(crate) rtt_us: u32,
-    /// What an edge to it costs: the objective, where round trips are the bound.
+    /// Cost of an edge to the candidate.
     pub(crate) cost_us: u32,
-    /// Its delay over the tree; if that is not known, the least it can be.
+    /// The candidate's tree delay, or a lower bound if it is unknown.
     pub(crate) delay_us: u32,
-    /// Whether its standing was told lately enough to offer.
+    /// Whether its tree position is recent enough for an offer.
     pub(crate) fresh: bool,
-    /// Whether it takes a child that only wants a cheaper edge.
+    /// Whether it has a free slot outside the reserve.
     pub(crate) roomy: bool,
 }
 
-/// What to do.
+/// Result of [`choose`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Choice {
-    /// Nothing is better.
+    /// No candidate is better than the current parent.
     Stay,
-    /// Over the bound, and nobody known is better.
+    /// The member is over its bound, and no candidate improves that.
     Stuck,
-    /// This one looks best; its standing must be asked for first.
+    /// This candidate looks best, but its tree position must be refreshed first.
     Ask(NodeId),
-    /// Offer to this one.
+    /// Send an offer to this candidate.
     Offer(NodeId, OfferKind),
 }
 
@@ -74,7 +77,7 @@ pub(crate) fn bound_us(alpha_milli: u32, direct_us: u32) -> u32 {
 }
 
 impl Seat {
-    /// What counts of an edge that costs `cost_us` and gives `delay_us` to the root.
+    /// Weight of an edge that costs `cost_us` and results in a tree delay of `delay_us`.
     fn weight_us(&self, cost_us: u32, delay_us: u32) -> u64 {
         let part = if self.may_rise {
             u64::from(delay_us) / DELAY_PART
@@ -85,10 +88,15 @@ impl Seat {
     }
 }
 
-/// Rule 4 of the drift tree: the lightest candidate (b) within the bound, (c) lighter than the
-/// present edge and (d) without breaking anyone below. A violator skips (c), and without such a
-/// candidate takes the least delay below its own; who must go takes the least delay where there is
-/// room. Rule (a), no loop, is the caller's.
+/// Chooses the lightest candidate that meets three conditions:
+///
+/// 1. The member stays within its own delay bound.
+/// 2. The new edge is lighter than the current edge.
+/// 3. The delay rises by no more than the slack of the branch.
+///
+/// A member over its bound ignores the second condition, and falls back to any shorter path. A
+/// member that must go falls back to the shortest path with a free slot. The caller excludes
+/// candidates that would close a loop.
 pub(crate) fn choose(seat: &Seat, candidates: &[Candidate]) -> Choice {
     let violates = seat.delay_us > bound_us(seat.alpha_milli, seat.direct_us);
     let delay = |c: &Candidate| c.delay_us.saturating_add(c.rtt_us);
@@ -96,7 +104,7 @@ pub(crate) fn choose(seat: &Seat, candidates: &[Candidate]) -> Choice {
         .iter()
         .filter(|c| fits(seat, c, violates))
         .min_by_key(|c| (seat.weight_us(c.cost_us, delay(c)), delay(c), c.id));
-    let resort = || {
+    let fallback = || {
         candidates
             .iter()
             .filter(|c| seat.must_go && c.roomy || violates && delay(c) < seat.delay_us)
@@ -107,7 +115,7 @@ pub(crate) fn choose(seat: &Seat, candidates: &[Candidate]) -> Choice {
     } else {
         OfferKind::Cheaper
     };
-    match best.or_else(resort) {
+    match best.or_else(fallback) {
         Some(candidate) if candidate.fresh => Choice::Offer(candidate.id, kind),
         Some(candidate) => Choice::Ask(candidate.id),
         None if violates => Choice::Stuck,
@@ -156,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cheapest_within_the_bound_is_taken() {
+    fn chooses_cheapest_candidate_within_the_bound() {
         let candidates = [
             candidate(1, 20, 140),
             candidate(2, 40, 100),
@@ -166,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn costs_decide_which_edge_and_round_trips_which_may_be() {
+    fn ranks_by_cost_and_filters_by_delay() {
         let priced = |index, rtt_us, cost_us| Candidate {
             cost_us,
             ..candidate(index, rtt_us, 100)
@@ -174,18 +182,18 @@ mod tests {
         let cheap_but_late = priced(1, 60, 1);
         let cheap = priced(2, 50, 20);
         let near = priced(3, 10, 30);
-        let near_but_dear = priced(4, 5, 60);
-        let all = [cheap_but_late, near, near_but_dear, cheap];
+        let near_but_costly = priced(4, 5, 60);
+        let all = [cheap_but_late, near, near_but_costly, cheap];
         assert_eq!(choose(&SEAT, &all), offer(2, OfferKind::Cheaper));
         assert_eq!(choose(&SEAT, &all[..3]), offer(3, OfferKind::Cheaper));
         assert_eq!(
-            choose(&SEAT, &[cheap_but_late, near_but_dear]),
+            choose(&SEAT, &[cheap_but_late, near_but_costly]),
             Choice::Stay
         );
     }
 
     #[test]
-    fn a_violator_heeds_costs_only_among_those_within_the_bound() {
+    fn violator_prefers_the_bound_to_a_low_cost() {
         let seat = Seat {
             delay_us: 200,
             ..SEAT
@@ -205,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rise_beyond_the_slack_of_the_branch_is_refused() {
+    fn rejects_delay_increase_beyond_the_branch_slack() {
         let rising = [candidate(1, 20, 129)];
         assert_eq!(choose(&SEAT, &rising), offer(1, OfferKind::Cheaper));
         let tight = Seat {
@@ -222,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn of_edges_that_cost_the_same_the_shorter_way_is_taken() {
+    fn prefers_shorter_path_at_similar_cost() {
         let seat = Seat {
             delay_us: 140,
             ..SEAT
@@ -231,17 +239,17 @@ mod tests {
         assert_eq!(choose(&seat, &[shorter]), offer(1, OfferKind::Cheaper));
         let longer = candidate(2, 60, 79);
         assert_eq!(choose(&seat, &[longer]), Choice::Stay);
-        let dearer = candidate(3, 62, 10);
-        assert_eq!(choose(&seat, &[dearer]), offer(3, OfferKind::Cheaper));
+        let costlier = candidate(3, 62, 10);
+        assert_eq!(choose(&seat, &[costlier]), offer(3, OfferKind::Cheaper));
         let settled = Seat {
             may_rise: false,
             ..seat
         };
-        assert_eq!(choose(&settled, &[shorter, dearer]), Choice::Stay);
+        assert_eq!(choose(&settled, &[shorter, costlier]), Choice::Stay);
     }
 
     #[test]
-    fn noise_moves_nobody() {
+    fn ignores_gains_within_the_noise() {
         let seat = Seat {
             cost_us: 1_000,
             ..SEAT
@@ -254,21 +262,21 @@ mod tests {
     }
 
     #[test]
-    fn a_violator_takes_a_dearer_edge_and_at_last_any_shorter_way() {
+    fn violator_accepts_costlier_edge_or_any_shorter_path() {
         let seat = Seat {
             delay_us: 200,
             slack_us: -50,
             ..SEAT
         };
-        let dear = [candidate(1, 90, 50)];
-        assert_eq!(choose(&seat, &dear), offer(1, OfferKind::Violator));
+        let costly = [candidate(1, 90, 50)];
+        assert_eq!(choose(&seat, &costly), offer(1, OfferKind::Violator));
         let long = [candidate(1, 90, 100), candidate(2, 90, 90)];
         assert_eq!(choose(&seat, &long), offer(2, OfferKind::Violator));
         assert_eq!(choose(&seat, &[candidate(1, 90, 110)]), Choice::Stuck);
     }
 
     #[test]
-    fn who_must_go_takes_the_least_delay_with_room_even_beyond_its_bound() {
+    fn forced_switch_takes_shortest_path_with_a_free_slot() {
         let seat = Seat {
             must_go: true,
             cost_us: u32::MAX,
@@ -287,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_candidate_of_unknown_standing_is_asked_first() {
+    fn queries_candidate_with_unknown_position_first() {
         let unknown = Candidate {
             fresh: false,
             ..candidate(1, 20, 80)
@@ -298,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_candidate_is_only_for_violators() {
+    fn only_violators_offer_to_a_full_candidate() {
         let full = Candidate {
             roomy: false,
             ..candidate(1, 20, 80)

@@ -1,8 +1,8 @@
-//! What a member knows of other members: two views, `near` and `feasible`.
+//! The view: the members that are most promising as parents.
 //!
-//! `near` holds the cheapest members known, `feasible` the cheapest of those that could be a parent
-//! within the bound. What an edge costs is told in `price.rs`. Both grow with the logarithm of the
-//! overlay.
+//! The view keeps two overlapping sets. The *near* set holds the cheapest known members. The
+//! *feasible* set holds the cheapest members that could be a parent within the delay bound. Both
+//! grow with the logarithm of the overlay's size.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -18,61 +18,62 @@ use crate::{
     wire::Standing,
 };
 
-/// What the feasible view forgives: estimates and delays change by this much.
+/// The feasibility test allows 2 % over the bound, because estimates and delays vary.
 const FEASIBLE_MILLI: u64 = 1_020;
 
-/// A standing older than this is taken for unknown.
+/// Ticks after which a reported tree position counts as unknown.
 pub(crate) const KNOWN_TICKS: u32 = 6;
 
-/// A question is answered within this: a dial and a round trip.
-const ANSWER: Duration = Duration::from_secs(2);
-/// Who did not answer is asked again after this.
-const MUTE: Duration = Duration::from_secs(60);
+/// Time for the reply to a position query, including a dial.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time after which an unresponsive peer is queried again.
+const QUERY_RETRY: Duration = Duration::from_secs(60);
 
-/// A member as this one knows it.
+/// A member in the view.
 #[derive(Clone, Debug)]
 pub(crate) struct Peer {
     pub(crate) contact: Contact,
     pub(crate) position: Option<Position>,
-    /// How far it is from landmarks.
+    /// Its RTTs to the landmarks.
     pub(crate) bearings: Option<Bearings>,
     pub(crate) direct_us: Option<u32>,
-    /// As it said itself, or as others say while it has not lately.
+    /// Its own announcement, or a relayed price if that announcement is old.
     pub(crate) price: Price,
-    /// What acquaintances say about the delay.
+    /// Bounds on the RTT, from the measurements of other members.
     pub(crate) interval: Interval,
-    /// When it last spoke itself or was spoken of.
+    /// Time of the last message from or about this member.
     pub(crate) heard: Time,
     pub(crate) standing: Option<Seen>,
-    /// After a refusal: no offer before.
+    /// Earliest time for the next offer, after a refusal.
     pub(crate) not_before: Time,
-    /// Named by the node as near, and not measured yet.
+    /// Whether the local node introduced it as nearby while it was unmeasured.
     pub(crate) promising: bool,
-    /// Its ancestors, folded, as its last standing told.
+    /// Folded ids of its ancestors, as last reported.
     pub(crate) path: Vec<u64>,
-    /// No flip over it before, and how many were in vain.
+    /// Earliest time for the next edge reversal towards this member. The field below counts the
+    /// attempts.
     pub(crate) no_flip_before: Time,
     pub(crate) rests: u8,
-    /// When it was asked for a standing that has not come.
+    /// Time of the unanswered position query, if there is one.
     pub(crate) asked: Option<Time>,
 }
 
-/// A standing and when it was told.
+/// The tree position that a member has reported, with the time of the report.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Seen {
     pub(crate) at: Time,
     pub(crate) delay_us: u32,
     pub(crate) rooted: bool,
     pub(crate) slots: u8,
-    /// Most children, if its owner's limits or policy reduce that number.
+    /// Its maximum number of children, if its owner's limits or policy reduce that number.
     pub(crate) cap: Option<u8>,
     /// Its owner's policy forbids forwarding.
     pub(crate) leaf: bool,
-    /// This node is among its ancestors.
+    /// Whether it is a descendant of this node.
     pub(crate) below: bool,
 }
 
-/// A member with what an edge to it would cost, measured or estimated.
+/// A view entry with the cost of an edge to it. Sorts by cost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Ranked {
     pub(crate) cost_us: u32,
@@ -80,19 +81,19 @@ pub(crate) struct Ranked {
     /// Measured or estimated.
     pub(crate) rtt_us: u32,
     pub(crate) measured: bool,
-    /// Could be a parent within the bound.
+    /// Whether it could be a parent within the bound.
     pub(crate) feasible: bool,
 }
 
-/// Both views; one entry serves both.
+/// The union of the near set and the feasible set.
 #[derive(Debug, Default)]
 pub(crate) struct View {
-    /// Between two prunings at most one gossip more than both views hold.
+    /// Between two prunings, at most one gossip message larger than both sets.
     known: BTreeMap<NodeId, Peer>,
 }
 
 impl View {
-    /// The entry of `contact`, made if absent.
+    /// Refreshes and returns the entry of `contact`, creating it if necessary.
     pub(crate) fn heard(&mut self, now: Time, contact: &Contact) -> &mut Peer {
         let peer = self.known.entry(contact.id).or_insert_with(|| Peer {
             contact: contact.clone(),
@@ -117,7 +118,7 @@ impl View {
         peer
     }
 
-    /// Files what `from` says of itself.
+    /// Stores the tree position that `from` has reported.
     pub(crate) fn on_standing(&mut self, local: &Local, from: NodeId, standing: &Standing) {
         let contact = Contact {
             id: from,
@@ -159,12 +160,12 @@ impl View {
         self.known.iter().map(|(&id, peer)| (id, peer))
     }
 
-    /// Drops entries not heard of for longer than `age`.
+    /// Removes the entries that were last refreshed more than `age` ago.
     pub(crate) fn expire(&mut self, now: Time, age: Duration) {
         self.known.retain(|_, peer| peer.heard + age >= now);
     }
 
-    /// All entries by rising cost.
+    /// All entries in ascending order of cost.
     pub(crate) fn ranked(&self, local: &Local, place: &Place) -> Vec<Ranked> {
         let mut ranked: Vec<Ranked> = self
             .iter()
@@ -184,45 +185,50 @@ impl View {
         ranked
     }
 
-    /// Keeps the `capacity` first of each view, and `kin`.
-    pub(crate) fn prune(&mut self, ranked: &[Ranked], capacity: usize, kin: &[NodeId]) {
+    /// Keeps the `capacity` cheapest entries of each set, and the `pinned` members.
+    pub(crate) fn prune(&mut self, ranked: &[Ranked], capacity: usize, pinned: &[NodeId]) {
         let near = ranked.iter().take(capacity);
         let feasible = ranked.iter().filter(|r| r.feasible).take(capacity);
         let kept: std::collections::BTreeSet<NodeId> = near
             .chain(feasible)
             .map(|ranked| ranked.id)
-            .chain(kin.iter().copied())
+            .chain(pinned.iter().copied())
             .collect();
         self.known.retain(|id, _| kept.contains(id));
     }
 }
 
 impl Peer {
-    /// Whether it was asked a while ago and has not answered: it may be dead, and who waits for it
-    /// overlooks who would take him.
+    /// Whether a position query has timed out. The peer may have failed, and waiting for it would
+    /// block the next candidate.
     pub(crate) fn mute(&self, now: Time) -> bool {
         let since = self.asked.map(|asked| now.since(asked));
-        since.is_some_and(|since| since >= ANSWER && since < MUTE)
+        since.is_some_and(|since| since >= QUERY_TIMEOUT && since < QUERY_RETRY)
     }
 
-    /// What others say of its price, which counts while its own word is old. They may not know it,
-    /// so nothing means nothing.
+    /// Stores a relayed price, unless the peer's own report is recent. A missing price changes
+    /// nothing, because the relaying member may not know it.
     pub(crate) fn on_hearsay(&mut self, local: &Local, price: Option<Price>) {
-        let told = local.config.tick * KNOWN_TICKS;
-        let old = self.standing.is_none_or(|seen| seen.at + told <= local.now);
+        let max_age = local.config.tick * KNOWN_TICKS;
+        let old = self
+            .standing
+            .is_none_or(|seen| seen.at + max_age <= local.now);
         if let Some(price) = price.filter(|_| old) {
             self.price = price.hearsay();
         }
     }
 
-    /// Notes that it is asked for its standing.
+    /// Records a position query to this peer.
     pub(crate) fn ask(&mut self, now: Time) {
-        if self.asked.is_none_or(|asked| now.since(asked) >= MUTE) {
+        if self
+            .asked
+            .is_none_or(|asked| now.since(asked) >= QUERY_RETRY)
+        {
             self.asked = Some(now);
         }
     }
 
-    /// Round trip to this peer as landmarks, triangles and coordinates have it.
+    /// Estimates the RTT to this peer from landmarks, triangles and coordinates.
     fn estimate_us(&self, local: &Local, place: &Place) -> u32 {
         if broken::is_broken(Rule::Clip) {
             let both = self.position.zip(local.position);
@@ -245,7 +251,7 @@ impl Peer {
     }
 }
 
-/// Where this member stands, as far as others are judged by it.
+/// The values of this member against which view entries are ranked.
 #[derive(Clone, Debug)]
 pub(crate) struct Place {
     pub(crate) direct_us: Option<u32>,
@@ -254,7 +260,8 @@ pub(crate) struct Place {
 }
 
 impl Place {
-    /// Whether a member of direct delay `theirs_us` could be the parent over this round trip.
+    /// Whether a member with direct delay `theirs_us`, at RTT `rtt_us`, could be a parent within
+    /// the bound.
     fn is_feasible(&self, theirs_us: Option<u32>, rtt_us: u32) -> bool {
         let (Some(theirs_us), Some(direct_us)) = (theirs_us, self.direct_us) else {
             return false;

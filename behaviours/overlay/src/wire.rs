@@ -1,8 +1,8 @@
-//! What two overlay machines say to each other, and the limits of it.
+//! Messages of `/opus/overlay/1`, and their limits.
 //!
-//! All delays are round trips in whole microseconds. Every number is clamped when decoded, lists
-//! over their limit are refused. A message fits into 8 KiB with every list full and every hint at
-//! its longest but one kind: senders therefore drop the hints of all but the nearest ancestors.
+//! All delays are round-trip times (RTTs) in microseconds. Decoding clamps every number and rejects
+//! lists over their limit. A message with all lists full fits into 8 KiB, provided that a path
+//! carries address hints only for the nearest ancestors.
 
 use opus_core::{Contact, Hint, NodeId, OverlayId};
 use opus_model::{Bearings, Position};
@@ -12,35 +12,36 @@ use crate::{command::Sums, price::Price, spanner::words::Mesh};
 
 mod check;
 
-/// Most nodes on a path to the root.
+/// Maximum number of nodes on a path to the root.
 pub const HOPS_MAX: usize = 64;
-/// Ancestors whose address hints travel with a path: whom an orphan asks before the root.
+/// Number of ancestors whose address hints travel with a path. An orphan tries them before the
+/// root.
 pub const HINTED_HOPS: usize = 6;
-/// Most ancestors that one flip turns round.
+/// Maximum number of ancestors in one edge reversal.
 pub const HOPS_FLIPPED_MAX: usize = 40;
-/// Most view entries in one gossip.
+/// Maximum number of view entries in one gossip message.
 pub const ENTRIES_MAX: usize = 16;
-/// Most contacts that a refusal names.
+/// Maximum number of alternative parents in a refusal.
 pub const HINTS_MAX: usize = 4;
-/// A minute: no round trip that can be used is longer.
+/// Maximum RTT. A link slower than one minute is unusable.
 pub const RTT_US_MAX: u32 = 60_000_000;
-/// 64 hops of a quarter of a minute; far from overflow when an edge is added.
+/// Maximum tree delay: about 64 hops of 15 s. Adding an RTT cannot overflow.
 pub const DELAY_US_MAX: u32 = 1_000_000_000;
-/// Largest magnitude of a slack: the bound times the largest delay.
+/// Maximum magnitude of a slack: the largest knob times the largest delay.
 pub const SLACK_US_MAX: i64 = 16 * DELAY_US_MAX as i64;
-/// Smallest and largest knob, thousandths.
+/// Valid knob values, in thousandths.
 pub const ALPHA_MILLI: std::ops::RangeInclusive<u32> = 1_000..=16_000;
-/// In place of a knob: any delay will do. Trees beneath a spanner have it.
+/// Knob value of a tree without a delay bound, such as the tree that underlies a spanner.
 pub const UNBOUNDED: u32 = u32::MAX;
-/// Most members that sums may speak of.
+/// Maximum number of members that branch sums can cover.
 pub const COVERED_MAX: u32 = 1_000_000;
 
-/// One message, of one overlay.
+/// A message for one overlay.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Message {
-    /// Which overlay.
+    /// The overlay.
     pub overlay: OverlayId,
-    /// The knob's epoch, as the sender knows it.
+    /// The sender's knob epoch.
     pub epoch: u32,
     /// The content.
     pub body: Body,
@@ -49,136 +50,136 @@ pub struct Message {
 /// The content of a message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Body {
-    /// Views and standings between any two members.
+    /// Exchanges tree positions and view entries between any two members.
     Gossip(Box<Gossip>),
-    /// Please become my parent.
+    /// Asks the receiver to become the sender's parent.
     Offer(Box<Offer>),
-    /// May this node come into your branch? From child to parent, up to the root.
+    /// Checks a parent switch hop by hop, from the new parent up to the root.
     Claim(Claim),
-    /// The answer to an offer or a claim.
+    /// Answers an offer or a claim.
     Verdict(Box<Verdict>),
-    /// A path to the root may turn round.
+    /// Prepares or performs an edge reversal.
     Flip(Box<Flip>),
-    /// Life sign on an edge.
+    /// Heartbeat on a tree edge.
     Beat(Box<Beat>),
-    /// This edge ends.
+    /// Closes a tree edge.
     Leave(Leave),
-    /// Of the spanner.
+    /// Message of the spanner protocol.
     Mesh(Box<Mesh>),
 }
 
-/// What a gossip is for.
+/// Role of a gossip message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Purpose {
-    /// Entries both ways.
+    /// Requests the receiver's tree position and view entries.
     Exchange,
-    /// Only the standing of the other is wanted.
+    /// Requests only the receiver's tree position.
     Ask,
-    /// The answer to either.
+    /// Replies to either request.
     Answer,
 }
 
-/// A member's standing and what it knows of others.
+/// The sender's tree position, and a sample of the members that it knows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gossip {
-    /// Whether and how to answer.
+    /// The reply that the sender expects, if any.
     pub purpose: Purpose,
-    /// Round trip between both, as the sender measured it.
+    /// RTT between sender and receiver, as measured by the sender.
     pub rtt_us: Option<u32>,
-    /// The sender.
+    /// The sender's tree position.
     pub me: Standing,
     /// At most [`ENTRIES_MAX`].
     pub entries: Vec<Entry>,
 }
 
-/// Where a member stands in the tree.
+/// A member's position in the tree, as reported by that member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standing {
-    /// How to reach it.
+    /// Its address hint.
     pub hint: Hint,
     /// Its network coordinate.
     pub position: Option<Position>,
-    /// How far it is from landmarks.
+    /// Its RTTs to the landmarks.
     pub bearings: Option<Bearings>,
     /// Its direct delay to the root, if measured.
     pub direct_us: Option<u32>,
-    /// Its delay over the tree.
+    /// Its delay to the root along the tree.
     pub delay_us: u32,
-    /// Whether it hangs, over its ancestors, on the root.
+    /// Whether its chain of ancestors reaches the root.
     pub rooted: bool,
-    /// Children that it would still take; an eighth of its capacity is not counted here.
+    /// Its free child slots, excluding the reserve.
     pub slots: u8,
-    /// Rises with each new parent.
+    /// Incremented with each parent switch.
     pub version: u32,
-    /// From its parent to the root, folded; at most [`HOPS_MAX`].
+    /// Folded ids of its ancestors, nearest first; at most [`HOPS_MAX`].
     pub path: Vec<u64>,
-    /// What it asks for a link, if anything.
+    /// Its link price, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub price: Option<Price>,
-    /// Most children of the sender, if its owner's limits reduce that number.
+    /// Its maximum number of children, if its owner's limits reduce that number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cap: Option<u8>,
-    /// The sender's owner lets it forward for no other member of this overlay.
+    /// Whether its owner forbids forwarding in this overlay.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leaf: bool,
 }
 
-/// A member as another one knows it.
+/// A third member, as known to the sender of a gossip message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// Who, and how to reach it.
+    /// Its id and address hint.
     pub contact: Contact,
-    /// Round trip that the sender measured to it.
+    /// The sender's measured RTT to it.
     pub rtt_us: Option<u32>,
     /// Its direct delay to the root.
     pub direct_us: Option<u32>,
-    /// Its network coordinate; with bearings too, of the sender's children only: a full message
-    /// has no room for more.
+    /// Its network coordinate. To save space, only the sender's children have both a coordinate and
+    /// bearings.
     pub position: Option<Position>,
-    /// How far it is from landmarks.
+    /// Its RTTs to the landmarks.
     pub bearings: Option<Bearings>,
-    /// What it asks for a link, if anything.
+    /// Its link price, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub price: Option<Price>,
 }
 
-/// Why a member offers itself.
+/// Reason for an offer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OfferKind {
-    /// A cheaper edge.
+    /// The new edge is cheaper.
     Cheaper,
-    /// It is over its bound.
+    /// The sender is over its delay bound.
     Violator,
-    /// It has no parent.
+    /// The sender has no parent.
     Orphan,
-    /// Its path turns round: the receiver was its child, or begins the turn.
+    /// The switch is a step of an edge reversal.
     Turned,
 }
 
-/// Please become my parent.
+/// A request to become the receiver's child.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(clippy::struct_excessive_bools, reason = "independent wire fields")]
 pub struct Offer {
-    /// Of this change; the verdict names it.
+    /// Serial number, echoed in the reply.
     pub serial: u32,
-    /// Why.
+    /// The reason for the offer.
     pub kind: OfferKind,
-    /// The sender has no child, so that no loop can come of it.
+    /// Whether the sender has no children, so that the switch cannot close a loop.
     pub leaf: bool,
-    /// Round trip between both, as the sender measured it.
+    /// RTT between sender and receiver, as measured by the sender.
     pub rtt_us: Option<u32>,
-    /// The slack of the sender's branch after the change.
+    /// Slack of the sender's branch after the switch.
     pub slack_us: i64,
-    /// The receiver's delay that the sender reckons with.
+    /// The receiver's tree delay, as assumed by the sender.
     pub seen_us: u32,
-    /// How to reach the sender.
+    /// The sender's address hint.
     pub hint: Hint,
     /// The sender's coordinate.
     pub position: Option<Position>,
-    /// The sender only forwards for others, and brings more slots than it takes.
+    /// Whether the sender is a helper, which adds more slots than it takes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lends: bool,
-    /// Most children of the sender, if its owner's limits reduce that number.
+    /// The sender's maximum number of children, if its owner's limits reduce that number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cap: Option<u8>,
     /// The sender's branch has no free child slot.
@@ -189,118 +190,118 @@ pub struct Offer {
     pub moving: bool,
 }
 
-/// A change below asks for its passage; from child to parent.
+/// A request that an ancestor of the new parent approve a parent switch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
-    /// Who changes its parent.
+    /// The member that switches its parent.
     pub of: NodeId,
-    /// Its offer's serial.
+    /// Serial number of its offer.
     pub serial: u32,
-    /// The slack of the branch that comes.
+    /// Slack of the arriving branch.
     pub slack_us: i64,
-    /// The receiver's delay as the sender, its child, knows it.
+    /// The receiver's tree delay, as assumed by the sending child.
     pub seen_us: u32,
 }
 
-/// A path to the root may turn round; see `flip.rs`.
+/// A message of the edge reversal protocol.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Flip {
-    /// From child to parent: would you hold below me?
+    /// From child to parent: checks whether the parent could become a child of the sender.
     Climb(Climb),
-    /// From parent to child: so far it may turn.
+    /// From parent to child: returns the result of that check.
     Fall(Fall),
-    /// From a child that has another parent now: become my child.
+    /// From a former child: asks the receiver to become its child.
     Turn(Turn),
 }
 
-/// A token on its way up.
+/// A reversal token on its way up the tree.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Climb {
-    /// Whose path it is.
+    /// The origin of the token.
     pub of: NodeId,
-    /// Of this token; numbered with the offers.
+    /// Serial number, from the same sequence as the origin's offers.
     pub serial: u32,
-    /// Delay of the sender, once the path is turned.
+    /// The sender's tree delay after the reversal.
     pub delay_us: u32,
-    /// How many ancestors may turn.
+    /// Maximum number of ancestors to reverse.
     pub hops: u8,
-    /// Which ancestor of `of` the receiver is; the parent is 1.
+    /// The receiver's distance from the origin in hops; 1 for the parent.
     pub hop: u8,
-    /// The ancestor whose edge to its parent is the dearest so far; 0: none is dear enough.
+    /// The hop with the most expensive parent edge so far; 0 if no edge is expensive enough.
     pub best: u8,
-    /// What that edge costs; at first what it must cost.
+    /// Cost of that edge. Initially the cost that an edge must exceed.
     pub best_us: u32,
 }
 
-/// A token on its way down.
+/// A reversal token on its way back to the origin.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fall {
-    /// Whose path it is.
+    /// The origin of the token.
     pub of: NodeId,
-    /// Of the token.
+    /// Serial number of the token.
     pub serial: u32,
-    /// How many ancestors shall turn; 0: none.
+    /// Number of ancestors to reverse; 0 if the reversal is not worthwhile.
     pub hops: u8,
 }
 
-/// Become my child.
+/// A request to a former parent to become the sender's child.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Turn {
-    /// The receiver, and who shall follow it; at most [`HOPS_FLIPPED_MAX`].
+    /// The receiver, and the ancestors that follow it; at most [`HOPS_FLIPPED_MAX`].
     pub chain: Vec<NodeId>,
-    /// The sender's delay.
+    /// The sender's tree delay.
     pub delay_us: u32,
 }
 
-/// The answer to an offer or a claim.
+/// The reply to an offer or a claim.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verdict {
-    /// Who offered itself.
+    /// The member that sent the offer.
     pub of: NodeId,
-    /// The offer's serial.
+    /// Serial number of the offer.
     pub serial: u32,
-    /// Yes or no.
+    /// The decision.
     pub answer: Answer,
 }
 
-/// Yes or no.
+/// The decision on an offer or a claim.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
-    /// To an offer: from here on the receiver is a child.
+    /// Accepts an offer. The receiver is now a child, and this is its first heartbeat.
     Accept(Box<Down>),
-    /// To a claim: nobody up to the root objects.
+    /// Approves a claim: no ancestor up to the root objects.
     Clear,
-    /// No.
+    /// Refuses an offer or a claim.
     Refuse {
-        /// Why.
+        /// The cause.
         reason: Reason,
-        /// With [`Reason::Full`]: children that may have room; at most [`HINTS_MAX`].
+        /// With [`Reason::Full`]: children that may have a free slot; at most [`HINTS_MAX`].
         hints: Vec<Contact>,
-        /// Of the refusing member.
+        /// Tree position of the refusing member.
         standing: Option<Box<Standing>>,
     },
 }
 
-/// Why an offer or a claim was refused.
+/// Reason for refusing an offer or a claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Reason {
     /// No slot is free.
     Full,
-    /// The change would close a loop.
+    /// The switch would close a loop.
     Loop,
-    /// Another change is pending on the way.
+    /// A member on the path to the root has a pending switch.
     Busy,
-    /// The delays that the sender reckons with are over 1 % off.
+    /// The delay that the request assumes is off by more than 1 %.
     Stale,
     /// The path would exceed [`HOPS_MAX`].
     Depth,
-    /// The receiver does not hang on the root.
+    /// The refusing member is cut off from the root.
     NoRoot,
-    /// The receiver is no member, or the sender is not its child.
+    /// The refusing node is not a member, or the claim did not come from its child.
     NotMember,
 }
 
-/// Life sign on an edge.
+/// A heartbeat on a tree edge.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Beat {
     /// From parent to child.
@@ -309,33 +310,34 @@ pub enum Beat {
     Up(Up),
 }
 
-/// What a parent tells a child.
+/// A heartbeat from a parent to its child.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Down {
-    /// The knob, thousandths.
+    /// The knob, in thousandths.
     pub alpha_milli: u32,
-    /// The parent's delay over the tree.
+    /// The parent's tree delay.
     pub delay_us: u32,
-    /// The parent's version.
+    /// Number of the parent's own parent switches.
     pub version: u32,
-    /// Whether the parent hangs on the root.
+    /// Whether the parent's chain of ancestors reaches the root.
     pub rooted: bool,
-    /// Whether the parent has too many children.
+    /// Whether, and how urgently, the child should find another parent.
     pub pressure: Pressure,
-    /// Members of the overlay, as the root counts them.
+    /// Size of the overlay, as counted by the root.
     pub members: u32,
-    /// Names the path.
+    /// Serial number of the current path.
     pub path_serial: u32,
-    /// From the parent's parent to the root, until the child has confirmed its serial.
+    /// The parent's ancestors, nearest first. Sent until the child acknowledges `path_serial`.
     pub path: Option<Vec<Hop>>,
-    /// Names the landmarks; 0: there are none.
+    /// Identifier of the current landmark set; 0 if there are no landmarks.
     pub landmarks_serial: u32,
-    /// At most [`opus_model::bearings::LANDMARKS_MAX`], until the child has confirmed their serial.
+    /// At most [`opus_model::bearings::LANDMARKS_MAX`] landmarks. Sent until the child acknowledges
+    /// `landmarks_serial`.
     pub landmarks: Option<Vec<Contact>>,
-    /// What the parent asks for a link, if anything.
+    /// The parent's link price, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub price: Option<Price>,
-    /// What the edge above the parent costs, if not what its round trip says.
+    /// Cost of the edge above the parent, if it differs from the RTT.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub edge_us: Option<u32>,
     /// The rate that the root announces, if a member has an upload limit.
@@ -357,82 +359,82 @@ pub struct Rate {
     pub measured: bool,
 }
 
-/// What a parent with too many children asks of one of them.
+/// A request from a crowded parent that a child find another parent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Pressure {
-    /// Nothing.
+    /// No request.
     None,
-    /// What is kept for orphans and violators is in use: move, even to a dearer parent.
+    /// Reserved slots are in use. Switch, even to a more expensive parent.
     Move,
-    /// A violator was refused for want of room: move, even if others in the branch must as well.
+    /// A member over its bound was refused. Switch, even if descendants then have to switch too.
     Yield,
-    /// Nobody could yield: move to wherever it is least late, even beyond the bound.
+    /// No child could yield. Switch to the shortest path with a free slot, even beyond the bound.
     Leave,
 }
 
 /// An ancestor.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hop {
-    /// Who; the hint is empty beyond the nearest [`HINTED_HOPS`].
+    /// Its id. Only the nearest [`HINTED_HOPS`] ancestors have an address hint.
     pub contact: Contact,
-    /// Its delay over the tree when the path was made.
+    /// Its tree delay when the path was sent.
     pub delay_us: u32,
-    /// Rises with each of its new parents.
+    /// Number of its parent switches.
     pub version: u32,
-    /// What the edge above it costs, if not what the delays say.
+    /// Cost of the edge to its parent, if it differs from the RTT.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cost_us: Option<u32>,
 }
 
-/// What a child tells its parent.
+/// A heartbeat from a child to its parent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Up {
-    /// How much later the child may hear without breaking anyone in its branch.
+    /// Extra delay that the child's branch tolerates.
     pub slack_us: i64,
-    /// Sums over its branch.
+    /// Totals for the child's branch.
     #[serde(with = "opus_core::pack")]
     pub sums: Sums,
-    /// What its next best edge costs, if the one to the parent is the cheapest that it could
-    /// have; [`crate::price::COST_US_MAX`] if it knows no other.
+    /// Cost of the child's second cheapest possible parent edge, if the current edge is the
+    /// cheapest. [`crate::price::COST_US_MAX`] if the child knows no other.
     pub next_best_us: Option<u32>,
-    /// The last path it has.
+    /// Acknowledges the path with this serial number.
     pub path_serial: u32,
-    /// The last landmarks it has.
+    /// Acknowledges the landmark set with this identifier.
     pub landmarks_serial: u32,
-    /// Children that it would still take.
+    /// The child's free slots, excluding the reserve.
     pub slots: u8,
-    /// Round trip of the edge.
+    /// RTT of the edge.
     pub rtt_us: u32,
-    /// Its direct delay to the root.
+    /// The child's direct delay to the root.
     pub direct_us: Option<u32>,
-    /// Its coordinate.
+    /// The child's network coordinate.
     pub position: Option<Position>,
-    /// Its version.
+    /// Number of the child's parent switches.
     pub version: u32,
-    /// Most children of the sender, if its owner's limits reduce that number.
+    /// The child's maximum number of children, if its owner's limits reduce that number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cap: Option<u8>,
-    /// Its branch has a free child slot, although `slots` is 0.
+    /// Whether the child's branch has a free slot although `slots` is 0.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub room: bool,
 }
 
-/// This edge ends.
+/// A notice that a tree edge is closed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Leave {
-    /// Why.
+    /// The cause.
     pub why: Parting,
-    /// Whom a child left behind should ask first.
+    /// The member that an orphaned child should try first.
     pub to: Option<Contact>,
 }
 
-/// Why an edge ends.
+/// Reason for closing a tree edge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Parting {
     /// The sender has another parent.
     Moved,
     /// The sender leaves the overlay.
     Goodbye,
-    /// The sender does not know the edge.
+    /// The sender has no such edge.
     NoEdge,
 }

@@ -1,20 +1,21 @@
-//! The mesh as one member knows it: rows become a graph, the graph gives distances.
+//! Shortest paths over the graph that the link-state rows describe.
 
 use std::{cmp::Reverse, collections::BinaryHeap, sync::Arc};
 
 use super::words::Short;
 
-/// Nodes by rising name, and their edges. Weights are microseconds of round trip.
+/// An undirected graph in compressed adjacency form. Nodes are sorted by id; weights are RTTs in
+/// microseconds.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Graph {
     ids: Arc<[Short]>,
-    /// Of all nodes in turn, those of one by rising weight.
+    /// Adjacency lists of all nodes, concatenated. Each list is sorted by weight.
     edges: Vec<(usize, u32)>,
-    /// Where the edges of each node begin, and where the last ones end.
+    /// Start of each node's list in `edges`, followed by the total length.
     starts: Vec<usize>,
 }
 
-/// Distances from one node, and over which node each was reached.
+/// Distances from one node, and the predecessor of each reached node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Reach {
     ids: Arc<[Short]>,
@@ -22,10 +23,10 @@ pub(crate) struct Reach {
     before: Vec<usize>,
 }
 
-/// A pair in the order of the greedy algorithm: by rising round trip, then by names.
+/// Position of a pair in the order of the greedy algorithm: by RTT, then by ids.
 ///
-/// Clocks are coarse, so several pairs often measure the same. Without names each of them would
-/// need an edge of its own, where the first serves the others too.
+/// Coarse clocks often give several pairs the same RTT. Without the tie-break each of them would
+/// need an edge, although the first edge may provide a detour for the others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Rank {
     us: u32,
@@ -34,29 +35,30 @@ pub(crate) struct Rank {
 }
 
 impl Rank {
-    /// After all pairs.
+    /// Sorts after all pairs.
     pub(crate) const LAST: Self = Self::before(u32::MAX);
 
-    /// Of this pair, `us` apart.
+    /// Rank of the pair `a`, `b` with RTT `us`.
     pub(crate) fn of(us: u32, a: Short, b: Short) -> Self {
         let (low, high) = (a.min(b), a.max(b));
         Self { us, low, high }
     }
 
-    /// Before all pairs that are `us` apart.
+    /// Sorts before all pairs with RTT `us`.
     pub(crate) const fn before(us: u32) -> Self {
         let (low, high) = (0, 0);
         Self { us, low, high }
     }
 }
 
-/// Not reached.
-const FAR: u32 = u32::MAX;
+/// Distance of an unreachable node.
+const UNREACHABLE: u32 = u32::MAX;
 
 impl Graph {
-    /// The graph of these rows, rising by name: a node, and its edges with their weights.
+    /// Builds the graph from rows in ascending order of id. A row is a node with its weighted
+    /// edges.
     ///
-    /// An edge counts if both ends name it; of a node without a row, if the other end does.
+    /// An edge exists if both ends list it. If one end has no row, the other end's entry suffices.
     pub(crate) fn new<'a, E>(rows: impl Iterator<Item = (Short, E)> + Clone) -> Self
     where
         E: Iterator<Item = (Short, u32)> + 'a,
@@ -68,7 +70,10 @@ impl Graph {
         }
         ids.sort_unstable();
         ids.dedup();
-        let index = |id: Short| ids.binary_search(&id).expect("all names are in the list");
+        let index = |id: Short| {
+            ids.binary_search(&id)
+                .expect("ids contains every node of the rows")
+        };
         let mut has_row = vec![false; ids.len()];
         let mut claims: Vec<(usize, usize, u32)> = Vec::new();
         for (id, edges) in rows {
@@ -109,19 +114,19 @@ impl Graph {
         }
     }
 
-    /// Distances from `from`, up to `most_us`, over edges that come before `below`.
+    /// Distances from `from`, up to `most_us`, over edges that rank before `below`.
     pub(crate) fn reach(&self, from: Short, below: Rank, most_us: u32) -> Reach {
         self.search(from, None, below, most_us)
     }
 
-    /// Whether `to` is within `most_us` of `from` over edges that come before `below`.
+    /// Whether `to` is within `most_us` of `from` over edges that rank before `below`.
     pub(crate) fn has_way(&self, from: Short, to: Short, below: Rank, most_us: u32) -> bool {
         self.search(from, Some(to), below, most_us).us(to).is_some()
     }
 
     fn search(&self, from: Short, to: Option<Short>, below: Rank, most_us: u32) -> Reach {
         let index = |id: Short| self.ids.binary_search(&id).ok();
-        let mut us = vec![FAR; self.ids.len()];
+        let mut us = vec![UNREACHABLE; self.ids.len()];
         let mut before = vec![usize::MAX; self.ids.len()];
         let mut heap = BinaryHeap::new();
         let end = to.and_then(index);
@@ -136,7 +141,7 @@ impl Graph {
             if so_far > us[at] {
                 continue;
             }
-            // Of one node they are by rising weight and name, but not by rank.
+            // The list is sorted by weight but not by rank, so ties need a separate check.
             let shorter = self.edges[self.starts[at]..self.starts[at + 1]]
                 .iter()
                 .take_while(|&&(_, weight)| weight <= below.us)
@@ -161,24 +166,24 @@ impl Graph {
 }
 
 impl Reach {
-    /// Distance to `id`, microseconds; `None` if it is not reached.
+    /// Distance to `id` in microseconds, or `None` if it is unreachable.
     pub(crate) fn us(&self, id: Short) -> Option<u32> {
         let at = self.ids.binary_search(&id).ok()?;
-        (self.us[at] < FAR).then_some(self.us[at])
+        (self.us[at] < UNREACHABLE).then_some(self.us[at])
     }
 
-    /// All that is reached, with the distances.
+    /// The reachable nodes with their distances.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Short, u32)> {
         let both = self.ids.iter().copied().zip(self.us.iter().copied());
-        both.filter(|&(_, us)| us < FAR)
+        both.filter(|&(_, us)| us < UNREACHABLE)
     }
 
-    /// The nodes on the way to `id`, both ends included; empty if it is not reached.
+    /// The path to `id`, including both ends. Empty if `id` is unreachable.
     pub(crate) fn route(&self, id: Short) -> Vec<Short> {
         let Some(mut at) = self.ids.binary_search(&id).ok() else {
             return Vec::new();
         };
-        if self.us[at] == FAR {
+        if self.us[at] == UNREACHABLE {
             return Vec::new();
         }
         let mut route = vec![self.ids[at]];

@@ -1,9 +1,9 @@
-//! How far a few landmarks are: what is known of pairs beyond both of their tables.
+//! Distances to a few landmarks over the mesh, for pairs that are beyond each other's tables.
 //!
-//! Landmarks are the members whose names hash lowest. Each counts up a number twice a minute, and
-//! the distances to it spread anew, from neighbour to neighbour; under one number a distance only
-//! falls. So a lost edge makes no distance count to infinity: after a few numbers all is as it is.
-//! The least sum of two members' distances to a landmark is a way between them.
+//! The landmarks are the members with the lowest id hashes. Each increments a sequence number every
+//! 30 s, and the distances to it spread again from neighbour to neighbour. Within one sequence
+//! number a distance can only fall, so a lost edge cannot cause counting to infinity. The sum of
+//! two members' distances to a landmark is the length of a path between them.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -11,34 +11,35 @@ use opus_core::Time;
 
 use super::words::{Far, MARKS_MAX, Mark, Short};
 
-/// A landmark counts up after this.
-const ANEW: Duration = Duration::from_secs(30);
-/// A landmark that has not counted up for this is none any more.
+/// Interval at which a landmark increments its sequence number.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
+/// A landmark expires if its sequence number does not change for this time.
 const EXPIRED: Duration = Duration::from_secs(120);
-/// Odd, and its bits as good as random: 2^64 by the golden ratio.
+/// Multiplier for Fibonacci hashing: 2^64 divided by the golden ratio.
 const SPREAD: u64 = 0x9E37_79B9_7F4A_7C15;
 
-/// Distances to the landmarks that this member knows.
+/// This member's distances to the known landmarks.
 #[derive(Debug)]
 pub(crate) struct Marks {
     me: Short,
-    /// At most [`MARKS_MAX`]. Overflow: the one that hashes highest is forgotten.
+    /// At most [`MARKS_MAX`]. Overflow: the landmark with the highest hash is evicted.
     known: BTreeMap<Short, Known>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Known {
     us: u32,
-    /// Under the number before: news of a new number come by fast ways first, not by short ones.
+    /// Distance under the previous sequence number. A new number arrives over the fastest path
+    /// first, which need not be the shortest.
     before_us: u32,
     seq: u32,
-    /// When the number, and when the distance changed.
+    /// Time of the last change of `seq`. `changed` also covers changes of `us`.
     counted: Time,
     changed: Time,
 }
 
 impl Marks {
-    /// None known.
+    /// Creates an empty table.
     pub(crate) const fn new(me: Short) -> Self {
         Self {
             me,
@@ -46,11 +47,11 @@ impl Marks {
         }
     }
 
-    /// What a neighbour `edge_us` away says.
+    /// Processes a distance reported by a neighbour that is `edge_us` away.
     pub(crate) fn learn(&mut self, now: Time, edge_us: u32, mark: Mark) {
         let us = mark.us.saturating_add(edge_us);
         match self.known.get_mut(&mark.id) {
-            // Of an earlier life: this one begins above.
+            // This member's own entry from before a restart: continue from that number.
             Some(own) if mark.id == self.me => {
                 if newer(mark.seq, own.seq) {
                     own.seq = mark.seq;
@@ -72,13 +73,13 @@ impl Marks {
         }
     }
 
-    /// Counts up if this member is a landmark; forgets those that do not.
+    /// Increments the own sequence number when it is due, and removes expired landmarks.
     pub(crate) fn tick(&mut self, now: Time) {
         let me = self.me;
         self.known
             .retain(|&id, known| id == me || known.counted + EXPIRED > now);
         match self.known.get_mut(&me) {
-            Some(own) if own.counted + ANEW <= now => {
+            Some(own) if own.counted + REFRESH_INTERVAL <= now => {
                 own.seq = own.seq.wrapping_add(1);
                 own.counted = now;
                 own.changed = now;
@@ -88,7 +89,7 @@ impl Marks {
         }
     }
 
-    /// What changed after `since`.
+    /// The distances that have changed after `since`.
     pub(crate) fn news(&self, since: Time) -> Vec<Mark> {
         let changed = self.known.iter().filter(|(_, known)| known.changed > since);
         let mark = |(&id, known): (&Short, &Known)| Mark {
@@ -105,7 +106,7 @@ impl Marks {
         self.known.iter().map(far).collect()
     }
 
-    /// Length of the shortest way over a landmark to a member with these distances.
+    /// Length of the shortest path via a landmark to a member with the distances `theirs`.
     pub(crate) fn way_us(&self, theirs: &[Far]) -> Option<u32> {
         let over = |&Far(id, us): &Far| {
             let known = self.known.get(&id)?;
@@ -130,7 +131,8 @@ impl Marks {
         self.known.insert(id, known);
         if self.known.len() > MARKS_MAX {
             let highest = self.known.keys().copied().max_by_key(|&id| rank(id));
-            self.known.remove(&highest.expect("there is one"));
+            self.known
+                .remove(&highest.expect("the table is over its limit"));
         }
     }
 }
@@ -152,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_sixteen_are_landmarks_and_each_member_may_be_one() {
+    fn keeps_the_sixteen_members_with_the_lowest_hashes() {
         let mut marks = Marks::new(1_000);
         marks.tick(Time::ZERO);
         assert_eq!(marks.all(), [Far(1_000, 0)]);
@@ -167,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_distance_only_falls_until_the_landmark_counts_up() {
+    fn distance_only_falls_within_one_sequence_number() {
         let mut marks = Marks::new(1);
         marks.learn(Time::ZERO, 10, mark(2, 20, 7));
         marks.learn(Time::ZERO, 10, mark(2, 90, 7));
@@ -178,7 +180,7 @@ mod tests {
         assert_eq!(
             marks.way_us(&[Far(2, 5)]),
             Some(35),
-            "as before, for one number"
+            "the previous distance still counts for one sequence number"
         );
         marks.learn(later, 10, mark(2, 80, 9));
         assert_eq!(marks.way_us(&[Far(2, 5)]), Some(95));

@@ -1,10 +1,8 @@
-//! What a mesh tells about itself: sums up the tree beneath it, beside those of the tree.
+//! Statistics of a spanner, aggregated up the underlying tree.
 //!
-//! Of both ends of an edge, the one of the lower name counts it: so each edge counts once, and at
-//! the root stands the whole. What is said of ways is what members know: each looks at the pairs
-//! that it measured itself, or that the other end told it, and reckons the way over the edges in
-//! its own table. These are the pairs that looked near, where a spanner is late if it is anywhere;
-//! of those that nobody measured nothing is said.
+//! The end with the lower id counts an edge, so each edge counts once. Stretch is known only for
+//! measured pairs: each member compares their RTTs with the paths in its own table. Members measure
+//! the peers that seem close, and those pairs are the most likely to exceed the bound.
 
 use std::time::Duration;
 
@@ -13,25 +11,25 @@ use opus_core::{Time, packed};
 use super::{KNOWN_MAX, LINKS_MAX, Mesh, rule};
 use crate::wire::{COVERED_MAX, RTT_US_MAX};
 
-/// No stretch is told above this, thousandths.
+/// Maximum reported stretch, in thousandths.
 const STRETCH_MILLI_MAX: u32 = 1_000_000;
 
-/// Sums over the mesh edges of a branch, of the members and the age of the [`crate::Sums`] that
-/// carry them.
+/// Totals for the spanner edges of a branch. Coverage and age are given by the enclosing
+/// [`crate::Sums`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MeshSums {
-    /// Edges whose end of the lower name is in the branch.
+    /// Number of edges whose end with the lower id is in the branch.
     pub edges: u32,
-    /// Sum of their round trips, microseconds.
+    /// Sum of the RTTs of these edges, in microseconds.
     pub cost_us: u64,
-    /// Most edges of one member.
+    /// Largest number of edges at one member.
     pub degree_max: u32,
-    /// Pairs that a member has measured and knows a way for; each end counts its own.
+    /// Number of measured pairs with a known path. Each end counts its pairs separately.
     pub pairs: u32,
-    /// Those of them whose way is longer than k times the round trip and 5 ms.
+    /// Number of these pairs whose path is longer than k times the RTT plus 5 ms.
     pub late: u32,
-    /// The largest stretch of them, thousandths: what a way takes beyond 5 ms, by the round trip.
-    /// At most k where no pair is late.
+    /// Largest stretch of these pairs in thousandths: the path length minus 5 ms, divided by the
+    /// RTT. At most k if `late` is 0.
     pub stretch_max_milli: u32,
 }
 
@@ -68,7 +66,7 @@ impl Mesh {
 }
 
 impl MeshSums {
-    /// Adds those of a branch.
+    /// Adds the totals of a child's branch.
     pub(crate) fn add(&mut self, branch: &Self) {
         self.edges = self.edges.saturating_add(branch.edges);
         self.cost_us = self.cost_us.saturating_add(branch.cost_us);
@@ -78,7 +76,7 @@ impl MeshSums {
         self.stretch_max_milli = self.stretch_max_milli.max(branch.stretch_max_milli);
     }
 
-    /// Within what `covered` members may say.
+    /// Clamps the values to the maximum that `covered` members can produce.
     pub(crate) fn clamp(&mut self, covered: u32) {
         let all = |each: usize| covered.min(COVERED_MAX).saturating_mul(whole(each));
         self.edges = self.edges.min(all(LINKS_MAX));

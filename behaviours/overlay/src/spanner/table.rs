@@ -1,8 +1,8 @@
-//! What a member knows of the mesh around it: the edges of the members nearest over the mesh.
+//! The link-state table: the edges of the members that are nearest over the mesh.
 //!
-//! Each row is what its member says of itself, under a number that only rises. So nothing counts
-//! to infinity: a distance is never taken from another member, but reckoned from rows, and an edge
-//! of which one end says that it is gone is in no way any more. Rows that cannot be reached go.
+//! Each member originates one row with its own edges, under an increasing sequence number.
+//! Distances are computed from the rows and never taken from other members, so they cannot count to
+//! infinity. An edge disappears from all paths as soon as either end withdraws it.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -14,31 +14,31 @@ use super::{
     words::{Far, NEWS_EDGES_MAX, NEWS_ROWS_MAX, News, ROW_EDGES_MAX, ROWS_MAX, Row, Short},
 };
 
-/// A row that cannot be reached is kept for this: the rows on the way may be under way.
-const ADRIFT: Duration = Duration::from_secs(20);
-/// Own row is told anew after this, so that those who forgot it, or never heard it, have it.
-const ANEW: Duration = Duration::from_secs(300);
-/// Round trips that differ by less than a tenth share a reckoning.
+/// Grace period for an unreachable row, because the rows that connect it may still be in transit.
+const UNREACHABLE_GRACE: Duration = Duration::from_secs(20);
+/// Interval at which the own row is republished, for members that have missed or evicted it.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
+/// RTT limits that differ by less than a tenth share one shortest-path computation.
 const STEP: u32 = 10;
-/// A coordinate that moved is told after this.
-const MOVED: Duration = Duration::from_secs(20);
-/// A row not told anew for this is dropped.
+/// Minimum interval between two rows that differ only in the coordinate.
+const COORDINATE_INTERVAL: Duration = Duration::from_secs(20);
+/// A row expires if it is not refreshed for this time.
 const EXPIRED: Duration = Duration::from_secs(1_000);
 
-/// See the module.
+/// One member's link-state table.
 #[derive(Debug)]
 pub(crate) struct Table {
     me: Short,
-    /// At most [`ROWS_MAX`] after each pruning; between two, a quarter and a message more.
-    /// Overflow: the farthest over the mesh are forgotten.
+    /// At most [`ROWS_MAX`] after pruning; in between, a quarter more plus one message. Overflow:
+    /// the rows farthest over the mesh are evicted.
     rows: BTreeMap<Short, Known>,
-    /// Counts changes.
+    /// Incremented whenever a row is stored.
     version: u64,
-    /// A row was forgotten because there are too many.
+    /// Whether rows were evicted for lack of space.
     partial: bool,
-    /// Counts changes of edges.
+    /// Incremented whenever an edge changes.
     shape: u64,
-    /// Of the present rows.
+    /// Cached, like `reach`, until an edge changes.
     graph: Option<Graph>,
     reach: Option<Reach>,
 }
@@ -50,12 +50,12 @@ struct Known {
     position: Option<Position>,
     at: Time,
     version: u64,
-    /// Who told it.
+    /// The neighbour that sent the row.
     from: Short,
 }
 
 impl Table {
-    /// The table of a member without edges.
+    /// Creates the table of a member without edges.
     pub(crate) fn new(me: Short, now: Time) -> Self {
         let own = Known {
             seq: 0,
@@ -76,23 +76,22 @@ impl Table {
         }
     }
 
-    /// Whether there are members of the mesh whose rows did not fit.
+    /// Whether the mesh has members whose rows did not fit.
     pub(crate) const fn is_partial(&self) -> bool {
         self.partial
     }
 
-    /// Members that are reached, this one included; as last reckoned.
+    /// Number of reachable members including this one, as last computed.
     pub(crate) fn reached(&self) -> usize {
         self.reach.as_ref().map_or(1, |reach| reach.iter().count())
     }
 
-    /// Counts changes: what was told up to one need not be told again.
+    /// The change counter. Neighbours acknowledge updates by this number.
     pub(crate) const fn version(&self) -> u64 {
         self.version
     }
 
-    /// Own edges are these from here on. Gives whether that is news; a coordinate alone is not, for
-    /// a while.
+    /// Replaces the own row. Returns whether the row must be sent to the neighbours.
     pub(crate) fn set_own(
         &mut self,
         now: Time,
@@ -106,8 +105,8 @@ impl Table {
             .rows
             .get_mut(&me)
             .expect("the own row is never dropped");
-        let moved = moved(own.position, position) && own.at + MOVED <= now;
-        if own.edges == edges && own.at + ANEW > now && !moved {
+        let moved = moved(own.position, position) && own.at + COORDINATE_INTERVAL <= now;
+        if own.edges == edges && own.at + REFRESH_INTERVAL > now && !moved {
             return false;
         }
         let row = Row {
@@ -120,11 +119,11 @@ impl Table {
         true
     }
 
-    /// A row that `from` tells. Gives whether it is news.
+    /// Stores a row received from `from`. Returns whether the table changed.
     pub(crate) fn learn(&mut self, now: Time, from: Short, row: Row) -> bool {
         let newer = |known: &Known| row.seq.wrapping_sub(known.seq).cast_signed() > 0;
         match self.rows.get(&row.id) {
-            // From an earlier life, or a lie: the own word is the newest.
+            // The own row, from before a restart or forged: supersede it with a higher number.
             Some(own) if row.id == self.me => {
                 if row.seq == own.seq || newer(own) {
                     let own = Row {
@@ -146,20 +145,20 @@ impl Table {
         }
     }
 
-    /// Forgets rows if there are a quarter too many.
+    /// Prunes the table if it is a quarter over its limit.
     pub(crate) fn prune_if_full(&mut self, now: Time) {
         if self.rows.len() > ROWS_MAX + ROWS_MAX / 4 {
             self.prune(now);
         }
     }
 
-    /// Forgets rows that are too old, cannot be reached, or are too many.
+    /// Removes expired, unreachable and surplus rows.
     pub(crate) fn prune(&mut self, now: Time) {
         let reach = self.reach().clone();
         let me = self.me;
         let before = self.rows.len();
         self.rows.retain(|&id, known| {
-            let reached = reach.us(id).is_some() || known.at + ADRIFT > now;
+            let reached = reach.us(id).is_some() || known.at + UNREACHABLE_GRACE > now;
             id == me || (reached && known.at + EXPIRED > now)
         });
         if self.rows.len() > ROWS_MAX {
@@ -178,12 +177,12 @@ impl Table {
         }
     }
 
-    /// The coordinate of a member, as it says.
+    /// The coordinate in a member's row.
     pub(crate) fn position(&self, id: Short) -> Option<Position> {
         self.rows.get(&id)?.position
     }
 
-    /// The other ends of its edges, and itself.
+    /// A member and its neighbours.
     pub(crate) fn around(&self, id: Short) -> impl Iterator<Item = Short> {
         let ends = self.rows.get(&id).map(|known| known.edges.iter());
         let ends = ends.into_iter().flatten().map(|&Far(other, _)| other);
@@ -197,46 +196,47 @@ impl Table {
             let reach = self.graph().reach(me, Rank::LAST, u32::MAX);
             self.reach = Some(reach);
         }
-        self.reach.as_ref().expect("just made")
+        self.reach.as_ref().expect("computed above")
     }
 
-    /// The same over edges that come before `below` only, up to `most_us`.
+    /// Distances from this member, up to `most_us`, over edges that rank before `below`.
     pub(crate) fn reach_below(&mut self, below: Rank, most_us: u32) -> Reach {
         let me = self.me;
         self.graph().reach(me, below, most_us)
     }
 
-    /// Whether `to`, `rtt_us` away, is within `most_us` over edges that come before that pair.
+    /// Whether `to` is within `most_us` over edges that rank before the direct edge of `rtt_us`.
     pub(crate) fn has_way(&mut self, to: Short, rtt_us: u32, most_us: u32) -> bool {
         let me = self.me;
         let below = Rank::of(rtt_us, me, to);
         self.graph().has_way(me, to, below, most_us)
     }
 
-    /// Counts changes of edges: as long as it stays, so do all ways.
+    /// A counter of edge changes. Paths stay valid while it is unchanged.
     pub(crate) const fn shape(&self) -> u64 {
         self.shape
     }
 
-    /// What a neighbour that was told all up to `since` should be told, as far as a message goes.
+    /// The rows changed after version `since`, for the neighbour `to`, as far as they fit into one
+    /// message.
     pub(crate) fn news(&self, to: Short, since: u64) -> News {
-        let rested = since >= self.version;
+        let is_current = since >= self.version;
         let mut fresh: Vec<(u64, Short)> = self
             .rows
             .iter()
-            .take_while(|_| !rested)
+            .take_while(|_| !is_current)
             .filter(|(_, known)| known.version > since)
             .map(|(&id, known)| (known.version, id))
             .collect();
         fresh.sort_unstable();
         let (mut rows, mut edges, mut upto) = (Vec::new(), 0, self.version);
-        let mut told = since;
+        let mut covered = since;
         for (version, id) in fresh {
             let known = &self.rows[&id];
             if known.from != to && id != to {
                 edges += known.edges.len();
                 if rows.len() == NEWS_ROWS_MAX || edges > NEWS_EDGES_MAX {
-                    upto = told;
+                    upto = covered;
                     break;
                 }
                 rows.push(Row {
@@ -246,7 +246,7 @@ impl Table {
                     position: known.position,
                 });
             }
-            told = version;
+            covered = version;
         }
         News {
             since,
@@ -292,7 +292,7 @@ impl Table {
     }
 }
 
-/// Ways over edges shorter than some round trip: one reckoning for all that are hardly longer.
+/// Caches one shortest-path computation across queries with similar RTT limits.
 #[derive(Debug, Default)]
 pub(crate) struct Ways {
     below_us: u32,
@@ -300,8 +300,8 @@ pub(crate) struct Ways {
 }
 
 impl Ways {
-    /// Length of a way to `to` over edges shorter than `below_us`, or than a little less. To be
-    /// asked with rising `below_us`.
+    /// Length of a path to `to` over edges shorter than `below_us`, or than a limit up to a tenth
+    /// lower. Callers must pass `below_us` in ascending order.
     pub(crate) fn us(&mut self, table: &mut Table, to: Short, below_us: u32) -> Option<u32> {
         if below_us > self.below_us + self.below_us / STEP {
             self.below_us = below_us;
@@ -311,7 +311,7 @@ impl Ways {
     }
 }
 
-/// Whether a coordinate is worth telling anew: it moved by a tenth of its distance from nothing.
+/// Whether a coordinate has moved by more than a tenth of its distance from the origin, plus 1 ms.
 fn moved(old: Option<Position>, new: Option<Position>) -> bool {
     let Some(new) = new else { return false };
     let Some(old) = old else { return true };

@@ -1,7 +1,7 @@
-//! A few parts of a mesh, wired by hand: what one says, the other hears, in a chosen order.
+//! Tests of a few spanner members with given edges, where the test controls message delivery.
 #![expect(
     clippy::wildcard_enum_match_arm,
-    reason = "a test picks the one message it is about"
+    reason = "each test matches one kind of message"
 )]
 
 use std::{
@@ -28,18 +28,18 @@ const VOICE: Voice = Voice {
     epoch: 1,
 };
 
-/// Parts of a mesh by node, and what is under way between them.
-struct Wired {
+/// The members, and the messages in flight between them.
+struct TestMesh {
     parts: BTreeMap<NodeId, (Local, Mesh)>,
-    under_way: VecDeque<(NodeId, NodeId, Words)>,
+    in_flight: VecDeque<(NodeId, NodeId, Words)>,
 }
 
 fn id(index: u32) -> NodeId {
     NodeId::from_index(index)
 }
 
-impl Wired {
-    /// Members that have these edges, and know so.
+impl TestMesh {
+    /// Creates members with these edges and converged tables.
     fn new(k_milli: u32, edges: &[(u32, u32, u32)]) -> Self {
         let ids: Vec<u32> = edges.iter().flat_map(|&(a, b, _)| [a, b]).collect();
         let part = |&index: &u32| {
@@ -53,13 +53,13 @@ impl Wired {
             mesh.began = Time::ZERO;
             (id(index), (local, mesh))
         };
-        let mut wired = Self {
+        let mut net = Self {
             parts: ids.iter().map(part).collect(),
-            under_way: VecDeque::new(),
+            in_flight: VecDeque::new(),
         };
         for &(a, b, us) in edges {
             for (one, other) in [(a, b), (b, a)] {
-                wired.act(one, |mesh, local| {
+                net.act(one, |mesh, local| {
                     mesh.on_rtt(local, id(other), us);
                     mesh.link(local, VOICE, id(other), us);
                 });
@@ -67,16 +67,15 @@ impl Wired {
         }
         for _ in 0..edges.len() {
             for &index in &ids {
-                wired.act(index, |mesh, local| mesh.flush(local, VOICE, true));
+                net.act(index, |mesh, local| mesh.flush(local, VOICE, true));
             }
-            wired.settle();
+            net.settle();
         }
         let later = Time::from_secs(1_100);
-        wired
-            .parts
+        net.parts
             .values_mut()
             .for_each(|(local, _)| local.now = later);
-        wired
+        net
     }
 
     fn act(&mut self, index: u32, act: impl FnOnce(&mut Mesh, &mut Local)) {
@@ -86,14 +85,14 @@ impl Wired {
             if let Output::Send { to, message, .. } = output
                 && let Body::Mesh(words) = message.body
             {
-                self.under_way.push_back((id(index), to, *words));
+                self.in_flight.push_back((id(index), to, *words));
             }
         }
     }
 
-    /// Delivers what was said first; `false` if nothing is under way.
+    /// Delivers the oldest message. Returns `false` if there is none in flight.
     fn deliver(&mut self) -> bool {
-        let Some((from, to, words)) = self.under_way.pop_front() else {
+        let Some((from, to, words)) = self.in_flight.pop_front() else {
             return false;
         };
         self.act(to.index(), |mesh, local| {
@@ -106,7 +105,7 @@ impl Wired {
         while self.deliver() {}
     }
 
-    /// Shortest way over edges that both ends claim.
+    /// Length of the shortest path over edges that both ends list.
     fn way_us(&self, from: u32, to: u32) -> Option<u32> {
         let rows: Vec<(u64, Vec<(u64, u32)>)> = self
             .parts
@@ -123,10 +122,11 @@ impl Wired {
     }
 }
 
-/// Nodes 2 and 3 are 100 ms apart, with a detour of 120 ms over 1; of that, 2 to 1 has a detour of
-/// its own over 4. At k = 1.3 each edge may go, but not both.
-fn two_drops_at_once() -> Wired {
-    let mut wired = Wired::new(
+/// Starts two conflicting drops. The edge 2-3 of 100 ms has a detour of 120 ms via 1, and the edge
+/// 2-1 on that detour has its own detour via 4. At k = 1.3 either edge may be dropped, but not
+/// both.
+fn concurrent_drops() -> TestMesh {
+    let mut net = TestMesh::new(
         1_300,
         &[
             (2, 3, 100_000),
@@ -137,47 +137,47 @@ fn two_drops_at_once() -> Wired {
         ],
     );
     for index in [2, 1] {
-        wired.act(index, |mesh, local| {
+        net.act(index, |mesh, local| {
             mesh.drops = 1;
             mesh.drop_longest(local, VOICE);
         });
     }
-    assert_eq!(wired.under_way.len(), 2, "two walks are under way");
-    wired
+    assert_eq!(net.in_flight.len(), 2, "two walks are in flight");
+    net
 }
 
 #[test]
-fn an_edge_with_a_detour_goes_at_both_ends() {
-    let mut wired = Wired::new(2_000, &[(1, 2, 50_000), (2, 3, 50_000), (1, 3, 90_000)]);
-    wired.act(1, |mesh, local| {
+fn drops_edge_with_a_detour_at_both_ends() {
+    let mut net = TestMesh::new(2_000, &[(1, 2, 50_000), (2, 3, 50_000), (1, 3, 90_000)]);
+    net.act(1, |mesh, local| {
         mesh.drops = 1;
         mesh.drop_longest(local, VOICE);
     });
-    wired.settle();
-    assert_eq!(wired.way_us(1, 3), Some(100_000));
-    assert!(!wired.parts[&id(3)].1.has(id(1)));
-    assert!(!wired.parts[&id(1)].1.has(id(3)));
+    net.settle();
+    assert_eq!(net.way_us(1, 3), Some(100_000));
+    assert!(!net.parts[&id(3)].1.has(id(1)));
+    assert!(!net.parts[&id(1)].1.has(id(3)));
 }
 
 #[test]
-fn of_pairs_that_measure_the_same_the_first_serves_the_others() {
-    // Three members, each 40 ms from the others: any two edges serve the third pair.
-    let mut wired = Wired::new(2_000, &[(1, 2, 40_000), (2, 3, 40_000), (1, 3, 40_000)]);
+fn breaks_ties_between_pairs_with_equal_rtt() {
+    // With three members 40 ms apart, any two edges provide a detour for the third pair.
+    let mut net = TestMesh::new(2_000, &[(1, 2, 40_000), (2, 3, 40_000), (1, 3, 40_000)]);
     for index in [1, 2, 3, 1, 2, 3] {
-        wired.act(index, |mesh, local| {
+        net.act(index, |mesh, local| {
             mesh.drops = 4;
             mesh.drop_longest(local, VOICE);
         });
-        wired.settle();
+        net.settle();
     }
-    let edges: usize = wired.parts.values().map(|(_, mesh)| mesh.links.len()).sum();
+    let edges: usize = net.parts.values().map(|(_, mesh)| mesh.links.len()).sum();
     assert_eq!(edges / 2, 2);
     for (one, other) in [(1, 2), (2, 3), (1, 3)] {
-        assert!(wired.way_us(one, other).is_some_and(|us| us <= 80_000));
+        assert!(net.way_us(one, other).is_some_and(|us| us <= 80_000));
     }
-    // Nor does one come back.
+    // The dropped edge is not added again.
     for index in [1, 2, 3] {
-        wired.act(index, |mesh, local| {
+        net.act(index, |mesh, local| {
             mesh.offers = 4;
             assert!(!mesh.add(local, VOICE));
         });
@@ -185,28 +185,28 @@ fn of_pairs_that_measure_the_same_the_first_serves_the_others() {
 }
 
 #[test]
-fn an_edge_without_a_detour_stays() {
-    let mut wired = Wired::new(1_050, &[(1, 2, 50_000), (2, 3, 50_000), (1, 3, 90_000)]);
-    wired.act(1, |mesh, local| {
+fn keeps_edge_without_a_detour() {
+    let mut net = TestMesh::new(1_050, &[(1, 2, 50_000), (2, 3, 50_000), (1, 3, 90_000)]);
+    net.act(1, |mesh, local| {
         mesh.drops = 4;
         mesh.drop_longest(local, VOICE);
     });
-    assert!(wired.under_way.is_empty());
-    assert_eq!(wired.way_us(1, 3), Some(90_000));
+    assert!(net.in_flight.is_empty());
+    assert_eq!(net.way_us(1, 3), Some(90_000));
 }
 
 #[test]
-fn an_edge_goes_whose_detour_both_ends_know_by_halves() {
+fn drops_edge_when_each_end_knows_half_the_detour() {
     let edges = [
         (1, 2, 40_000),
         (2, 3, 40_000),
         (3, 4, 40_000),
         (1, 4, 90_000),
     ];
-    let mut wired = Wired::new(2_000, &edges);
-    wired.act(1, |mesh, local| {
+    let mut net = TestMesh::new(2_000, &edges);
+    net.act(1, |mesh, local| {
         let serial = mesh.begin(local, Aim::Ask, id(4), 90_000);
-        // As if the own table ended at 2.
+        // Pretend that the table of member 1 ends at member 2.
         let ball = vec![Far(id(1).folded(), 0), Far(id(2).folded(), 40_000)];
         let rtt_us = 90_000;
         let ask = Ask {
@@ -216,13 +216,13 @@ fn an_edge_goes_whose_detour_both_ends_know_by_halves() {
         };
         VOICE.say(local, id(4), Words::Ask(ask));
     });
-    wired.settle();
-    assert_eq!(wired.way_us(1, 4), Some(120_000));
+    net.settle();
+    assert_eq!(net.way_us(1, 4), Some(120_000));
 }
 
 #[test]
-fn a_forged_walk_takes_no_edge_away() {
-    let mut wired = Wired::new(2_000, &[(1, 2, 50_000), (2, 3, 50_000), (1, 3, 90_000)]);
+fn forged_walk_drops_no_edge() {
+    let mut net = TestMesh::new(2_000, &[(1, 2, 50_000), (2, 3, 50_000), (1, 3, 90_000)]);
     let walk = Walk {
         serial: 1,
         route: [1, 2, 3].map(|index| id(index).folded()).to_vec(),
@@ -230,104 +230,113 @@ fn a_forged_walk_takes_no_edge_away() {
         left_us: 0,
         failed: false,
     };
-    wired.act(3, |mesh, local| {
+    net.act(3, |mesh, local| {
         mesh.hear(local, VOICE, id(2), Words::Drop(walk));
     });
-    wired.settle();
-    assert_eq!(wired.way_us(1, 3), Some(90_000));
+    net.settle();
+    assert_eq!(net.way_us(1, 3), Some(90_000));
 }
 
 #[test]
-fn two_drops_at_once_keep_every_pair_within_the_bound() {
-    let mut wired = two_drops_at_once();
-    while wired.deliver() {
-        assert!(wired.way_us(2, 3).unwrap() <= rule::allowed_us(1_300, 100_000));
-        assert!(wired.way_us(1, 2).unwrap() <= rule::allowed_us(1_300, 60_000));
+fn concurrent_drops_keep_every_pair_within_the_bound() {
+    let mut net = concurrent_drops();
+    while net.deliver() {
+        assert!(net.way_us(2, 3).unwrap() <= rule::allowed_us(1_300, 100_000));
+        assert!(net.way_us(1, 2).unwrap() <= rule::allowed_us(1_300, 60_000));
     }
 }
 
 #[test]
-fn without_pins_two_drops_at_once_would_break_the_bound() {
-    let mut wired = two_drops_at_once();
+fn concurrent_drops_break_the_bound_without_pins() {
+    let mut net = concurrent_drops();
     drops::CARELESS.set(true);
-    wired.settle();
+    net.settle();
     drops::CARELESS.set(false);
-    assert!(wired.way_us(2, 3).unwrap() > rule::allowed_us(1_300, 100_000));
+    assert!(net.way_us(2, 3).unwrap() > rule::allowed_us(1_300, 100_000));
 }
 
 #[test]
-fn a_needed_pair_is_offered_and_the_far_end_tells_a_detour_that_only_it_knows() {
-    let mut wired = Wired::new(2_000, &[(1, 2, 50_000), (2, 3, 50_000), (4, 5, 9_000)]);
+fn adds_edge_only_for_pair_without_a_short_path() {
+    let mut net = TestMesh::new(2_000, &[(1, 2, 50_000), (2, 3, 50_000), (4, 5, 9_000)]);
     for (one, other, us) in [(1, 3, 90_000), (1, 4, 80_000)] {
-        wired.act(one, |mesh, local| {
+        net.act(one, |mesh, local| {
             mesh.on_rtt(local, id(other), us);
             mesh.offers = 4;
         });
     }
-    wired.act(1, |mesh, local| assert!(mesh.add(local, VOICE)));
-    wired.settle();
-    assert!(wired.parts[&id(4)].1.has(id(1)), "no way: an edge");
-    assert!(!wired.parts[&id(3)].1.has(id(1)), "a way within the bound");
+    net.act(1, |mesh, local| assert!(mesh.add(local, VOICE)));
+    net.settle();
+    assert!(
+        net.parts[&id(4)].1.has(id(1)),
+        "a pair without a path gets an edge"
+    );
+    assert!(
+        !net.parts[&id(3)].1.has(id(1)),
+        "a path within the bound exists"
+    );
 }
 
-/// A chain of members 40 ms apart, whose coordinates say `ms` along a line.
-fn placed(ms: &[i32]) -> Wired {
+/// A chain with edges of 40 ms, whose members have the coordinates `ms` on a line.
+fn placed(ms: &[i32]) -> TestMesh {
     let nodes = u32::try_from(ms.len()).unwrap();
     let edges: Vec<_> = (1..nodes).map(|a| (a, a + 1, 40_000)).collect();
-    let mut wired = Wired::new(2_000, &edges);
+    let mut net = TestMesh::new(2_000, &edges);
     for (index, &ms) in (1..).zip(ms) {
-        wired.act(index, |mesh, local| {
+        net.act(index, |mesh, local| {
             local.position = Some(Position([ms * 1_000, 0, 0], 500, 100));
             mesh.publish(local, VOICE);
         });
     }
     for _ in 0..nodes {
         for index in 1..=nodes {
-            wired.act(index, |mesh, local| mesh.flush(local, VOICE, true));
-            wired.settle();
+            net.act(index, |mesh, local| mesh.flush(local, VOICE, true));
+            net.settle();
         }
     }
-    wired
+    net
 }
 
-fn measures(wired: &Wired, index: u32) -> usize {
-    wired.parts[&id(index)].0.rtts.open_len()
+fn measures(net: &TestMesh, index: u32) -> usize {
+    net.parts[&id(index)].0.rtts.open_len()
 }
 
 #[test]
-fn who_seems_near_and_is_far_over_the_mesh_is_asked_to_measure() {
-    let mut wired = placed(&[0, 40, 50, 10]);
-    wired.act(1, |mesh, local| {
+fn requests_probe_from_close_member_with_long_path() {
+    let mut net = placed(&[0, 40, 50, 10]);
+    net.act(1, |mesh, local| {
         mesh.meets = 1;
         mesh.meet(local, VOICE);
     });
     for index in 1..=4 {
-        wired.act(index, |mesh, _| mesh.meets = 4);
+        net.act(index, |mesh, _| mesh.meets = 4);
     }
-    wired.settle();
-    let asked: Vec<usize> = (1..=4).map(|index| measures(&wired, index)).collect();
+    net.settle();
+    let asked: Vec<usize> = (1..=4).map(|index| measures(&net, index)).collect();
     assert_eq!(
         asked,
         [0, 0, 0, 1],
         "120 ms over the mesh, 10 ms by coordinates"
     );
-    wired.act(1, |mesh, local| mesh.meet(local, VOICE));
-    assert!(wired.under_way.is_empty(), "once is enough");
+    net.act(1, |mesh, local| mesh.meet(local, VOICE));
+    assert!(
+        net.in_flight.is_empty(),
+        "the request is not repeated at once"
+    );
 }
 
 #[test]
-fn a_wish_that_got_lost_is_repeated_and_less_often_each_time() {
-    let mut wired = placed(&[0, 40, 50, 10]);
+fn repeats_lost_probe_request_with_backoff() {
+    let mut net = placed(&[0, 40, 50, 10]);
     let mut asked_after_s = Vec::new();
     for second in 0..100 {
-        wired.act(1, |mesh, local| {
+        net.act(1, |mesh, local| {
             mesh.ticks += 1;
             mesh.meet(local, VOICE);
             local.now = local.now + Duration::from_secs(1);
         });
-        if !wired.under_way.is_empty() {
+        if !net.in_flight.is_empty() {
             asked_after_s.push(second);
-            wired.under_way.clear();
+            net.in_flight.clear();
         }
     }
     let waits: Vec<i32> = asked_after_s
@@ -338,15 +347,15 @@ fn a_wish_that_got_lost_is_repeated_and_less_often_each_time() {
 }
 
 #[test]
-fn a_pair_beside_which_a_shorter_one_would_do_is_left_to_that() {
-    // 1 and 5 seem 20 ms apart, their neighbours 2 and 4 only 10.
-    let mut wired = placed(&[0, 5, 60, 15, 20]);
-    wired.act(1, |mesh, local| mesh.meet(local, VOICE));
-    let wanted = wired
-        .under_way
+fn skips_probe_when_a_neighbouring_pair_is_shorter() {
+    // By coordinates, 1 and 5 are 20 ms apart, but their neighbours 2 and 4 only 10 ms.
+    let mut net = placed(&[0, 5, 60, 15, 20]);
+    net.act(1, |mesh, local| mesh.meet(local, VOICE));
+    let wanted = net
+        .in_flight
         .iter()
         .filter_map(|(_, _, words)| match words {
-            Words::Meet(wish) => wish.route.last().copied(),
+            Words::Meet(request) => request.route.last().copied(),
             _ => None,
         });
     let wanted: Vec<u64> = wanted.collect();
@@ -354,7 +363,7 @@ fn a_pair_beside_which_a_shorter_one_would_do_is_left_to_that() {
 }
 
 #[test]
-fn edges_count_if_both_ends_name_them_and_only_shorter_ones_if_so_asked() {
+fn paths_use_only_mutual_edges_below_the_rank_limit() {
     let rows = [
         (1, vec![(2, 10), (3, 50), (9, 5)]),
         (2, vec![(1, 12), (3, 10)]),
@@ -363,17 +372,13 @@ fn edges_count_if_both_ends_name_them_and_only_shorter_ones_if_so_asked() {
     ];
     let graph = Graph::new(rows.iter().map(|(id, edges)| (*id, edges.iter().copied())));
     let reach = graph.reach(1, Rank::LAST, u32::MAX);
-    assert_eq!(reach.us(2), Some(12), "the longer of both words");
-    assert_eq!(
-        reach.us(3),
-        Some(22),
-        "one end does not know of the edge of 50"
-    );
+    assert_eq!(reach.us(2), Some(12), "the larger of the two reported RTTs");
+    assert_eq!(reach.us(3), Some(22), "only one end lists the edge of 50");
     assert_eq!(reach.us(4), None);
     assert_eq!(
         reach.us(9),
         Some(5),
-        "of a member without a row, one end is enough"
+        "one end suffices if the other has no row"
     );
     assert_eq!(reach.route(3), [1, 2, 3]);
     assert_eq!(graph.reach(1, Rank::before(12), u32::MAX).us(3), None);
@@ -391,7 +396,7 @@ fn row(id: u64, seq: u32, edges: &[(u64, u32)]) -> Row {
 }
 
 #[test]
-fn the_newest_word_of_a_member_about_itself_holds() {
+fn row_with_highest_sequence_number_wins() {
     let now = Time::from_secs(1);
     let mut table = Table::new(1, now);
     table.set_own(now, vec![Far(2, 10)], None);
@@ -401,7 +406,7 @@ fn the_newest_word_of_a_member_about_itself_holds() {
     assert_eq!(table.reach().us(3), Some(20));
     assert!(
         table.learn(now, 2, row(1, 400, &[])),
-        "an earlier life spoke louder"
+        "the own row from before a restart has a higher number"
     );
     assert_eq!(
         table
@@ -417,7 +422,7 @@ fn the_newest_word_of_a_member_about_itself_holds() {
 }
 
 #[test]
-fn the_farthest_rows_are_forgotten_and_a_table_is_told_in_parts() {
+fn evicts_farthest_rows_and_splits_large_updates() {
     let now = Time::from_secs(1);
     let mut table = Table::new(0, now);
     table.set_own(now, vec![Far(1, 1)], None);
@@ -428,12 +433,12 @@ fn the_farthest_rows_are_forgotten_and_a_table_is_told_in_parts() {
     assert!(table.is_partial());
     assert_eq!(table.reach().us(256), Some(256));
     assert_eq!(table.reach().us(257), None);
-    let (mut told, mut rows) = (0, 0);
+    let (mut sent, mut rows) = (0, 0);
     loop {
-        let news = table.news(999, told);
-        assert_eq!(news.since, told);
+        let news = table.news(999, sent);
+        assert_eq!(news.since, sent);
         rows += news.rows.len();
-        told = news.upto;
+        sent = news.upto;
         if news.rows.is_empty() {
             break;
         }
@@ -441,14 +446,14 @@ fn the_farthest_rows_are_forgotten_and_a_table_is_told_in_parts() {
     assert_eq!(rows, 256);
 }
 
-/// Tables on a random graph, which exchange what they know in any order.
-struct Rumour {
+/// Tables on a random graph, which exchange updates in any order.
+struct Flooding {
     tables: Vec<Table>,
     edges: Vec<(usize, usize, u32)>,
-    told: BTreeMap<(usize, usize), u64>,
+    sent: BTreeMap<(usize, usize), u64>,
 }
 
-impl Rumour {
+impl Flooding {
     fn publish(&mut self, node: usize, now: Time) {
         let ends = self.edges.iter().filter_map(|&(a, b, us)| match node {
             _ if node == a => Some(Far(b as u64, us)),
@@ -459,21 +464,21 @@ impl Rumour {
         self.tables[node].set_own(now, ends, None);
     }
 
-    fn tell(&mut self, from: usize, to: usize, now: Time) {
-        let since = self.told.get(&(from, to)).copied().unwrap_or(0);
+    fn send(&mut self, from: usize, to: usize, now: Time) {
+        let since = self.sent.get(&(from, to)).copied().unwrap_or(0);
         let News { rows, upto, .. } = self.tables[from].news(to as u64, since);
-        self.told.insert((from, to), upto);
+        self.sent.insert((from, to), upto);
         for row in rows {
             self.tables[to].learn(now, from as u64, row);
         }
     }
 
-    /// Each tells each neighbour, twice as often as a row has to travel.
+    /// Exchanges updates on all edges, for twice as many rounds as a row needs to cross the graph.
     fn settle(&mut self, now: Time) {
         for _ in 0..2 * self.tables.len() {
             for (a, b, _) in self.edges.clone() {
-                self.tell(a, b, now);
-                self.tell(b, a, now);
+                self.send(a, b, now);
+                self.send(b, a, now);
             }
         }
     }
@@ -481,7 +486,7 @@ impl Rumour {
 
 proptest! {
     #[test]
-    fn no_table_counts_to_infinity_after_an_edge_goes(
+    fn tables_never_count_to_infinity_after_edge_loss(
         seed: u64,
         nodes in 4_usize..14,
     ) {
@@ -498,28 +503,28 @@ proptest! {
             .collect();
         edges.push((0, half, 50));
         let tables = (0..nodes).map(|node| Table::new(node as u64, now)).collect();
-        let mut told = Rumour { tables, edges, told: BTreeMap::new() };
+        let mut sent = Flooding { tables, edges, sent: BTreeMap::new() };
         for node in 0..nodes {
-            told.publish(node, now);
+            sent.publish(node, now);
         }
-        told.settle(now);
-        let far = told.tables[half - 1].reach().us(nodes as u64 - 1);
+        sent.settle(now);
+        let far = sent.tables[half - 1].reach().us(nodes as u64 - 1);
         prop_assert!(far.is_some(), "connected");
-        told.edges.pop();
-        told.publish(0, now);
-        told.publish(half, now);
+        sent.edges.pop();
+        sent.publish(0, now);
+        sent.publish(half, now);
         for _ in 0..200 {
-            let edge = told.edges.get(rng.random_range(0..told.edges.len().max(1))).copied();
+            let edge = sent.edges.get(rng.random_range(0..sent.edges.len().max(1))).copied();
             if let Some((a, b, _)) = edge {
                 let (from, to) = if rng.random_bool(0.5) { (a, b) } else { (b, a) };
-                told.tell(from, to, now);
+                sent.send(from, to, now);
             }
-            // On the way to the truth nobody sees anything but the old distance or none.
-            let present = told.tables[half - 1].reach().us(nodes as u64 - 1);
+            // During convergence, the distance is either the old one or unknown.
+            let present = sent.tables[half - 1].reach().us(nodes as u64 - 1);
             prop_assert!(present.is_none() || present == far, "{present:?} {far:?}");
         }
-        told.settle(now);
-        for (node, table) in told.tables.iter_mut().enumerate() {
+        sent.settle(now);
+        for (node, table) in sent.tables.iter_mut().enumerate() {
             for other in 0..nodes {
                 let reached = table.reach().us(other as u64).is_some();
                 prop_assert_eq!(reached, (node < half) == (other < half), "{} {}", node, other);

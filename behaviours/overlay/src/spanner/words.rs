@@ -1,8 +1,8 @@
-//! What two members of a spanner say to each other, beside what the tree says.
+//! Messages between the members of a spanner, and their limits.
 //!
-//! Nodes are named by 64 bits of their identity ([`Short`]): tables and routes only speak of nodes
-//! that somebody on the way knows in full. Every list has a limit, every number is clamped when
-//! decoded, and a message with every list full fits into 8 KiB.
+//! Tables and routes identify nodes by 64 bits ([`Short`]). That suffices, because each hop knows
+//! the full id of its neighbours. Every list has a limit, and every number is clamped when decoded.
+//! A message with all lists full fits into 8 KiB.
 
 use opus_core::{Contact, Malformed};
 use opus_model::Position;
@@ -13,178 +13,178 @@ use crate::wire::{DELAY_US_MAX, RTT_US_MAX};
 /// 64 bits of a node's identity ([`opus_core::NodeId::folded`]).
 pub type Short = u64;
 
-/// Rows of a member's table, the members nearest to it over the mesh.
+/// Maximum number of rows in a member's table.
 pub const ROWS_MAX: usize = 256;
-/// Edges of one row: the shortest of a member with more.
+/// Maximum number of edges in a row. A member with more edges lists the shortest.
 pub const ROW_EDGES_MAX: usize = 32;
-/// Rows of one [`News`].
+/// Maximum number of rows in one [`News`].
 pub const NEWS_ROWS_MAX: usize = 48;
-/// Edges of all rows of one [`News`]: 300 of 15 bytes are 4.5 kB.
+/// Maximum number of edges in one [`News`]: 300 edges of 15 bytes take 4.5 kB.
 pub const NEWS_EDGES_MAX: usize = 300;
-/// Landmarks: a member far away is reached within its distance to the nearest of them, twice.
+/// Number of landmarks. A path via a landmark adds at most twice the distance to the nearest one.
 pub const MARKS_MAX: usize = 16;
-/// Hops of a detour.
+/// Maximum number of nodes in a route.
 pub const ROUTE_MAX: usize = 64;
 
-/// Between two members of a spanner.
+/// A message between two members of a spanner.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mesh {
-    /// Shall there be an edge between us?
+    /// Proposes an edge.
     Offer(Offer),
-    /// The answer.
+    /// Answers an offer.
     Verdict(Verdict),
-    /// Changed rows of the sender's table; without any, a life sign.
+    /// Carries changed rows of the sender's table. Without rows, it serves as a heartbeat.
     News(News),
-    /// How far is it to you, without the edge between us?
+    /// Asks a neighbour for its half of a detour around the common edge.
     Ask(Ask),
-    /// The answer.
+    /// Answers `Ask`.
     Way(Way),
-    /// Drop: walks the detour of an edge that is to go, and pins each edge on the way.
+    /// Walks the detour of an edge that is to be dropped, and pins each edge on it.
     Drop(Walk),
-    /// From the far end of an edge that is to go: the walk arrived, it may.
+    /// Confirms to the origin that a walk has arrived, so that the edge can be dropped.
     Clear {
-        /// Of the walk.
+        /// Serial number of the walk.
         serial: u32,
     },
-    /// Please measure this member: it may be near.
+    /// Asks a member that seems close to measure the origin.
     Meet(Meet),
-    /// The sender knows no edge between both.
+    /// The sender has no edge to the receiver.
     Gone,
 }
 
-/// Shall there be an edge between us?
+/// A proposal to add an edge between sender and receiver.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Offer {
-    /// The verdict names it.
+    /// Serial number, echoed in the reply.
     pub serial: u32,
-    /// Measured round trip of the edge, microseconds.
+    /// Measured RTT of the edge, in microseconds.
     pub rtt_us: u32,
-    /// What the sender reaches over shorter edges; at most [`ROWS_MAX`].
+    /// The members that the sender reaches over shorter edges; at most [`ROWS_MAX`].
     pub ball: Vec<Far>,
     /// The sender's distances to landmarks; at most [`MARKS_MAX`].
     pub marks: Vec<Far>,
 }
 
-/// A member and its distance over the mesh, microseconds of round trip.
+/// A member and the distance to it over the mesh.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Far(
-    /// Who.
+    /// The member.
     pub Short,
-    /// How far.
+    /// Sum of the RTTs on the path, in microseconds.
     pub u32,
 );
 
-/// The answer to an offer.
+/// The reply to an edge offer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verdict {
-    /// The offer's.
+    /// Serial number of the offer.
     pub serial: u32,
-    /// Yes or no.
+    /// The decision.
     pub answer: Answer,
 }
 
-/// Yes or no.
+/// The decision on an edge offer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
-    /// There is an edge from here on.
+    /// The edge now exists.
     Accept,
-    /// There is a detour of this length within the bound, microseconds.
+    /// A detour of this length, in microseconds, already satisfies the bound.
     Detour(u32),
-    /// The receiver has as many edges as it may.
+    /// The receiver of the offer cannot take another edge.
     Full,
-    /// The receiver is no member of a spanner.
+    /// The receiver of the offer is not a member of the spanner.
     NotMember,
 }
 
-/// Changed rows of a table.
+/// An incremental update of the sender's link-state table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct News {
-    /// Changes of the sender up to this one were told before.
+    /// Version of the sender's table that earlier updates have covered.
     pub since: u64,
-    /// And up to this one with these rows.
+    /// Version of the sender's table that this update covers.
     pub upto: u64,
-    /// The sender has heard all of the receiver's up to this one.
+    /// Acknowledges the receiver's table up to this version.
     pub heard: u64,
-    /// At most [`NEWS_ROWS_MAX`], of at most [`NEWS_EDGES_MAX`] edges together.
+    /// At most [`NEWS_ROWS_MAX`] rows, with at most [`NEWS_EDGES_MAX`] edges in total.
     pub rows: Vec<Row>,
     /// Changed distances to landmarks; at most [`MARKS_MAX`].
     pub marks: Vec<Mark>,
 }
 
-/// How far a landmark is.
+/// The sender's distance to a landmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
-    /// Who.
+    /// The landmark.
     pub id: Short,
-    /// Distance over the mesh, microseconds of round trip.
+    /// Distance over the mesh, in microseconds.
     pub us: u32,
-    /// The landmark counts it up: an older one says nothing about the present mesh.
+    /// The landmark's sequence number. A newer number supersedes all older distances.
     pub seq: u32,
 }
 
-/// A member and all its edges, as itself says.
+/// The edges of one member, as published by that member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Row {
-    /// Who.
+    /// The member.
     pub id: Short,
-    /// Rises with each change; the highest is the newest.
+    /// Sequence number, incremented with each change.
     pub seq: u32,
-    /// The other end and the round trip in microseconds; at most [`ROW_EDGES_MAX`].
+    /// The neighbours with the RTTs of their edges; at most [`ROW_EDGES_MAX`].
     pub edges: Vec<Far>,
-    /// Its network coordinate.
+    /// The member's network coordinate.
     pub position: Option<Position>,
 }
 
-/// How far is it to you, without the edge between us?
+/// A request for a detour around the edge between sender and receiver.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ask {
-    /// The answer names it.
+    /// Serial number, echoed in the reply.
     pub serial: u32,
-    /// Round trip of the edge, microseconds: only shorter edges count.
+    /// RTT of the edge, in microseconds. The detour may use only shorter edges.
     pub rtt_us: u32,
-    /// What the sender reaches over shorter edges; at most [`ROWS_MAX`].
+    /// The members that the sender reaches over shorter edges; at most [`ROWS_MAX`].
     pub ball: Vec<Far>,
 }
 
-/// The shortest way that both ends together know.
+/// The shortest detour that the tables of both ends contain together.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Way {
-    /// The question's.
+    /// Serial number of the request.
     pub serial: u32,
-    /// Where both halves meet.
+    /// The member where the two halves meet, and the total length of the detour.
     pub meet: Option<Far>,
-    /// From there, excluded, to the answering end, included; at most [`ROUTE_MAX`].
+    /// The second half: from after the meeting point to the replying member; at most [`ROUTE_MAX`].
     pub route: Vec<Short>,
 }
 
 /// A walk along the detour of an edge.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Walk {
-    /// Chosen by who drops.
+    /// Serial number, chosen by the origin.
     pub serial: u32,
-    /// Who drops the edge, the nodes between, and the other end; 3 to [`ROUTE_MAX`].
+    /// The origin, the intermediate nodes and the other end of the edge; 3 to [`ROUTE_MAX`] nodes.
     pub route: Vec<Short>,
-    /// Where in the route the receiver is.
+    /// Index of the receiver in `route`.
     pub at: u8,
-    /// What the rest of the detour may measure, microseconds.
+    /// Remaining delay budget of the detour, in microseconds.
     pub left_us: u32,
-    /// On its way back: the walk failed.
+    /// Whether the walk has failed and is returning to its origin.
     pub failed: bool,
 }
 
-/// Wants to be measured by a member whose coordinate is near, over the mesh.
+/// A request for a measurement, routed over the mesh.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Meet {
-    /// Who wants it.
+    /// The origin, which wants to be measured.
     pub contact: Contact,
-    /// From who wants it to who shall measure; 2 to [`ROUTE_MAX`].
+    /// The path from the origin to the measuring member; 2 to [`ROUTE_MAX`] nodes.
     pub route: Vec<Short>,
-    /// Where in the route the receiver is.
+    /// Index of the receiver in `route`.
     pub at: u8,
 }
 
 impl Mesh {
-    /// Clamps numbers. Errors: a list over its limit.
+    /// Clamps all numbers. Errors: a list is over its limit, or an index is outside its route.
     pub(crate) fn check(&mut self) -> Result<(), Malformed> {
         match self {
             Self::Offer(offer) => {
@@ -212,13 +212,15 @@ impl Mesh {
             Self::Drop(walk) => {
                 walk.left_us = walk.left_us.min(DELAY_US_MAX);
                 if walk.route.len() < 3 || usize::from(walk.at) >= walk.route.len() {
-                    return Err(Malformed::Invalid("a walk beside its route"));
+                    return Err(Malformed::Invalid("invalid route or index in a walk"));
                 }
                 at_most(walk.route.len(), ROUTE_MAX)
             }
             Self::Meet(meet) => {
                 if usize::from(meet.at) >= meet.route.len() {
-                    return Err(Malformed::Invalid("a wish beside its route"));
+                    return Err(Malformed::Invalid(
+                        "route index out of range in a probe request",
+                    ));
                 }
                 at_most(meet.route.len(), ROUTE_MAX)?;
                 meet.contact.check()
@@ -245,7 +247,7 @@ impl News {
     }
 }
 
-/// An edge takes time: one of none would make detours for nothing.
+/// Validates a row's edges. RTTs are at least 1 µs, because a free edge would create false detours.
 fn check_edges(edges: &mut [Far]) -> Result<(), Malformed> {
     at_most(edges.len(), ROW_EDGES_MAX)?;
     for Far(_, us) in edges {
@@ -264,7 +266,7 @@ fn check_far(list: &mut [Far], max: usize) -> Result<(), Malformed> {
 
 fn at_most(len: usize, max: usize) -> Result<(), Malformed> {
     if len > max {
-        return Err(Malformed::Invalid("a list of the mesh is too long"));
+        return Err(Malformed::Invalid("list too long in a spanner message"));
     }
     Ok(())
 }

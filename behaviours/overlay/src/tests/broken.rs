@@ -1,4 +1,4 @@
-//! Two rules broken on purpose: without them the tree is dearer, or members hear too late.
+//! Tests that disable a rule, and show that the tree then costs more or breaks the bound.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::broken::{self, Rule};
 const MEMBERS: usize = 150;
 const SEEDS: u64 = 3;
 
-/// Cost by that of the central LAST, mean of the seeds, twenty-five seconds after all joined.
+/// Cost relative to the central LAST 25 s after the last join, averaged over the seeds.
 fn mean_cost_to_last(broken: Option<Rule>) -> f64 {
     let cost = |seed| {
         let mut world = World::new(test_seed(seed), MEMBERS);
@@ -23,16 +23,15 @@ fn mean_cost_to_last(broken: Option<Rule>) -> f64 {
 }
 
 #[test]
-fn without_the_clip_members_measure_the_wrong_ones_and_the_tree_is_dearer() {
+fn tree_costs_more_without_clipped_estimates() {
     let (clipped, raw) = (mean_cost_to_last(None), mean_cost_to_last(Some(Rule::Clip)));
     println!("cost/LAST {clipped:.3} with the clip, {raw:.3} without");
-    // Each seed alone gives 0.73 to 0.86.
+    // For single seeds, the ratio is 0.73 to 0.86.
     assert!(clipped < 0.92 * raw, "{clipped} {raw}");
 }
 
-/// The share of members over the bound at the seconds in which the tree finds its shape, all
-/// seeds together.
-fn share_over_the_bound(broken: Option<Rule>) -> f64 {
+/// Fraction of members over the bound while the tree converges, sampled once per second.
+fn fraction_over_the_bound(broken: Option<Rule>) -> f64 {
     const SECONDS: u32 = 20;
     let over = |seed| {
         let mut world = World::new(test_seed(seed), MEMBERS);
@@ -47,15 +46,15 @@ fn share_over_the_bound(broken: Option<Rule>) -> f64 {
         (0..SECONDS).map(second).sum::<usize>()
     };
     let over = broken::with(broken, || (1..=SEEDS).map(over).sum::<usize>());
-    let looks = f64::from(SECONDS) * SEEDS as f64 * MEMBERS as f64;
-    over as f64 / looks
+    let samples = f64::from(SECONDS) * SEEDS as f64 * MEMBERS as f64;
+    over as f64 / samples
 }
 
 #[test]
-fn without_the_slack_rule_moves_push_members_over_the_bound() {
+fn switches_break_the_bound_without_the_slack_rule() {
     let (kept, broken) = (
-        share_over_the_bound(None),
-        share_over_the_bound(Some(Rule::Slack)),
+        fraction_over_the_bound(None),
+        fraction_over_the_bound(Some(Rule::Slack)),
     );
     println!("over the bound {kept:.4} with the slack rule, {broken:.4} without");
     assert!(kept < 0.005, "{kept}");

@@ -1,4 +1,4 @@
-//! Trees that members build by themselves.
+//! Tests of tree construction without faults.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -21,7 +21,7 @@ fn a_newcomer_is_attached_within_five_round_trips() {
 }
 
 #[test]
-fn three_members_know_each_other_as_parent_child_and_path() {
+fn chain_of_three_reports_parents_children_and_paths() {
     let mut world = World::new(test_seed(1), 3);
     world.cap = 1;
     world.join_all(Duration::from_millis(900));
@@ -37,7 +37,7 @@ fn three_members_know_each_other_as_parent_child_and_path() {
 }
 
 #[test]
-fn a_full_member_names_its_children_and_nobody_is_over_its_cap() {
+fn all_members_attach_without_exceeding_any_capacity() {
     let mut world = World::new(test_seed(2), 30);
     world.cap = 2;
     world.join_all(Duration::from_secs(3));
@@ -52,7 +52,7 @@ fn a_full_member_names_its_children_and_nobody_is_over_its_cap() {
 }
 
 #[test]
-fn two_hundred_members_build_a_light_tree_within_the_bound() {
+fn two_hundred_members_build_cheap_tree_within_the_bound() {
     let mut world = World::new(test_seed(1), 200);
     world.join_all(Duration::from_secs(2));
     for _ in 0..5 {
@@ -65,12 +65,12 @@ fn two_hundred_members_build_a_light_tree_within_the_bound() {
     let sent = world.net.sent;
     world.run_secs(100);
     let per_tick = (world.net.sent - sent) as f64 / 200.0 / 20.0;
-    println!("{per_tick:.1} messages per node and tick at rest");
+    println!("{per_tick:.1} messages per node and tick in steady state");
     assert!(per_tick <= 12.0);
 }
 
 #[test]
-fn three_hundred_members_are_within_the_bound_after_a_minute() {
+fn three_hundred_members_meet_the_bound_within_a_minute() {
     let mut world = World::new(test_seed(1), 300);
     world.join_all(Duration::from_secs(2));
     world.run_secs(8);
@@ -82,7 +82,7 @@ fn three_hundred_members_are_within_the_bound_after_a_minute() {
 }
 
 #[test]
-fn what_members_claim_is_what_the_matrix_says() {
+fn reported_delays_and_sums_match_the_matrix() {
     let mut world = World::new(test_seed(3), 60);
     world.join_all(Duration::from_secs(1));
     world.run_secs(200);
@@ -104,12 +104,12 @@ fn what_members_claim_is_what_the_matrix_says() {
 }
 
 #[test]
-fn the_last_edges_event_is_the_status() {
+fn last_edges_event_matches_the_status() {
     let mut world = World::new(test_seed(4), 40);
     world.cap = 4;
     world.join_all(Duration::from_secs(1));
     world.run_secs(60);
-    let mut told: BTreeMap<NodeId, _> = BTreeMap::new();
+    let mut reported: BTreeMap<NodeId, _> = BTreeMap::new();
     for (_, node, event) in &world.net.events {
         if let Event::Edges {
             parent,
@@ -118,13 +118,13 @@ fn the_last_edges_event_is_the_status() {
             ..
         } = event
         {
-            told.insert(*node, (*parent, children.clone(), path.clone()));
+            reported.insert(*node, (*parent, children.clone(), path.clone()));
         }
     }
     for index in 0..40 {
         let status = world.status(index).unwrap();
         let children = status.children.iter().map(|&(child, _)| child).collect();
-        assert_eq!(told[&id(index)], (status.parent, children, status.path));
+        assert_eq!(reported[&id(index)], (status.parent, children, status.path));
     }
 }
 

@@ -1,4 +1,4 @@
-//! What the root knows of the whole, and each member of its branch.
+//! Tests of the branch sums and the cost floor.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ fn built(seed: u64, nodes: usize) -> World {
 }
 
 #[test]
-fn the_floor_at_the_root_is_near_the_exact_bound_and_below_the_cost() {
+fn floor_is_near_the_exact_bound_and_below_cost() {
     for (seed, alpha_milli) in [(1, 1_250), (2, 1_500), (3, 2_000)] {
         let mut world = World::new(test_seed(seed), 120);
         world.alpha_milli = alpha_milli;
@@ -34,7 +34,7 @@ fn the_floor_at_the_root_is_near_the_exact_bound_and_below_the_cost() {
 }
 
 #[test]
-fn branches_add_up_to_the_whole_and_each_member_knows_its_own() {
+fn branch_sizes_add_up_at_every_member() {
     let world = built(4, 60);
     let root = world.status(0).unwrap();
     assert_eq!(root.branches.iter().sum::<u32>() + 1, 60);
@@ -53,10 +53,10 @@ fn branches_add_up_to_the_whole_and_each_member_knows_its_own() {
 }
 
 #[test]
-fn moves_and_probes_of_the_last_minute_are_those_that_took_place() {
+fn counts_switches_and_probes_of_the_last_minute() {
     let mut world = World::new(test_seed(5), 60);
     world.join_all(Duration::from_secs(1));
-    // While branches move, a branch may be counted at its old parent and at its new one.
+    // While a branch switches parents, both the old and the new parent may count it.
     world.run_secs(30);
     let early = (30..58).find_map(|_| {
         world.run_secs(1);
@@ -65,7 +65,10 @@ fn moves_and_probes_of_the_last_minute_are_those_that_took_place() {
     });
     let early = early.expect("the root counts each member once, within the first minute");
     let asked: u32 = world.probes.values().sum();
-    assert!(early.moves >= 59, "each has found a parent: {early:?}");
+    assert!(
+        early.moves >= 59,
+        "every member has attached once: {early:?}"
+    );
     assert!(
         early.probes.abs_diff(asked) * 10 <= asked,
         "{early:?}, asked {asked}"
@@ -77,7 +80,7 @@ fn moves_and_probes_of_the_last_minute_are_those_that_took_place() {
 }
 
 #[test]
-fn a_knob_turned_to_what_it_is_changes_nothing() {
+fn setting_the_same_knob_keeps_the_epoch() {
     let mut world = built(6, 20);
     let before = world.status(0).unwrap().epoch;
     let turn = |alpha_milli| Command::SetKnob {

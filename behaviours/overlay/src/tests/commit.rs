@@ -1,4 +1,4 @@
-//! The commit protocol, one member at a time: node 1 under root 0, with child 2.
+//! Tests of the parent switch protocol on a single machine: node 1, with parent 0 and child 2.
 
 use opus_core::{Input, Machine as _, NodeId, Output, Seed, Time};
 
@@ -54,7 +54,7 @@ impl Bench {
         }));
     }
 
-    /// Lets time pass; gives who was asked how it stands.
+    /// Advances time, and returns the peers that were asked for their tree position.
     fn wait(&mut self, until: Time) -> Vec<NodeId> {
         let mut asked = Vec::new();
         while let Some(deadline) = self.machine.poll_timeout().filter(|due| due.at <= until) {
@@ -71,7 +71,7 @@ impl Bench {
         asked
     }
 
-    /// A message from `peer`; gives what is sent then.
+    /// Delivers a message from `peer`, and returns the messages sent in response.
     fn from(&mut self, peer: usize, body: Body) -> Vec<(NodeId, Body)> {
         let message = Message {
             overlay: OVERLAY,
@@ -188,7 +188,7 @@ pub(super) fn gossip(delay_us: u32, path: &[usize]) -> Body {
     }))
 }
 
-/// The reason of the one refusal among what was sent, and to whom it went.
+/// The receiver and the reason of the first refusal in `sent`.
 fn refusal(sent: &[(NodeId, Body)]) -> Option<(NodeId, Reason)> {
     sent.iter().find_map(|(to, body)| {
         let Body::Verdict(verdict) = body else {
@@ -202,7 +202,7 @@ fn refusal(sent: &[(NodeId, Body)]) -> Option<(NodeId, Reason)> {
 }
 
 #[test]
-fn a_claim_climbs_to_the_parent_and_its_verdict_comes_back() {
+fn forwards_claim_up_and_its_reply_down() {
     let mut bench = Bench::new();
     let sent = bench.from(2, claim(9));
     let [(to, Body::Claim(passed))] = sent.as_slice() else {
@@ -220,7 +220,7 @@ fn a_claim_climbs_to_the_parent_and_its_verdict_comes_back() {
 }
 
 #[test]
-fn a_claim_that_meets_a_pending_change_is_busy() {
+fn refuses_claim_as_busy_during_own_switch() {
     let mut bench = Bench::new();
     bench.begin_move();
     assert_eq!(
@@ -230,7 +230,7 @@ fn a_claim_that_meets_a_pending_change_is_busy() {
 }
 
 #[test]
-fn a_claim_that_meets_its_own_node_or_one_below_it_is_a_loop() {
+fn refuses_claim_of_self_or_ancestor_as_loop() {
     let mut bench = Bench::new();
     assert_eq!(
         refusal(&bench.from(2, claim(1))),
@@ -243,14 +243,14 @@ fn a_claim_that_meets_its_own_node_or_one_below_it_is_a_loop() {
 }
 
 #[test]
-fn a_claim_from_a_node_that_is_no_child_is_refused() {
+fn refuses_claim_from_non_child() {
     let mut bench = Bench::new();
     let refused = refusal(&bench.from(6, claim(9)));
     assert_eq!(refused, Some((id(6), Reason::NotMember)));
 }
 
 #[test]
-fn a_claim_with_a_wrong_delay_is_stale_and_the_child_hears_the_right_one() {
+fn refuses_stale_claim_and_sends_current_delay() {
     let mut bench = Bench::new();
     let mut stale = claim(9);
     if let Body::Claim(claim) = &mut stale {
@@ -258,12 +258,12 @@ fn a_claim_with_a_wrong_delay_is_stale_and_the_child_hears_the_right_one() {
     }
     let sent = bench.from(2, stale);
     assert_eq!(refusal(&sent), Some((id(2), Reason::Stale)));
-    let told = |(to, body): &(NodeId, Body)| *to == id(2) && matches!(body, Body::Beat(_));
-    assert!(sent.iter().any(told));
+    let is_heartbeat = |(to, body): &(NodeId, Body)| *to == id(2) && matches!(body, Body::Beat(_));
+    assert!(sent.iter().any(is_heartbeat));
 }
 
 #[test]
-fn a_branch_becomes_a_child_only_after_the_root_cleared_it() {
+fn accepts_branch_only_after_the_root_clears_it() {
     let mut bench = Bench::new();
     let sent = bench.from(6, offer(OfferKind::Cheaper, false));
     assert!(matches!(sent.as_slice(), [(_, Body::Claim(_))]), "{sent:?}");
@@ -280,7 +280,7 @@ fn a_branch_becomes_a_child_only_after_the_root_cleared_it() {
 }
 
 #[test]
-fn a_refused_branch_frees_its_slot_and_hears_why() {
+fn refused_claim_frees_slot_and_forwards_reason() {
     let mut bench = Bench::new();
     bench.from(6, offer(OfferKind::Cheaper, false));
     let busy = Answer::Refuse {
@@ -294,7 +294,7 @@ fn a_refused_branch_frees_its_slot_and_hears_why() {
 }
 
 #[test]
-fn an_accepted_change_leaves_the_old_parent_and_tells_the_children() {
+fn accepted_switch_notifies_old_parent_and_children() {
     let mut bench = Bench::new();
     bench.begin_move();
     let accept = Answer::Accept(Box::new(down(5_000, &[0])));
@@ -318,7 +318,7 @@ fn an_accepted_change_leaves_the_old_parent_and_tells_the_children() {
 }
 
 #[test]
-fn an_acceptance_nobody_waits_for_is_declined() {
+fn declines_unexpected_acceptance() {
     let mut bench = Bench::new();
     let accept = Answer::Accept(Box::new(down(5_000, &[0])));
     let sent = bench.from(5, verdict(1, 99, accept));
@@ -327,7 +327,7 @@ fn an_acceptance_nobody_waits_for_is_declined() {
 }
 
 #[test]
-fn who_sees_itself_among_its_ancestors_leaves() {
+fn leaves_parent_when_path_contains_self() {
     let mut bench = Bench::new();
     let looped = down(20_000, &[2, 1, 0]);
     bench.from(0, Body::Beat(Box::new(Beat::Down(looped))));
@@ -335,7 +335,7 @@ fn who_sees_itself_among_its_ancestors_leaves() {
 }
 
 #[test]
-fn a_parent_that_denies_the_edge_is_left() {
+fn leaves_parent_that_denies_the_edge() {
     let mut bench = Bench::new();
     let leave = Leave {
         why: Parting::NoEdge,
@@ -346,7 +346,7 @@ fn a_parent_that_denies_the_edge_is_left() {
 }
 
 #[test]
-fn who_does_not_answer_is_passed_over() {
+fn skips_unresponsive_candidate() {
     let mut bench = Bench::new();
     let entry = |index: usize| Entry {
         contact: contact(index),
@@ -359,7 +359,7 @@ fn who_does_not_answer_is_passed_over() {
     bench.measured(5, 1_000);
     bench.measured(6, 2_000);
     let Body::Gossip(mut gossip) = gossip(10_000, &[0]) else {
-        panic!("it is gossip");
+        panic!("expected gossip");
     };
     gossip.entries = vec![entry(5), entry(6)];
     bench.from(9, Body::Gossip(gossip));

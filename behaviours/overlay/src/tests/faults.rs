@@ -1,4 +1,4 @@
-//! Trees that lose members, messages and time.
+//! Tests of trees under crashes, message loss and jitter.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use rand::{RngExt, seq::IndexedRandom};
 use super::{OVERLAY, World, id, machine};
 use crate::{Command, Event};
 
-/// Longer than three beats missed and a search of a few steps.
+/// Longer than three missed heartbeats plus a short parent search.
 const DETECTION_SECS: u64 = 12;
 
 fn inner_node(world: &World) -> usize {
@@ -26,7 +26,7 @@ fn inner_node(world: &World) -> usize {
 }
 
 #[test]
-fn orphans_of_a_crashed_parent_are_attached_again_within_two_seconds() {
+fn orphans_reattach_within_two_seconds_of_a_crash() {
     let mut world = World::new(test_seed(2), 30);
     world.cap = 4;
     world.join_all(Duration::from_secs(1));
@@ -38,7 +38,7 @@ fn orphans_of_a_crashed_parent_are_attached_again_within_two_seconds() {
 }
 
 #[test]
-fn a_silent_parent_is_left_after_three_beats() {
+fn leaves_silent_parent_after_three_heartbeats() {
     let mut world = World::new(test_seed(3), 30);
     world.cap = 4;
     world.join_all(Duration::from_secs(1));
@@ -58,11 +58,11 @@ fn a_silent_parent_is_left_after_three_beats() {
         .values()
         .filter(|&&p| p == Some(inner))
         .count();
-    assert_eq!(orphans, 0, "nobody hangs on a node that is not heard");
+    assert_eq!(orphans, 0, "the silent node has lost all its children");
 }
 
 #[test]
-fn a_cascade_of_deaths_leaves_one_tree_of_the_living() {
+fn tree_recovers_from_cascading_crashes() {
     let mut world = World::new(test_seed(4), 60);
     world.join_all(Duration::from_secs(1));
     world.run_secs(60);
@@ -74,12 +74,12 @@ fn a_cascade_of_deaths_leaves_one_tree_of_the_living() {
     world.run_secs(DETECTION_SECS);
     assert_eq!(world.attached(), 49);
     world.run_secs(60);
-    world.report("after ten deaths");
+    world.report("after ten crashes");
     assert_eq!(world.violators(), 0);
 }
 
 #[test]
-fn a_member_that_leaves_hands_its_children_to_its_parent() {
+fn leaving_member_refers_children_to_its_parent() {
     let mut world = World::new(test_seed(5), 30);
     world.cap = 4;
     world.join_all(Duration::from_secs(1));
@@ -113,7 +113,7 @@ fn a_restarted_root_gets_its_tree_back() {
 }
 
 #[test]
-fn a_root_that_comes_back_is_joined_as_soon_as_it_connects() {
+fn orphans_join_restarted_root_when_it_connects() {
     let mut world = World::new(test_seed(10), 3);
     world.join_all(Duration::from_secs(1));
     world.run_secs(5);
@@ -128,7 +128,7 @@ fn a_root_that_comes_back_is_joined_as_soon_as_it_connects() {
 }
 
 #[test]
-fn the_root_moves_and_the_tree_follows() {
+fn tree_follows_a_new_root() {
     let mut world = World::new(test_seed(7), 40);
     world.cap = 8;
     world.join_all(Duration::from_secs(1));
@@ -148,7 +148,7 @@ fn the_root_moves_and_the_tree_follows() {
 }
 
 #[test]
-fn a_turned_knob_reaches_all_and_the_bound_follows() {
+fn all_members_adopt_and_meet_a_new_knob() {
     let mut world = World::new(test_seed(8), 100);
     world.cap = 32;
     world.join_all(Duration::from_secs(1));
@@ -170,7 +170,7 @@ fn a_turned_knob_reaches_all_and_the_bound_follows() {
     assert!(world.status(0).unwrap().sums.cost_us < loose);
 }
 
-/// Loss and jitter on all links, in thousandths.
+/// Adds loss (in thousandths), duplication and optional jitter to all links.
 fn rough(world: &mut World, seed: Seed, loss: u32, jitter: bool) {
     let mut rng = seed.derive("faults", 0).rng();
     world
@@ -203,7 +203,7 @@ fn loss_and_jitter_keep_nearly_all_within_the_bound() {
     assert!(node_seconds <= 119, "at most 1 %");
 }
 
-/// Members crash, restart, leave and join at random, under loss and jitter, while the knob turns.
+/// Crashes, restarts and disconnects members at random, under loss and jitter.
 fn storm(seed: u64, nodes: usize, loss: u32) -> World {
     let mut world = World::new(seed, nodes);
     world.cap = 4;
@@ -240,7 +240,7 @@ fn storm(seed: u64, nodes: usize, loss: u32) -> World {
         let looped = world.looped();
         assert!(
             looped.is_none() || looped_before.is_none(),
-            "a loop of claimed parents lived for more than a beat, at second {second}"
+            "a parent loop lasted for more than a second, at second {second}"
         );
         looped_before = looped;
     }
@@ -253,7 +253,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 4, max_shrink_iters: 0, ..Default::default() })]
 
     #[test]
-    fn concurrent_moves_over_long_delays_close_no_loop(seed: u64) {
+    fn concurrent_switches_over_long_delays_form_no_loop(seed: u64) {
         let mut world = World::stretched(test_seed(seed), 60, 8.0);
         world.cap = 64;
         world.alpha_milli = 16_000;
@@ -265,7 +265,7 @@ proptest! {
     }
 
     #[test]
-    fn no_schedule_makes_a_loop_and_all_are_attached_at_last(seed: u64, loss in 0..50_u32) {
+    fn random_faults_leave_no_loop_and_no_orphan(seed: u64, loss in 0..50_u32) {
         let world = storm(test_seed(seed), 24, loss);
         let living = world.parents().len();
         prop_assert_eq!(world.attached(), living - 1, "all but the root");

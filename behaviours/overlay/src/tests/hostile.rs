@@ -1,4 +1,4 @@
-//! The contract of a machine, and peers that do not keep to the protocol.
+//! Tests of the machine contract, and of peers that violate the protocol.
 
 use std::time::Duration;
 
@@ -25,10 +25,10 @@ use crate::{
     },
 };
 
-/// Any message, its numbers anywhere, its lists up to `longest` of what is lawful.
+/// A random message with unclamped numbers. With `longest`, all lists have their maximum length.
 fn message(rng: &mut Rng, longest: bool) -> Message {
     let body = match rng.random_range(0..12) {
-        9..12 => Body::Mesh(Box::new(words(rng, longest))),
+        9..12 => Body::Mesh(Box::new(mesh_message(rng, longest))),
         0 => Body::Gossip(Box::new(Gossip {
             purpose: [Purpose::Exchange, Purpose::Ask, Purpose::Answer][rng.random_range(0..3)],
             rtt_us: rng.random_bool(0.5).then(|| rng.random()),
@@ -82,8 +82,8 @@ fn message(rng: &mut Rng, longest: bool) -> Message {
     }
 }
 
-/// Any words of a mesh.
-fn words(rng: &mut Rng, longest: bool) -> Mesh {
+/// A random spanner message.
+fn mesh_message(rng: &mut Rng, longest: bool) -> Mesh {
     let far = |rng: &mut Rng, max| -> Vec<Far> {
         let len = len(rng, max, longest);
         let far = |_| Far(node(rng).folded(), rng.random());
@@ -363,7 +363,7 @@ fn up(rng: &mut Rng) -> Up {
 
 proptest! {
     #[test]
-    fn a_lawful_message_arrives_unchanged_within_eight_kibibytes(seed: u64, longest: bool) {
+    fn valid_message_round_trips_within_eight_kibibytes(seed: u64, longest: bool) {
         let mut sent = message(&mut Seed::new(seed).rng(), longest);
         sent.check().unwrap();
         let bytes = encode(&sent);
@@ -371,7 +371,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_panic(
+    fn corrupt_bytes_never_panic(
         seed: u64,
         flips in prop::collection::vec((any::<u16>(), any::<u8>()), 1..8),
     ) {
@@ -408,10 +408,10 @@ fn hostile_numbers_are_clamped_and_long_lists_refused() {
     };
     message.check().unwrap();
     let Body::Beat(beat) = &message.body else {
-        panic!("a beat stays one");
+        panic!("expected a heartbeat");
     };
     let Beat::Down(clamped) = &**beat else {
-        panic!("it stays one down");
+        panic!("expected a downward heartbeat");
     };
     assert_eq!(
         (clamped.alpha_milli, clamped.delay_us),
@@ -430,7 +430,7 @@ fn hostile_numbers_are_clamped_and_long_lists_refused() {
     assert!(message.check().is_err());
 }
 
-/// Commands and hostile messages at rising times, to node 1, whose root is node 0.
+/// Random commands and messages for node 1, whose root is node 0, in chronological order.
 fn inputs(seed: Seed, count: u64) -> Vec<(Time, Input<Command, Message>)> {
     let mut rng = seed.derive("inputs", 0).rng();
     let join = Command::Join {
@@ -480,7 +480,7 @@ fn inputs(seed: Seed, count: u64) -> Vec<(Time, Input<Command, Message>)> {
     inputs
 }
 
-/// The root's acceptance of the offer with this serial, if it was the next.
+/// The root's acceptance of the offer with this serial number.
 fn accept(serial: u32) -> Input<Command, Message> {
     let down = Down {
         version: 0,
@@ -503,7 +503,7 @@ fn accept(serial: u32) -> Input<Command, Message> {
 }
 
 #[test]
-fn no_peer_makes_the_state_grow() {
+fn state_stays_bounded_under_random_messages() {
     let seed = Seed::new(test_seed(11));
     let mut machine = machine(seed, 1, 0);
     let mut largest = 0;
@@ -517,7 +517,7 @@ fn no_peer_makes_the_state_grow() {
 }
 
 #[test]
-fn a_flood_is_ignored_and_told_once() {
+fn ignores_flood_and_penalises_it_once() {
     let mut world = World::new(test_seed(12), 2);
     world.join(0);
     world.net.connect(id(0), id(1));
@@ -545,7 +545,7 @@ fn a_flood_is_ignored_and_told_once() {
 }
 
 #[test]
-fn a_child_that_counts_a_million_members_lifts_no_sum_over_its_limit() {
+fn clamps_sums_when_a_child_overstates_its_branch() {
     let mut root = machine(Seed::new(1), 0, 0);
     let join = Command::Join {
         id: 1,
@@ -556,7 +556,7 @@ fn a_child_that_counts_a_million_members_lifts_no_sum_over_its_limit() {
     };
     feed(&mut root, Time::ZERO, Input::Command(join));
     feed(&mut root, Time::ZERO, Input::Connected(id(1)));
-    let mut say = |body| {
+    let mut deliver = |body| {
         let mut message = Message {
             overlay: OVERLAY,
             epoch: 1,
@@ -581,10 +581,10 @@ fn a_child_that_counts_a_million_members_lifts_no_sum_over_its_limit() {
         position: None,
         lends: false,
     };
-    let attached = say(Body::Offer(Box::new(offer)));
+    let attached = deliver(Body::Offer(Box::new(offer)));
     assert_eq!(attached.children.len(), 1);
     let mut beat = up(&mut Seed::new(1).rng());
     beat.sums.covered = u32::MAX;
-    let told = say(Body::Beat(Box::new(Beat::Up(beat))));
-    assert_eq!(told.sums.covered, COVERED_MAX);
+    let status = deliver(Body::Beat(Box::new(Beat::Up(beat))));
+    assert_eq!(status.sums.covered, COVERED_MAX);
 }

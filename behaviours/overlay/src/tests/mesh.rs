@@ -1,4 +1,4 @@
-//! Spanners that members build by themselves.
+//! Tests of spanner construction and repair.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -9,7 +9,7 @@ use rand::{RngExt, seq::IndexedRandom};
 use super::{OVERLAY, World, id, machine};
 use crate::Command;
 
-/// Ways may be this much longer than allowed: the ends know delays to a microsecond.
+/// Tolerance for rounding in the path lengths.
 const TOLERANCE_US: u32 = 50;
 
 impl World {
@@ -19,20 +19,20 @@ impl World {
         world
     }
 
-    /// The living members.
+    /// The live members.
     fn living(&self) -> Vec<usize> {
         let alive = |&index: &usize| self.status(index).is_some();
         (0..self.matrix.len()).filter(alive).collect()
     }
 
-    /// The other ends that a living member claims.
+    /// The neighbours that a live member reports.
     fn claims(&self, index: usize) -> BTreeSet<usize> {
         let mesh = self.status(index).and_then(|status| status.mesh);
         let edges = mesh.map(|mesh| mesh.edges).unwrap_or_default();
         edges.iter().map(|(id, _)| id.index() as usize).collect()
     }
 
-    /// Edges that only one end claims.
+    /// Edges that only one end reports.
     fn one_sided(&self) -> Vec<(usize, usize)> {
         let living = self.living();
         let claimed = living
@@ -43,9 +43,8 @@ impl World {
             .collect()
     }
 
-    /// Pairs of living members whose way over the mesh is longer than allowed; too long for all
-    /// that have none.
-    fn strayed(&self) -> Vec<(usize, usize)> {
+    /// Pairs of live members whose path over the mesh is missing or longer than allowed.
+    fn late_pairs(&self) -> Vec<(usize, usize)> {
         let living = self.living();
         let nodes = self.matrix.len();
         let mut us = vec![vec![u32::MAX / 4; nodes]; nodes];
@@ -71,14 +70,14 @@ impl World {
         pairs.filter(|&(a, b)| us[a][b] > allowed(a, b)).collect()
     }
 
-    /// Closes each connection that is no edge, as a node does a while after a measurement.
-    fn part_strangers(&mut self) {
+    /// Closes all connections that are not edges, as a node does some time after a measurement.
+    fn close_idle_connections(&mut self) {
         for a in self.living() {
-            let status = self.status(a).expect("it lives");
-            let mut kin: BTreeSet<usize> = self.claims(a);
+            let status = self.status(a).expect("the member is alive");
+            let mut neighbours: BTreeSet<usize> = self.claims(a);
             let children = status.children.iter().map(|&(child, _)| child);
-            kin.extend(children.chain(status.parent).map(|id| id.index() as usize));
-            for b in (0..a).filter(|b| !kin.contains(b)) {
+            neighbours.extend(children.chain(status.parent).map(|id| id.index() as usize));
+            for b in (0..a).filter(|b| !neighbours.contains(b)) {
                 self.net.disconnect(id(a), id(b));
             }
         }
@@ -111,38 +110,38 @@ fn forty_members_are_all_within_k_over_few_edges() {
     world.run_secs(10);
     assert!(
         (0..40).all(|index| !world.claims(index).is_empty()),
-        "the tree is the seed"
+        "the tree edges seed the mesh"
     );
     world.run_secs(240);
     assert_eq!(world.one_sided(), []);
-    assert_eq!(world.strayed(), []);
+    assert_eq!(world.late_pairs(), []);
     let edges: usize = (0..40).map(|index| world.claims(index).len()).sum();
     println!("{} edges", edges / 2);
     assert!(edges / 2 < 80, "{} edges", edges / 2);
-    let told = world.status(7).unwrap().mesh.unwrap().reached;
-    assert_eq!(told, 40, "each knows the way to all");
+    let reached = world.status(7).unwrap().mesh.unwrap().reached;
+    assert_eq!(reached, 40, "the member has a path to all others");
 }
 
 #[test]
-fn who_was_measured_is_remembered_when_the_connection_ends() {
+fn keeps_measurements_after_the_connection_closes() {
     for seed in 5..8 {
         let mut world = World::meshed(test_seed(seed), 40, 2_000);
         world.join_all(Duration::from_secs(1));
         for _ in 0..24 {
             world.run_secs(10);
-            world.part_strangers();
+            world.close_idle_connections();
         }
         world.run_secs(10);
-        assert_eq!(world.strayed(), []);
+        assert_eq!(world.late_pairs(), []);
     }
 }
 
 #[test]
-fn the_root_knows_what_the_mesh_costs_and_each_edge_counts_once() {
+fn root_sums_count_each_mesh_edge_once() {
     let mut world = World::meshed(test_seed(4), 60, 2_000);
     world.join_all(Duration::from_secs(1));
     world.run_secs(240);
-    assert_eq!(world.strayed(), []);
+    assert_eq!(world.late_pairs(), []);
     let claims: Vec<_> = (0..60).map(|index| world.claims(index).len()).collect();
     let root = world.status(0).unwrap().sums;
     let mesh = root.mesh.unwrap();
@@ -151,7 +150,7 @@ fn the_root_knows_what_the_mesh_costs_and_each_edge_counts_once() {
     assert_eq!(mesh.cost_us, u64::from(world.mesh_cost_us()));
     assert_eq!(mesh.degree_max as usize, *claims.iter().max().unwrap());
     assert!(mesh.pairs > 60 * 10, "{mesh:?}");
-    assert_eq!(mesh.late, 0, "none strayed, and none says so: {mesh:?}");
+    assert_eq!(mesh.late, 0, "no member reports a late pair: {mesh:?}");
     assert!(
         (1_000..=2_000).contains(&mesh.stretch_max_milli),
         "{mesh:?}"
@@ -159,7 +158,7 @@ fn the_root_knows_what_the_mesh_costs_and_each_edge_counts_once() {
 }
 
 #[test]
-fn the_knob_turns_the_mesh_at_every_member() {
+fn mesh_adapts_to_a_new_knob() {
     let mut world = World::meshed(test_seed(2), 30, 3_000);
     world.join_all(Duration::from_secs(1));
     world.run_secs(200);
@@ -173,18 +172,18 @@ fn the_knob_turns_the_mesh_at_every_member() {
     world.k_milli = Some(1_200);
     world.run_secs(240);
     assert!((0..30).all(|index| world.status(index).unwrap().alpha_milli == 1_200));
-    assert_eq!(world.strayed(), []);
+    assert_eq!(world.late_pairs(), []);
     let tight_us = world.mesh_cost_us();
     assert!(tight_us > loose_us, "{tight_us} {loose_us}");
     world.net.command(id(0), turn(3_000));
     world.k_milli = Some(3_000);
     world.run_secs(120);
-    assert_eq!(world.strayed(), []);
+    assert_eq!(world.late_pairs(), []);
     assert!(world.mesh_cost_us() < tight_us);
 }
 
 #[test]
-fn edges_of_the_dead_and_of_those_who_leave_end() {
+fn removes_edges_of_crashed_and_departed_members() {
     let mut world = World::meshed(test_seed(3), 24, 2_000);
     world.join_all(Duration::from_secs(1));
     world.run_secs(180);
@@ -203,12 +202,12 @@ fn edges_of_the_dead_and_of_those_who_leave_end() {
         );
     }
     assert_eq!(world.one_sided(), []);
-    assert_eq!(world.strayed(), []);
+    assert_eq!(world.late_pairs(), []);
     let reached = world.status(0).unwrap().mesh.unwrap().reached;
-    assert_eq!(reached, 22, "nobody reckons with those who are gone");
+    assert_eq!(reached, 22, "departed members are unreachable in the table");
 }
 
-/// Members crash, come back and lose connections, under loss and jitter.
+/// Crashes, restarts and disconnects members at random, under loss and jitter.
 fn storm(seed: u64, nodes: usize, loss: u32) -> World {
     let mut world = World::meshed(seed, nodes, 2_000);
     let mut faults = Seed::new(seed).derive("faults", 0).rng();
@@ -236,8 +235,8 @@ fn storm(seed: u64, nodes: usize, loss: u32) -> World {
             1 => {
                 if let Some(&index) = gone.choose(&mut rng) {
                     gone.retain(|&other| other != index);
-                    let reborn = machine(world.seed, index, second + 1);
-                    world.net.insert(id(index), reborn);
+                    let restarted = machine(world.seed, index, second + 1);
+                    world.net.insert(id(index), restarted);
                     world.join(index);
                     world.introduce(index, nodes);
                 }
@@ -259,12 +258,12 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 3, max_shrink_iters: 0, ..Default::default() })]
 
     #[test]
-    fn after_any_storm_both_ends_agree_and_all_pairs_are_within_k(
+    fn mesh_is_consistent_and_within_k_after_random_faults(
         seed: u64,
         loss in 0..50_u32,
     ) {
         let world = storm(test_seed(seed), 20, loss);
         prop_assert_eq!(world.one_sided(), []);
-        prop_assert_eq!(world.strayed(), []);
+        prop_assert_eq!(world.late_pairs(), []);
     }
 }

@@ -1,4 +1,4 @@
-//! Prices that operators set and change: the tree follows, and no bound is broken.
+//! Tests that the tree follows link prices without breaking a delay bound.
 
 use std::{rc::Rc, time::Duration};
 
@@ -12,7 +12,7 @@ use crate::{
     wire::{Beat, Body, Entry},
 };
 
-/// What links of providers cost, drawn by number.
+/// Number of providers. Nodes are assigned to them in turn.
 const PROVIDERS: usize = 4;
 
 impl World {
@@ -28,7 +28,7 @@ impl World {
         }
     }
 
-    /// Runs on; whoever is over the bound at any second counts.
+    /// Runs for `secs`, and returns the peak number of members over the bound.
     fn violators_within(&mut self, secs: u64) -> usize {
         let mut most = 0;
         for _ in 0..secs {
@@ -38,7 +38,7 @@ impl World {
         most
     }
 
-    /// Members without the root whose parent `picked` is.
+    /// Number of members whose parent satisfies `picked`.
     fn children_of(&self, picked: impl Fn(usize) -> bool) -> usize {
         let parents = self.parents();
         parents.values().flatten().filter(|&&p| picked(p)).count()
@@ -53,24 +53,24 @@ impl World {
 }
 
 #[test]
-fn children_leave_whoever_raises_its_price_and_no_bound_is_broken() {
+fn children_leave_expensive_parents_within_the_bound() {
     let mut world = World::priced(1, 60);
     world.run_secs(120);
     assert_eq!(world.violators(), 0);
-    let dear = |index: usize| index % 3 == 1;
-    let before = world.children_of(dear);
+    let expensive = |index: usize| index % 3 == 1;
+    let before = world.children_of(expensive);
     assert!(before >= 10, "{before}");
     world.set_all(|index| Command::Price {
-        half_us: if dear(index) { 40_000 } else { 0 },
+        half_us: if expensive(index) { 40_000 } else { 0 },
     });
     assert_eq!(world.violators_within(125), 0);
-    let after = world.children_of(dear);
+    let after = world.children_of(expensive);
     println!("{before} children before, {after} after");
     assert!(after * 4 <= before, "{before} before, {after} after");
 }
 
 #[test]
-fn ways_inside_a_provider_are_preferred_to_the_central_trees_cost() {
+fn provider_discounts_give_cost_near_the_central_last() {
     let mut world = World::new(test_seed(2), 120);
     world.set_all(|index| {
         Command::Provider(Some(Inside {
@@ -94,14 +94,14 @@ fn ways_inside_a_provider_are_preferred_to_the_central_trees_cost() {
     let ratio = world.cost_to_last_of(&costs);
     println!("cost is {ratio:.3} of the central LAST");
     assert!(ratio < 1.05, "cost is {ratio} of the central LAST");
-    let told_us = world.status(0).unwrap().sums.cost_us;
+    let reported_us = world.status(0).unwrap().sums.cost_us;
     let (_, tree) = world.tree();
     let cost_us = tree.cost(&costs) * 1e3;
-    assert!((told_us as f64 - cost_us).abs() < 0.01 * cost_us);
+    assert!((reported_us as f64 - cost_us).abs() < 0.01 * cost_us);
 }
 
 #[test]
-fn paths_carry_what_the_edges_above_cost() {
+fn paths_carry_the_costs_of_ancestor_edges() {
     let mut world = World::priced(4, 60);
     world.run_secs(60);
     world.set_all(|index| Command::Price {
@@ -124,7 +124,7 @@ fn paths_carry_what_the_edges_above_cost() {
 }
 
 #[test]
-fn both_ends_agree_on_a_cost_that_either_operator_set() {
+fn both_ends_apply_an_override_from_either_end() {
     for setter in [0, 1] {
         let mut world = World::new(test_seed(3), 2);
         world.join_all(Duration::from_millis(10));
@@ -145,7 +145,7 @@ fn both_ends_agree_on_a_cost_that_either_operator_set() {
 }
 
 #[test]
-fn prices_of_nothing_change_no_decision() {
+fn neutral_prices_change_no_decision() {
     let run = |priced: bool| {
         let mut world = World::new(7, 40);
         if priced {
@@ -165,14 +165,14 @@ fn prices_of_nothing_change_no_decision() {
 }
 
 #[test]
-fn prices_in_messages_are_clamped_and_nobody_sets_links_of_others() {
+fn clamps_received_prices_and_strips_relayed_overrides() {
     let wild = Price {
         half_us: u32::MAX,
         provider: 3,
         link_us: Some(0),
     };
     let Body::Gossip(mut gossip) = super::commit::gossip(5_000, &[0]) else {
-        panic!("it is gossip");
+        panic!("expected gossip");
     };
     gossip.me.price = Some(wild);
     gossip.entries = vec![Entry {
@@ -193,7 +193,7 @@ fn prices_in_messages_are_clamped_and_nobody_sets_links_of_others() {
         message.body
     };
     let Body::Gossip(gossip) = checked(Body::Gossip(gossip)) else {
-        panic!("it stays gossip");
+        panic!("expected gossip");
     };
     let clamped = Price {
         half_us: HALF_US_MAX,
@@ -205,10 +205,10 @@ fn prices_in_messages_are_clamped_and_nobody_sets_links_of_others() {
     let mut down = super::commit::down(0, &[1]);
     (down.price, down.edge_us) = (Some(wild), Some(u32::MAX));
     let Body::Beat(beat) = checked(Body::Beat(Box::new(Beat::Down(down)))) else {
-        panic!("it stays a beat");
+        panic!("expected a heartbeat");
     };
     let Beat::Down(down) = *beat else {
-        panic!("it stays one down");
+        panic!("expected a downward heartbeat");
     };
     assert_eq!(
         (down.price, down.edge_us),
@@ -217,7 +217,7 @@ fn prices_in_messages_are_clamped_and_nobody_sets_links_of_others() {
 }
 
 #[test]
-fn prices_before_the_first_overlay_are_kept_for_it() {
+fn accepts_prices_before_the_first_join() {
     let mut machine = machine(Seed::new(1), 1, 0);
     let now = opus_core::Time::from_secs(1);
     for command in [

@@ -1,4 +1,4 @@
-//! Commands that are refused: each says why, under its number.
+//! Tests of refused commands.
 
 use opus_core::{Input, Output, Seed, Time};
 
@@ -6,7 +6,7 @@ use super::{OVERLAY, feed, machine};
 use crate::{Command, Event, Kind, Refusal};
 
 #[test]
-fn refused_commands_say_why() {
+fn refusals_carry_the_command_id_and_reason() {
     let seed = Seed::new(1);
     let join = |id, alpha_milli| Command::Join {
         id,

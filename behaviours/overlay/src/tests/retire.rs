@@ -1,4 +1,4 @@
-//! Nodes that our node suspects, or knows to be dead.
+//! Tests of `Command::Suspect` and `Command::Retire`.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use opus_core::testing::{LinkFault, test_seed};
 use super::{OVERLAY, World, id};
 use crate::Command;
 
-/// A tree at rest in which everybody has heard of everybody.
+/// A converged tree.
 fn settled(seed: u64, nodes: usize) -> World {
     let mut world = World::new(test_seed(seed), nodes);
     world.cap = 4;
@@ -16,7 +16,7 @@ fn settled(seed: u64, nodes: usize) -> World {
     world
 }
 
-/// A node that is not the root and has children, and one of these.
+/// An inner node other than the root, and one of its children.
 fn edge(world: &World) -> (usize, usize) {
     let parents = world.parents();
     let below = |(&child, parent): (&usize, &Option<usize>)| Some(((*parent)?, child));
@@ -26,8 +26,8 @@ fn edge(world: &World) -> (usize, usize) {
         .expect("a tree of depth two")
 }
 
-/// Two nodes without an edge, neither of them the root, the first of which knows the second.
-fn strangers(world: &World) -> (usize, usize) {
+/// Two non-root nodes without a common edge, where the first has the second in its view or pool.
+fn non_neighbours(world: &World) -> (usize, usize) {
     let parents = world.parents();
     let pairs = parents
         .keys()
@@ -37,10 +37,12 @@ fn strangers(world: &World) -> (usize, usize) {
         let knows = world.net.machine(id(a)).knows(OVERLAY, id(b));
         a != b && a != 0 && b != 0 && !edge && knows
     });
-    apart.next().expect("views are wider than edges")
+    apart
+        .next()
+        .expect("the view contains more than the neighbours")
 }
 
-/// From here on nothing that `from` says reaches `to`; everybody if there is no `to`.
+/// Drops all messages from `from` to `to`, or to all nodes if `to` is `None`.
 fn mute(world: &mut World, from: usize, to: Option<usize>) {
     world.net.set_fault(move |_, sender, receiver, _| {
         if sender == id(from) && to.is_none_or(|to| receiver == id(to)) {
@@ -52,7 +54,7 @@ fn mute(world: &mut World, from: usize, to: Option<usize>) {
 }
 
 #[test]
-fn a_retired_parent_is_left_at_once_and_another_is_found_within_two_seconds() {
+fn replaces_retired_parent_within_two_seconds() {
     let mut world = settled(21, 30);
     let (parent, child) = edge(&world);
     mute(&mut world, parent, None);
@@ -75,7 +77,7 @@ fn a_retired_child_frees_its_slot_at_once() {
 }
 
 #[test]
-fn a_retired_node_that_lives_finds_its_place_again() {
+fn wrongly_retired_node_reattaches() {
     let mut world = settled(23, 30);
     let (parent, child) = edge(&world);
     world.net.command(id(parent), Command::Retire(id(child)));
@@ -85,7 +87,7 @@ fn a_retired_node_that_lives_finds_its_place_again() {
 }
 
 #[test]
-fn a_suspect_that_the_tree_hangs_on_keeps_its_edge() {
+fn suspected_neighbour_keeps_its_edge() {
     let mut world = settled(24, 30);
     let (parent, child) = edge(&world);
     for (at, suspect) in [(child, parent), (parent, child), (child, 0)] {
@@ -97,9 +99,9 @@ fn a_suspect_that_the_tree_hangs_on_keeps_its_edge() {
 }
 
 #[test]
-fn a_suspected_stranger_leaves_the_views_until_it_speaks_itself() {
+fn suspect_stays_out_of_view_until_it_sends() {
     let mut world = settled(25, 12);
-    let (observer, suspect) = strangers(&world);
+    let (observer, suspect) = non_neighbours(&world);
     let knows = |world: &World| {
         let machine = world.net.machine(id(observer));
         machine.knows(OVERLAY, id(suspect))
@@ -110,13 +112,19 @@ fn a_suspected_stranger_leaves_the_views_until_it_speaks_itself() {
     assert!(!knows(&world));
     for _ in 0..40 {
         world.run_secs(1);
-        assert!(!knows(&world), "others still name it, in vain");
+        assert!(
+            !knows(&world),
+            "gossip from other members must not restore the suspect"
+        );
     }
     world.net.set_fault(|_, _, _, _| LinkFault::Deliver);
     let mut waited = 0;
     while !knows(&world) {
         world.run_secs(1);
         waited += 1;
-        assert!(waited < 60, "it gossips with everybody in turn");
+        assert!(
+            waited < 60,
+            "the suspect eventually gossips with the observer"
+        );
     }
 }

@@ -151,7 +151,7 @@ impl Sums {
     /// Clamps the values to the ranges that a message allows.
     pub(crate) fn clamp(&mut self) {
         const RDP_MILLI_MAX: u32 = 1_000_000;
-        /// A hundred a second and member.
+        /// 100 events per member and second.
         const MINUTE_MAX: u32 = 6_000;
         self.covered = self.covered.min(COVERED_MAX);
         self.attached = self.attached.min(self.covered);
