@@ -40,6 +40,7 @@ use crate::{
 };
 
 mod balance;
+pub mod demand;
 mod measured;
 mod meet;
 mod replica;

@@ -1,17 +1,19 @@
-//! The wiring between the machines of a node.
+//! The wiring between the machines of a node, and all machines of a node as one value.
+//!
+//! The machines do not call each other. [`wiring`] turns the events and the state of one machine
+//! into commands for the others. The daemon delivers these commands to its libp2p behaviours.
+//! [`Node`] delivers them in place, for the simulator and for tests.
+//!
+//! This crate makes no protocol decisions and has no clock or I/O.
 
 #![forbid(unsafe_code)]
 
-pub mod measure;
-mod outbox;
-mod peer;
-mod standing;
-mod status;
-mod trading;
+mod envelope;
+mod node;
+pub mod wiring;
 
 pub use crate::{
-    peer::{Peer, PeerCommand, PeerConfig, PeerEvent, PeerMessage},
-    standing::{standing, traded},
-    status::{Status, StatusMessage},
-    trading::{Trading, TradingCommand, TradingEvent, TradingMessage},
+    envelope::{DicastEnvelope, Envelope, MarketEnvelope, Message, OverlayEnvelope},
+    node::{Config, DicastNode, MarketNode, Node, NodeEvent, OverlayConfig, OverlayNode},
+    wiring::MachineCommand,
 };

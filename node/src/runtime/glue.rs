@@ -7,7 +7,10 @@ use libp2p::PeerId;
 use opus_apps::{AppRef, Spec};
 use opus_core::{Contact, NodeId, OverlayId};
 use opus_site::{Command, Event, MemberState, Refusal, Role, plans::Job};
-use opus_stack::measure;
+use opus_stack::{
+    MachineCommand,
+    wiring::{self, SiteOutput},
+};
 use opus_swarm::Event as Adapted;
 use tokio::sync::{broadcast, oneshot};
 
@@ -48,6 +51,20 @@ pub struct MemberChange {
 }
 
 impl Core {
+    /// Delivers a command to its machine.
+    pub(super) fn command(&mut self, command: MachineCommand) {
+        let opus = &mut self.swarm.behaviour_mut().opus;
+        match command {
+            MachineCommand::Probe(command) => opus.probe.command(command),
+            MachineCommand::Dicast(command) => opus.dicast.command(command),
+            MachineCommand::Trader(command) => opus.trader.command(command),
+            MachineCommand::Overlay(command) => opus.overlay.command(command),
+            MachineCommand::Relay(command) => self.data.command(command),
+            MachineCommand::Site(command) => opus.site.command(command),
+            MachineCommand::Help(command) => opus.help.command(command),
+        }
+    }
+
     pub(super) fn on_probe_event(&mut self, event: Adapted<opus_probe::Event>) {
         if let Adapted::Datagram { to, message } = event {
             self.throw(to, message);
@@ -56,33 +73,32 @@ impl Core {
         let Some(event) = self.unwrap_adapted("probe", event) else {
             return;
         };
-        if let Some(command) = measure::answer(&event) {
-            self.behaviour().opus.dicast.command(command);
-        }
-        if measure::concerns_site(&event) {
-            self.behaviour().opus.site.command(Command::Probe(event));
+        for command in wiring::from_probe(event) {
+            self.command(command);
         }
     }
 
     pub(super) fn on_overlay_event(&mut self, event: Adapted<opus_overlay::Event>) {
         if let Some(event) = self.unwrap_adapted("overlay", event) {
-            self.behaviour().opus.site.command(Command::Overlay(event));
+            self.command(wiring::from_overlay(event));
         }
     }
 
     pub(super) fn on_relay_event(&mut self, event: opus_relay::Event) {
-        self.behaviour().opus.site.command(Command::Relay(event));
+        self.command(wiring::from_relay(event));
     }
 
     pub(super) fn on_site_event(&mut self, event: Adapted<Event>) {
         let Some(event) = self.unwrap_adapted("site", event) else {
             return;
         };
+        let event = match wiring::from_site(event) {
+            SiteOutput::Command(command) => return self.command(command),
+            SiteOutput::Local(event) => event,
+        };
         match event {
-            Event::Probe(command) => self.behaviour().opus.probe.command(command),
-            Event::Overlay(command) => self.behaviour().opus.overlay.command(command),
-            Event::Relay(command) => self.data.command(command),
-            Event::Help(command) => self.behaviour().opus.help.command(command),
+            // The wiring has turned these into commands.
+            Event::Probe(_) | Event::Overlay(_) | Event::Relay(_) | Event::Help(_) => {}
             Event::Plan(job) => self.reckon(job),
             Event::Contact(contact) => self.on_contact(&contact),
             Event::Replicas {

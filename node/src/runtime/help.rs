@@ -5,10 +5,7 @@ use std::collections::BTreeSet;
 
 use libp2p::{PeerId, StreamProtocol, relay};
 use opus_core::{Contact, Machine};
-use opus_site::{
-    Command,
-    help::{self, Event, Help, Reach},
-};
+use opus_site::help::{self, Event, Help, Reach};
 use opus_swarm::Event as Adapted;
 
 use super::Core;
@@ -29,7 +26,7 @@ pub(super) struct Helpers {
 impl Core {
     pub(super) fn on_help_event(&mut self, event: Adapted<Event>) {
         if let Some(event) = self.unwrap_adapted("help", event) {
-            self.behaviour().opus.site.command(Command::Help(event));
+            self.command(opus_stack::wiring::from_help(event));
         }
     }
 

@@ -8,10 +8,11 @@ use std::{collections::BTreeMap, time::Duration};
 use opus_apps::Spec;
 use opus_core::{OverlayId, Time};
 use opus_market::{
-    cell::{AppTerms, Choice, Command, Event, Offers, Standing, Trader},
+    cell::{AppTerms, Choice, Command, Event, Offers, Trader},
     ledger::Used,
 };
-use opus_model::grant::{Cut, Grant};
+use opus_model::grant::Cut;
+use opus_stack::wiring::{AppTracker, Grants, PositionTracker};
 use opus_swarm::Event as Adapted;
 use tokio::sync::oneshot;
 
@@ -26,7 +27,7 @@ use crate::{
 };
 
 /// Time between two looks at what the trader has to know.
-pub(super) const LOOK: Duration = Duration::from_secs(1);
+pub(super) const LOOK: Duration = AppTracker::INTERVAL;
 /// Most demands that programs of this node hold at once. Overflow: refused.
 const DEMANDS_MAX: usize = 1_024;
 /// Questions that wait for the agent of the cell. Overflow: the oldest is given up.
@@ -39,9 +40,8 @@ pub(super) struct Market {
     authority: Option<[u8; 32]>,
     /// What the system's clock showed at [`opus_core::Time::ZERO`], since 1970.
     epoch: Duration,
-    standing: Standing,
-    /// Which versions of specs the trader knows the terms of, and whether their grants were over.
-    apps: BTreeMap<OverlayId, (u64, bool)>,
+    position: PositionTracker,
+    apps: AppTracker,
     /// What the operator lets run; `None`: slots are for whoever attaches.
     pub(super) programs: Option<Apps>,
     pub(super) choice: Choice,
@@ -68,12 +68,12 @@ impl Market {
 impl Core {
     /// What an application counts for in this network, and what of its claims does not count.
     pub fn terms_of(&self, app: OverlayId, spec: &Spec) -> (AppTerms, Vec<Cut>) {
-        let now_s = self.now_s();
-        let granted = self.market.authority.and_then(|authority| {
-            let grant = spec.grant.as_ref()?;
-            grant.limits(app, &self.options.network, &authority, now_s)
-        });
-        AppTerms::of(spec, &granted.unwrap_or(Grant::open(0)))
+        let grants = Grants {
+            authority: self.market.authority,
+            network: &self.options.network,
+            now_s: self.now_s(),
+        };
+        grants.terms(app, spec)
     }
 
     /// Seconds since 1970, by the system's clock.
@@ -104,54 +104,33 @@ impl Core {
 
     /// Tells the trader our place in the hierarchy, if that has changed.
     pub(super) fn look_at_standing(&mut self) {
-        let standing = opus_stack::standing(self.dicast(), &self.probe().coordinate());
-        if self.market.standing.has_changed(&standing) {
-            self.market.standing.clone_from(&standing);
-            self.order_trader(Command::Standing(Box::new(standing)));
+        let opus = &self.swarm.behaviour().opus;
+        let coordinate = opus.probe.machine().coordinate();
+        if let Some(command) = self
+            .market
+            .position
+            .poll(opus.dicast.machine(), &coordinate)
+        {
+            self.command(command);
         }
     }
 
     /// The same, and of applications.
     pub(super) fn look_at_market(&mut self) {
         self.look_at_standing();
-        let known = self.site().apps();
-        let known = known.filter(|row| !row.app.spec.retired);
-        let now_s = self.now_s();
-        let version = |spec: &Spec| {
-            let over = spec
-                .grant
-                .as_ref()
-                .is_some_and(|grant| grant.is_over(now_s));
-            (spec.version, over)
+        let grants = Grants {
+            authority: self.market.authority,
+            network: &self.options.network,
+            now_s: self.now_s(),
         };
-        let versions: BTreeMap<_, _> = known
-            .map(|row| (row.app.overlay, version(&row.app.spec)))
-            .collect();
-        if versions == self.market.apps {
+        let site = self.swarm.behaviour().opus.site.machine();
+        let commands = self.market.apps.poll(site, &grants);
+        if commands.is_empty() {
             return;
         }
-        let (mut orders, mut worths) = (Vec::new(), Vec::new());
-        for row in self.site().apps() {
-            let app = row.app.overlay;
-            let now = versions.get(&app);
-            if now.is_some() && self.market.apps.get(&app) != now {
-                let (terms, _) = self.terms_of(app, &row.app.spec);
-                worths.push((app, Box::new(terms.worth.curve.clone())));
-                let terms = Some(Box::new(terms));
-                orders.push(Command::App { app, terms });
-            }
-        }
-        let gone = self.market.apps.keys();
-        let gone = gone.filter(|app| !versions.contains_key(app));
-        orders.extend(gone.map(|&app| Command::App { app, terms: None }));
-        self.market.apps = versions;
         self.choose();
-        for order in orders {
-            self.order_trader(order);
-        }
-        for (overlay, curve) in worths {
-            let worth = opus_site::Command::Worth { overlay, curve };
-            self.behaviour().opus.site.command(worth);
+        for command in commands {
+            self.command(command);
         }
     }
 

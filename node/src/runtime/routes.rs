@@ -15,11 +15,15 @@ use std::{
 };
 
 use libp2p::Multiaddr;
-use opus_apps::{AppRef, Component, Kind, Spec, overlay_of};
+use opus_apps::{AppRef, Kind, overlay_of};
 use opus_core::{Contact, OverlayId, Rng, Seed, Time};
 use opus_site::{
     Command, Refusal, Site,
-    routes::{Port, Replica, Serving, weigh},
+    routes::{
+        Port, Replica, Serving,
+        demand::{ClientDemand, rate_after},
+        weigh,
+    },
 };
 use rand::RngExt;
 use tokio::sync::watch;
@@ -27,16 +31,10 @@ use tokio::sync::watch;
 use super::{Core, Followed, Found, endpoints::Unheard};
 use crate::net::addr::{Reach, addresses_of, hint_of, ip_of, is_relayed, reach_of};
 
-/// Looks over which a rate of asks is smoothed: a crowd is seen after a few seconds.
-const SMOOTH: f32 = 3.0;
-/// So many times what asks differ by from second to second by chance is a crowd.
-const CROWD: f32 = 3.0;
 /// Services that nobody asks for are followed for so many looks.
 const IDLE_LOOKS: u32 = 60;
 /// Services that nobody tells us of are looked for as long as somebody asked within so many looks.
 const ASKED_LOOKS: u32 = 10;
-/// Demand is told when it changed by this share, or by this part of a slot.
-const CHANGE: f64 = 0.05;
 /// Of a service whose spec is not known here: a delay that everybody notices.
 const LATENCY_UNKNOWN_MS: u32 = 1_000;
 /// A report is believed for so many of its periods.
@@ -50,8 +48,7 @@ pub(super) struct Routes {
     serving: BTreeMap<OverlayId, Local>,
     /// Where gateways of this node listen.
     pub(super) fronts: Vec<SocketAddr>,
-    /// Slots that clients of this node need, as the trader was told.
-    told: BTreeMap<OverlayId, f64>,
+    demand: ClientDemand,
 }
 
 #[derive(Debug)]
@@ -100,7 +97,7 @@ impl Routes {
             followed: BTreeMap::new(),
             serving: BTreeMap::new(),
             fronts: Vec::new(),
-            told: BTreeMap::new(),
+            demand: ClientDemand::default(),
         }
     }
 
@@ -131,14 +128,8 @@ impl Routes {
 
     /// Slots that clients of this node need for a service.
     pub(super) fn demand(&self, app: OverlayId) -> f64 {
-        self.told.get(&app).copied().unwrap_or_default()
+        self.demand.slots(app)
     }
-}
-
-/// Whether slots of the market bring the service anything: a program that a node can start there.
-fn can_start(spec: &Spec) -> bool {
-    let mut components = spec.components.iter();
-    components.any(|component| !matches!(component, Component::Relay))
 }
 
 impl Core {
@@ -282,35 +273,12 @@ impl Core {
                 .site
                 .command(Command::Follow { overlay, asks });
         }
-        self.tell_needs(needs);
-        self.tell_serving();
-        self.look_at_endpoints();
-    }
-
-    fn tell_needs(&mut self, mut needs: BTreeMap<OverlayId, f64>) {
-        needs.retain(|&overlay, slots| {
-            *slots > 1e-3 && self.site().spec(overlay).is_some_and(can_start)
-        });
-        let before = &self.routes.told;
-        let differs = |app: &OverlayId, slots: f64| {
-            let known = before.get(app).copied().unwrap_or_default();
-            (slots - known).abs() > CHANGE * known
-        };
-        let mut changed: Vec<OverlayId> = Vec::new();
-        changed.extend(
-            needs
-                .iter()
-                .filter(|(app, slots)| differs(app, **slots))
-                .map(|(app, _)| *app),
-        );
-        changed.extend(before.keys().filter(|app| !needs.contains_key(app)));
-        for app in changed {
-            match needs.get(&app) {
-                Some(&slots) => self.routes.told.insert(app, slots),
-                None => self.routes.told.remove(&app),
-            };
+        let site = self.swarm.behaviour().opus.site.machine();
+        for app in self.routes.demand.update(needs, |app| site.spec(app)) {
             self.tell_demand(app);
         }
+        self.tell_serving();
+        self.look_at_endpoints();
     }
 
     /// A program here is a replica, and listens on these ports; peers may bring clients to the TCP
@@ -381,30 +349,5 @@ impl Core {
         for order in orders {
             self.behaviour().opus.site.command(order);
         }
-    }
-}
-
-/// The rate of asks after a second that brought `asks`. A crowd counts at once: slots that it is
-/// about to need must not be sold while a mean slowly rises.
-fn rate_after(rate: f32, asks: f32) -> f32 {
-    let chance = CROWD * (rate + 1.0).sqrt();
-    if asks > rate + chance {
-        asks
-    } else {
-        rate + (asks - rate) / SMOOTH
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_crowd_counts_at_once_and_chance_does_not() {
-        assert!((rate_after(5.0, 50.0) - 50.0).abs() < 1e-6);
-        assert!(rate_after(5.0, 10.0) < 8.0);
-        let ends = (0..20).fold(50.0, |rate, _| rate_after(rate, 5.0));
-        assert!((ends - 5.0_f32).abs() < 0.5, "{ends}");
-        assert!(rate_after(50.0, 5.0) > 30.0, "it may come back");
     }
 }

@@ -11,9 +11,8 @@ use std::{net::SocketAddr, time::Duration};
 use libp2p::PeerId;
 use opus_core::{Contact, Hint, Machine, NodeId, Rng};
 use opus_dicast::{Command, Dicast, Event};
-use opus_relay::{FlowStats, Forward};
-use opus_site::{CellNews, cell::Watch, summary::Publisher};
-use opus_stack::measure;
+use opus_relay::Forward;
+use opus_stack::wiring::{self, SiteTracker};
 use opus_swarm::Event as Adapted;
 use rand::seq::IteratorRandom;
 
@@ -42,8 +41,7 @@ pub(super) struct Tree {
     reachable: bool,
     /// Where others may dial us.
     pub(super) hint: Hint,
-    publisher: Publisher,
-    cell: Watch,
+    site: SiteTracker,
     pub(super) directory: Directory,
 }
 
@@ -54,8 +52,7 @@ impl Tree {
             started: false,
             reachable: true,
             hint: Hint::default(),
-            publisher: Publisher::default(),
-            cell: Watch::default(),
+            site: SiteTracker::default(),
             directory: Directory::default(),
         }
     }
@@ -153,17 +150,16 @@ impl Core {
         let Some(event) = self.unwrap_adapted("dicast", event) else {
             return;
         };
-        if let Some(news) = self.tree.cell.on_event(&event) {
-            self.tell_cell(news);
+        if let Some(command) = self.tree.site.on_dicast_event(&event) {
+            self.command(command);
             self.look_at_standing();
         }
+        let measurement = wiring::from_dicast(&event);
         match event {
-            Event::Measure { id, targets } => {
+            Event::Measure { targets, .. } => {
                 for target in &targets {
                     self.on_contact(target);
                 }
-                let order = measure::order(id, &targets);
-                self.behaviour().opus.probe.command(order);
             }
             Event::Address(contact) => self.on_contact(&contact),
             Event::WantSeeds => self.offer_seeds(),
@@ -212,19 +208,17 @@ impl Core {
                 }
             }
         }
+        if let Some(command) = measurement {
+            self.command(command);
+        }
     }
 
     /// Tells the site manager what no event of dicast says about our cell.
     pub(super) fn look_at_cell(&mut self) {
         let dicast = self.swarm.behaviour().opus.dicast.machine();
-        if let Some(news) = self.tree.cell.look(dicast) {
-            self.tell_cell(news);
+        if let Some(command) = self.tree.site.poll_cell(dicast) {
+            self.command(command);
         }
-    }
-
-    fn tell_cell(&mut self, news: CellNews) {
-        let command = opus_site::Command::Cell(news);
-        self.behaviour().opus.site.command(command);
     }
 
     /// Tells dicast where this node may be dialled.
@@ -251,13 +245,15 @@ impl Core {
             return;
         }
         let flows = self.data.inspect(Forward::flows);
-        let flows: Vec<FlowStats> = flows.into_iter().map(|(_, stats)| stats).collect();
-        let mut summary = self.site().summary(&flows);
-        summary.market = opus_stack::traded(self.trader());
-        let dicast = self.swarm.behaviour().opus.dicast.machine();
-        let commands = self.tree.publisher.look(summary, dicast);
-        for command in commands {
-            self.dicast_command(command);
+        let flows = flows.iter().map(|(_, stats)| stats);
+        let opus = &self.swarm.behaviour().opus;
+        let (site, trader) = (opus.site.machine(), opus.trader.machine());
+        for command in self
+            .tree
+            .site
+            .poll_summary(site, flows, trader, opus.dicast.machine())
+        {
+            self.command(command);
         }
     }
 

@@ -1,6 +1,6 @@
 //! Scenarios of the hierarchy: values that drift, marks, faults, and an oracle that knows all.
 //!
-//! Every node runs probe and dicast alone ([`Status`]). Each virtual second the oracle compares
+//! Every node runs probe and dicast alone ([`DicastNode`]). Each virtual second the oracle compares
 //! every live node's answers with what all nodes truly had, and looks at every post and seat from
 //! outside; the figures stand in a [`DicastOutcome`].
 //!
@@ -25,7 +25,7 @@ use opus_core::{Contact, Rng, Seed, Time};
 use opus_dicast::{Command, Config, Event, Refusal, aggregate::KeyId, label::Label};
 use opus_net::{Conditions, Loss, Network, RegionParameters, Regions, Topology};
 use opus_probe as probe;
-use opus_stack::Status;
+use opus_stack::{DicastNode, NodeEvent};
 use rand::RngExt;
 
 use self::{
@@ -126,7 +126,7 @@ struct Run<'a> {
     /// Of all nodes, which share them.
     configs: (Arc<probe::Config>, Arc<Config>),
     seed: Seed,
-    driver: Driver<Status>,
+    driver: Driver<DicastNode>,
     rng: Rng,
     regions: Regions,
     workload: Workload,
@@ -188,6 +188,9 @@ impl Run<'_> {
         }
         self.driver.run_until(end);
         while let Some((node, event)) = self.driver.poll_event() {
+            let NodeEvent::Dicast(event) = event else {
+                continue;
+            };
             let late = Refusal::UnknownMeasurement;
             match event {
                 Event::Refused { reason, .. } if reason != late => self.watch.refused += 1,
@@ -266,10 +269,10 @@ impl Run<'_> {
         self.give_values(node);
     }
 
-    fn host(&mut self, node: usize) -> Status {
+    fn host(&mut self, node: usize) -> DicastNode {
         self.boots[node] += 1;
         let (probe, dicast) = &self.configs;
-        Status::new(
+        DicastNode::new(
             Arc::clone(probe),
             Arc::clone(dicast),
             Contact::bare(id_of(node)),

@@ -127,7 +127,8 @@ impl<H: Host> Driver<H> {
 
     /// Gives a running host a command, now; a stalled one takes it when it goes on. False if it
     /// does not run, or is stalled and has no room.
-    pub fn command(&mut self, node: usize, command: H::Command) -> bool {
+    pub fn command(&mut self, node: usize, command: impl Into<H::Command>) -> bool {
+        let command = command.into();
         if !self.is_running(node) {
             return false;
         }

@@ -11,7 +11,7 @@ use opus_net::{
     BadConditions, BadMembers, BadParameters, FaultError, Network, Parameters, Topology,
     TransitStub,
 };
-use opus_stack::{Peer, PeerConfig};
+use opus_stack::{OverlayConfig, OverlayNode};
 use rand::{RngExt, seq::IteratorRandom};
 use thiserror::Error;
 
@@ -118,7 +118,7 @@ pub struct Experiment<'a> {
     scenario: &'a Scenario,
     seed: Seed,
     seed_number: u64,
-    driver: Driver<Peer>,
+    driver: Driver<OverlayNode>,
     /// At least one.
     apps: Vec<Application>,
     prices: Option<Prices>,
@@ -275,14 +275,14 @@ impl<'a> Experiment<'a> {
         }
     }
 
-    fn host(&self, node: usize, boots: u64) -> Peer {
+    fn host(&self, node: usize, boots: u64) -> OverlayNode {
         let seed = self.seed.derive("node", node as u64);
-        let mut config = PeerConfig::default();
+        let mut config = OverlayConfig::default();
         config.probe.datagrams = self.scenario.datagrams;
         config.site.cap = self.scenario.app.cap;
         config.site.cost_price = self.scenario.app.cost_price;
         config.site.secret = seed.derive("secret", 0).bytes();
-        Peer::new(config, Contact::bare(id_of(node)), &seed, boots)
+        OverlayNode::new(config, Contact::bare(id_of(node)), &seed, boots)
     }
 
     /// Runs to the end of the scenario. Errors: a fault that cannot be.
@@ -424,7 +424,7 @@ impl<'a> Experiment<'a> {
             if self.broken.len() >= BROKEN_MAX {
                 continue;
             }
-            let show = |bytes: &[u8]| match Peer::decode(bytes) {
+            let show = |bytes: &[u8]| match OverlayNode::decode(bytes) {
                 Ok(message) => format!("{message:?}"),
                 Err(error) => error.to_string(),
             };
@@ -462,7 +462,7 @@ impl<'a> Experiment<'a> {
     }
 
     /// The driver, to look at.
-    pub const fn driver(&self) -> &Driver<Peer> {
+    pub const fn driver(&self) -> &Driver<OverlayNode> {
         &self.driver
     }
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use opus_core::{ClusterRef, NodeId};
 use opus_dicast::{cluster::View, label::Label};
-use opus_stack::Status;
+use opus_stack::DicastNode;
 
 use crate::driver::Driver;
 
@@ -53,7 +53,7 @@ pub struct Census {
 
 impl<'a> Hierarchy<'a> {
     /// Looks at every host of `driver`.
-    pub fn of(driver: &'a Driver<Status>) -> Self {
+    pub fn of(driver: &'a Driver<DicastNode>) -> Self {
         let mut posts = BTreeMap::new();
         let mut doubles = Vec::new();
         for (agent, host) in driver.hosts() {
@@ -78,7 +78,7 @@ impl<'a> Hierarchy<'a> {
     }
 
     /// Finds the root below which most nodes are, and what leads to it.
-    fn link(&mut self, driver: &Driver<Status>) {
+    fn link(&mut self, driver: &Driver<DicastNode>) {
         let tops: BTreeMap<ClusterRef, ClusterRef> = self
             .posts
             .keys()
@@ -126,7 +126,7 @@ impl<'a> Hierarchy<'a> {
     }
 
     /// Whether the node and the agent of its cluster of level 1 agree on its seat.
-    pub fn is_seated(&self, driver: &Driver<Status>, node: usize) -> bool {
+    pub fn is_seated(&self, driver: &Driver<DicastNode>, node: usize) -> bool {
         let leaf = driver.host(node).and_then(|host| host.dicast().leaf());
         leaf.is_some_and(|(view, slot)| {
             let seat = self
@@ -158,7 +158,7 @@ impl<'a> Hierarchy<'a> {
     /// be below one parent while they fit there; but for a tree of one cluster.
     pub fn misplaced(
         &self,
-        driver: &Driver<Status>,
+        driver: &Driver<DicastNode>,
         labels: &[Option<Label>],
         size_min: usize,
     ) -> BTreeSet<Label> {
@@ -195,7 +195,7 @@ impl<'a> Hierarchy<'a> {
     }
 
     /// Whether the agent of the cluster in which the node believes to sit has no seat for it.
-    pub fn is_put_out(&self, driver: &Driver<Status>, node: usize) -> bool {
+    pub fn is_put_out(&self, driver: &Driver<DicastNode>, node: usize) -> bool {
         let leaf = driver.host(node).and_then(|host| host.dicast().leaf());
         leaf.is_some_and(|(view, _)| {
             let post = self.posts.get(&view.cluster);
@@ -204,7 +204,7 @@ impl<'a> Hierarchy<'a> {
     }
 
     /// Whether the node is covered.
-    pub fn covers(&self, driver: &Driver<Status>, node: usize) -> bool {
+    pub fn covers(&self, driver: &Driver<DicastNode>, node: usize) -> bool {
         let leaf = driver.host(node).and_then(|host| host.dicast().leaf());
         leaf.is_some_and(|(view, _)| self.linked.contains(&view.cluster))
             && self.is_seated(driver, node)
@@ -228,14 +228,14 @@ impl<'a> Hierarchy<'a> {
     }
 
     /// The agent of the cluster of level 1 in which the node sits, if both agree.
-    pub fn agent_of(&self, driver: &Driver<Status>, node: usize) -> Option<usize> {
+    pub fn agent_of(&self, driver: &Driver<DicastNode>, node: usize) -> Option<usize> {
         let (view, _) = driver.host(node)?.dicast().leaf()?;
         let post = self.posts.get(&view.cluster)?;
         self.is_seated(driver, node).then_some(post.agent)
     }
 
     /// Counts. `size_min`: d.
-    pub fn census(&self, driver: &Driver<Status>, size_min: usize) -> Census {
+    pub fn census(&self, driver: &Driver<DicastNode>, size_min: usize) -> Census {
         let mut census = Census::default();
         for (node, _) in driver.hosts() {
             census.alive += 1;

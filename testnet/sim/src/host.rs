@@ -1,4 +1,4 @@
-//! What the driver drives: all machines of one node as one value.
+//! The interface between the driver and a simulated node.
 
 use std::fmt;
 
@@ -6,23 +6,22 @@ use bytes::{Bytes, BytesMut};
 use opus_core::{Deadline, Input, Machine, Malformed, NodeId, Output, Time, codec};
 use opus_dicast as dicast;
 use opus_probe as probe;
-use opus_site::Event;
 use opus_stack::{
-    Peer, PeerCommand, PeerEvent, PeerMessage, Status, StatusMessage, Trading, TradingCommand,
-    TradingEvent, TradingMessage,
+    DicastEnvelope, Envelope, MachineCommand, MarketEnvelope, Message, Node, NodeEvent,
+    OverlayEnvelope,
 };
 
-/// One node without its network. The calls up to `poll_output` are those of
-/// [`opus_core::Machine`], with its contract: *one mutation, then drain*.
+/// A node without its network. The methods up to `poll_output` follow the contract of
+/// [`opus_core::Machine`]: *one mutation, then drain*.
 pub trait Host: fmt::Debug {
-    /// What programs and the driver ask of the node.
+    /// A request from a program or the driver.
     type Command: fmt::Debug;
-    /// What nodes say to each other.
+    /// A message between nodes.
     type Message: Clone + fmt::Debug;
-    /// What the node tells its programs.
+    /// An event for the node's programs.
     type Event;
 
-    /// Takes one input.
+    /// Handles one input.
     fn handle(&mut self, now: Time, input: Input<Self::Command, Self::Message>);
     /// Fires every timer that is due.
     fn handle_timeout(&mut self, now: Time);
@@ -31,8 +30,8 @@ pub trait Host: fmt::Debug {
     /// The next output, until `None`.
     fn poll_output(&mut self) -> Option<Output<Self::Message, Self::Event>>;
 
-    /// A connection through a circuit relay is up, or down. As a direct one unless the host knows
-    /// the difference.
+    /// Reports that a connection through a circuit relay is up or down. By default it counts as a
+    /// direct connection.
     fn circuit(&mut self, now: Time, peer: NodeId, is_up: bool) {
         let input = if is_up {
             Input::Connected(peer)
@@ -42,60 +41,124 @@ pub trait Host: fmt::Debug {
         self.handle(now, input);
     }
 
-    /// The next peer for which frames wait since `fill` last gave `false` for it.
+    /// The next peer for which frames were queued since `fill` last returned `false`.
     fn poll_wake(&mut self) -> Option<NodeId>;
     /// Appends whole frames with their length fields for `peer`, until `out` holds `budget` bytes
-    /// or nothing is left. Returns whether more waits.
+    /// or the queue is empty. Returns whether more frames are queued.
     fn fill(&mut self, now: Time, peer: NodeId, out: &mut BytesMut, budget: usize) -> bool;
-    /// Takes a frame, without its length field. False: the peer broke the protocol.
+    /// Handles a frame, without its length field. Returns `false` on a protocol violation.
     fn received(&mut self, now: Time, peer: NodeId, frame: Bytes) -> bool;
 
-    /// Whether the node wants this peer connected to measure its delay, and for nothing else.
+    /// Whether the node wants this peer connected only to measure its delay.
     fn only_measures(&self, _peer: NodeId) -> bool {
         false
     }
 
-    /// The message as it stands on the wire.
+    /// Encodes a message.
     fn encode(message: &Self::Message) -> Vec<u8>;
-    /// Appends the same to `out`; worth writing where messages are many.
+    /// Appends the encoded message to `out`. Override this to avoid an allocation per message.
     fn encode_into(message: &Self::Message, out: &mut Vec<u8>) {
         out.extend_from_slice(&Self::encode(message));
     }
-    /// Reads and checks a message. Errors: [`Malformed`].
+    /// Decodes and checks a message. Errors: [`Malformed`].
     fn decode(bytes: &[u8]) -> Result<Self::Message, Malformed>;
-    /// As what the message is counted.
+    /// The counter that the message belongs to.
     fn tally(message: &Self::Message) -> Tally;
-    /// What a reader of a failure wants to see of an event; `None` for what comes by the thousand.
+    /// Describes an event for the history that a failure prints; `None` for frequent events.
     fn note(event: &Self::Event) -> Option<String>;
 }
 
-/// As what a message is counted.
+/// The categories in which messages are counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tally {
-    /// It asks for a delay.
+    /// A probe request.
     Ping,
-    /// It answers that.
+    /// A probe reply.
     Pong,
-    /// It is of the overlay.
+    /// An overlay message.
     Overlay,
     /// Anything else.
     Other,
 }
 
-const fn tally_of_probe(message: &probe::Message) -> Tally {
-    if message.is_question() {
-        Tally::Ping
-    } else {
-        Tally::Pong
+/// How the simulator encodes and counts the messages of a [`Node`].
+pub trait SimEnvelope: Envelope + Clone + fmt::Debug {
+    /// See [`Host::encode`].
+    fn encode(&self) -> Vec<u8> {
+        codec::encode(self)
+    }
+
+    /// See [`Host::decode`].
+    fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
+        codec::decode_wire(bytes)
+    }
+
+    /// See [`Host::tally`].
+    fn tally(&self) -> Tally;
+}
+
+impl SimEnvelope for Message {
+    fn tally(&self) -> Tally {
+        match self {
+            Self::Probe(message) => tally_of_probe(message),
+            Self::Overlay(_) => Tally::Overlay,
+            Self::Dicast(_) | Self::Trader(_) | Self::Site(_) | Self::Help(_) => Tally::Other,
+        }
     }
 }
 
-impl Host for Peer {
-    type Command = PeerCommand;
-    type Message = PeerMessage;
-    type Event = PeerEvent;
+impl SimEnvelope for OverlayEnvelope {
+    fn tally(&self) -> Tally {
+        match self {
+            Self::Probe(message) => tally_of_probe(message),
+            Self::Overlay(_) => Tally::Overlay,
+            Self::Site(_) | Self::Help(_) => Tally::Other,
+        }
+    }
+}
 
-    fn handle(&mut self, now: Time, input: Input<PeerCommand, PeerMessage>) {
+impl SimEnvelope for DicastEnvelope {
+    /// Omits the tag, as in the daemon, where the substream identifies the machine.
+    fn encode(&self) -> Vec<u8> {
+        match self {
+            Self::Probe(message) => codec::encode(message),
+            Self::Dicast(message) => codec::encode(message.as_ref()),
+        }
+    }
+
+    /// Probe messages are CBOR maps, and dicast messages are byte strings.
+    fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
+        const MAJOR_BYTES: u8 = 2;
+        if bytes.first().is_some_and(|head| head >> 5 == MAJOR_BYTES) {
+            codec::decode_wire(bytes).map(|message| Self::Dicast(Box::new(message)))
+        } else {
+            codec::decode_wire(bytes).map(Self::Probe)
+        }
+    }
+
+    fn tally(&self) -> Tally {
+        match self {
+            Self::Probe(message) => tally_of_probe(message),
+            Self::Dicast(_) => Tally::Other,
+        }
+    }
+}
+
+impl SimEnvelope for MarketEnvelope {
+    fn tally(&self) -> Tally {
+        match self {
+            Self::Hierarchy(envelope) => envelope.tally(),
+            Self::Trader(_) => Tally::Other,
+        }
+    }
+}
+
+impl<E: SimEnvelope> Host for Node<E> {
+    type Command = MachineCommand;
+    type Message = E;
+    type Event = NodeEvent;
+
+    fn handle(&mut self, now: Time, input: Input<MachineCommand, E>) {
         Machine::handle(self, now, input);
     }
 
@@ -107,7 +170,7 @@ impl Host for Peer {
         Machine::poll_timeout(self)
     }
 
-    fn poll_output(&mut self) -> Option<Output<PeerMessage, PeerEvent>> {
+    fn poll_output(&mut self) -> Option<Output<E, NodeEvent>> {
         Machine::poll_output(self)
     }
 
@@ -131,171 +194,39 @@ impl Host for Peer {
         Self::only_measures(self, peer)
     }
 
-    fn encode(message: &PeerMessage) -> Vec<u8> {
-        codec::encode(message)
+    fn encode(message: &E) -> Vec<u8> {
+        SimEnvelope::encode(message)
     }
 
-    fn decode(bytes: &[u8]) -> Result<PeerMessage, Malformed> {
-        codec::decode_wire(bytes)
+    fn decode(bytes: &[u8]) -> Result<E, Malformed> {
+        <E as SimEnvelope>::decode(bytes)
     }
 
-    fn tally(message: &PeerMessage) -> Tally {
-        match message {
-            PeerMessage::Probe(message) => tally_of_probe(message),
-            PeerMessage::Overlay(_) => Tally::Overlay,
-            PeerMessage::Site(_) | PeerMessage::Help(_) => Tally::Other,
-        }
+    fn tally(message: &E) -> Tally {
+        message.tally()
     }
 
-    fn note(event: &PeerEvent) -> Option<String> {
+    fn note(event: &NodeEvent) -> Option<String> {
         match event {
-            // A contact is for an address book, a delivery one of thousands.
-            PeerEvent::Site(Event::Contact(_))
-            | PeerEvent::Delivery(_)
-            | PeerEvent::Published { .. } => None,
-            PeerEvent::Site(event) => Some(format!("{event:?}")),
-            PeerEvent::Relay(event) => Some(format!("{event:?}")),
+            NodeEvent::Dicast(
+                event @ (dicast::Event::Joined(_)
+                | dicast::Event::Left
+                | dicast::Event::AgentChanged(_)),
+            ) => Some(format!("{event:?}")),
+            NodeEvent::Dicast(_)
+            | NodeEvent::Site(opus_site::Event::Contact(_))
+            | NodeEvent::Delivery(_) => None,
+            NodeEvent::Trader(event) => Some(format!("{event:?}")),
+            NodeEvent::Site(event) => Some(format!("{event:?}")),
+            NodeEvent::Relay(event) => Some(format!("{event:?}")),
         }
     }
 }
 
-impl Host for Status {
-    type Command = dicast::Command;
-    type Message = StatusMessage;
-    type Event = dicast::Event;
-
-    fn handle(&mut self, now: Time, input: Input<dicast::Command, StatusMessage>) {
-        Machine::handle(self, now, input);
-    }
-
-    fn handle_timeout(&mut self, now: Time) {
-        Machine::handle_timeout(self, now);
-    }
-
-    fn poll_timeout(&self) -> Option<Deadline> {
-        Machine::poll_timeout(self)
-    }
-
-    fn poll_output(&mut self) -> Option<Output<StatusMessage, dicast::Event>> {
-        Machine::poll_output(self)
-    }
-
-    fn poll_wake(&mut self) -> Option<NodeId> {
-        None
-    }
-
-    fn fill(&mut self, _now: Time, _peer: NodeId, _out: &mut BytesMut, _budget: usize) -> bool {
-        false
-    }
-
-    fn received(&mut self, _now: Time, _peer: NodeId, _frame: Bytes) -> bool {
-        false
-    }
-
-    fn only_measures(&self, peer: NodeId) -> bool {
-        Self::only_measures(self, peer)
-    }
-
-    /// As on its own protocol: which machine a message is of, the substream says.
-    fn encode(message: &StatusMessage) -> Vec<u8> {
-        match message {
-            StatusMessage::Probe(message) => codec::encode(message),
-            StatusMessage::Dicast(message) => codec::encode(message.as_ref()),
-        }
-    }
-
-    /// Probe messages are CBOR maps, those of dicast byte strings.
-    fn decode(bytes: &[u8]) -> Result<StatusMessage, Malformed> {
-        const MAJOR_BYTES: u8 = 2;
-        if bytes.first().is_some_and(|head| head >> 5 == MAJOR_BYTES) {
-            codec::decode_wire(bytes).map(|message| StatusMessage::Dicast(Box::new(message)))
-        } else {
-            codec::decode_wire(bytes).map(StatusMessage::Probe)
-        }
-    }
-
-    fn tally(message: &StatusMessage) -> Tally {
-        match message {
-            StatusMessage::Probe(message) => tally_of_probe(message),
-            StatusMessage::Dicast(_) => Tally::Other,
-        }
-    }
-
-    fn note(event: &dicast::Event) -> Option<String> {
-        use dicast::Event;
-        match event {
-            Event::Joined(_) | Event::Left | Event::AgentChanged(_) => Some(format!("{event:?}")),
-            Event::Refused { .. }
-            | Event::Measure { .. }
-            | Event::Address(_)
-            | Event::WantSeeds
-            | Event::Want(_)
-            | Event::Publish { .. }
-            | Event::MemberUp(_)
-            | Event::MemberDown(_)
-            | Event::Deposed(_)
-            | Event::Unresponsive(_)
-            | Event::RootChanged(_) => None,
-        }
-    }
-}
-
-impl Host for Trading {
-    type Command = TradingCommand;
-    type Message = TradingMessage;
-    type Event = TradingEvent;
-
-    fn handle(&mut self, now: Time, input: Input<TradingCommand, TradingMessage>) {
-        Machine::handle(self, now, input);
-    }
-
-    fn handle_timeout(&mut self, now: Time) {
-        Machine::handle_timeout(self, now);
-    }
-
-    fn poll_timeout(&self) -> Option<Deadline> {
-        Machine::poll_timeout(self)
-    }
-
-    fn poll_output(&mut self) -> Option<Output<TradingMessage, TradingEvent>> {
-        Machine::poll_output(self)
-    }
-
-    fn poll_wake(&mut self) -> Option<NodeId> {
-        None
-    }
-
-    fn fill(&mut self, _now: Time, _peer: NodeId, _out: &mut BytesMut, _budget: usize) -> bool {
-        false
-    }
-
-    fn received(&mut self, _now: Time, _peer: NodeId, _frame: Bytes) -> bool {
-        false
-    }
-
-    fn only_measures(&self, peer: NodeId) -> bool {
-        Self::only_measures(self, peer)
-    }
-
-    fn encode(message: &TradingMessage) -> Vec<u8> {
-        codec::encode(message)
-    }
-
-    fn decode(bytes: &[u8]) -> Result<TradingMessage, Malformed> {
-        codec::decode_wire(bytes)
-    }
-
-    fn tally(message: &TradingMessage) -> Tally {
-        match message {
-            TradingMessage::Status(message) => <Status as Host>::tally(message),
-            TradingMessage::Trader(_) => Tally::Other,
-        }
-    }
-
-    fn note(event: &TradingEvent) -> Option<String> {
-        match event {
-            TradingEvent::Dicast(event) => <Status as Host>::note(event),
-            TradingEvent::Trader(event) => Some(format!("{event:?}")),
-        }
+const fn tally_of_probe(message: &probe::Message) -> Tally {
+    if message.is_question() {
+        Tally::Ping
+    } else {
+        Tally::Pong
     }
 }

@@ -1,6 +1,6 @@
 //! The discrete-event simulator: whole nodes in virtual time, faults, and checks of what holds.
 //!
-//! A [`Driver`] holds one [`host::Host`] a node, [`opus_stack::Peer`] or another machine, the
+//! A [`Driver`] holds one [`host::Host`] a node, [`opus_stack::OverlayNode`] or another machine, the
 //! connections between them and an [`opus_net::Network`]; a wheel of times decides what is next.
 //! The code of the protocols is that of the real node, the network is not: a message takes the
 //! delay of the topology, a lost one of a stream is late, a connection takes one round trip.

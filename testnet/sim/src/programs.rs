@@ -10,7 +10,7 @@ use opus_apps as spec;
 use opus_apps::{AppRef, Kind, SignedApp, Spec};
 use opus_core::{Input, Machine, NodeId, OverlayId, Seed, Time};
 use opus_site::{Command, Event, MemberState, Role};
-use opus_stack::{Peer, PeerCommand, PeerEvent};
+use opus_stack::{MachineCommand, NodeEvent, OverlayNode};
 
 use crate::{
     checks::Broken,
@@ -127,14 +127,14 @@ impl Programs {
     }
 
     /// Whether an event is of this application. What is of none is of no interest to programs.
-    pub(crate) fn mean(&self, event: &PeerEvent) -> bool {
+    pub(crate) fn mean(&self, event: &NodeEvent) -> bool {
         let ours = |att: u32| att / ATTS == self.atts / ATTS;
         match event {
-            PeerEvent::Delivery(delivery) => ours(delivery.att),
-            PeerEvent::Site(Event::Attached { att, .. } | Event::Ended { att, .. }) => ours(*att),
-            PeerEvent::Site(Event::Refused { id, .. }) => u32::try_from(*id).is_ok_and(ours),
-            PeerEvent::Site(Event::Member { overlay, .. }) => *overlay == self.overlay,
-            PeerEvent::Site(
+            NodeEvent::Delivery(delivery) => ours(delivery.att),
+            NodeEvent::Site(Event::Attached { att, .. } | Event::Ended { att, .. }) => ours(*att),
+            NodeEvent::Site(Event::Refused { id, .. }) => u32::try_from(*id).is_ok_and(ours),
+            NodeEvent::Site(Event::Member { overlay, .. }) => *overlay == self.overlay,
+            NodeEvent::Site(
                 Event::Deployed { .. }
                 | Event::Contact(_)
                 | Event::Replicas { .. }
@@ -145,43 +145,44 @@ impl Programs {
                 | Event::Help(_)
                 | Event::Plan(_),
             )
-            | PeerEvent::Relay(_)
-            | PeerEvent::Published { .. } => false,
+            | NodeEvent::Relay(_)
+            | NodeEvent::Dicast(_)
+            | NodeEvent::Trader(_) => false,
         }
     }
 
     /// The owner deploys the application at the root's node.
-    pub(crate) fn deploy(&self, driver: &mut Driver<Peer>) {
+    pub(crate) fn deploy(&self, driver: &mut Driver<OverlayNode>) {
         let signed = SignedApp::sign(&self.spec, NETWORK, &self.secret);
         let deploy = Command::Deploy {
             id: 1,
             signed: signed.expect("the scenario was checked").encode(),
             dry_run: false,
         };
-        driver.command(self.root, PeerCommand::Site(deploy));
+        driver.command(self.root, MachineCommand::Site(deploy));
         // All that it claims is granted.
         let worth = Command::Worth {
             overlay: self.overlay,
             curve: Box::new(self.spec.sla.curve.clone()),
         };
-        driver.command(self.root, PeerCommand::Site(worth));
+        driver.command(self.root, MachineCommand::Site(worth));
     }
 
     /// The owner turns the knob: the same application in a higher version.
-    pub(crate) fn tune(&mut self, driver: &mut Driver<Peer>, alpha: f64) {
+    pub(crate) fn tune(&mut self, driver: &mut Driver<OverlayNode>, alpha: f64) {
         self.spec.version += 1;
         self.spec.sla.knob_milli = Some(milli(alpha));
         self.deploy(driver);
     }
 
     /// The publishing program attaches.
-    pub(crate) fn attach_source(&mut self, driver: &mut Driver<Peer>) {
+    pub(crate) fn attach_source(&mut self, driver: &mut Driver<OverlayNode>) {
         let att = self.attach(driver, self.root, Role::Source);
         self.source = Some(att);
     }
 
     /// The receiving program of `node` attaches, as a new one.
-    pub(crate) fn attach_sink(&mut self, driver: &mut Driver<Peer>, node: usize) {
+    pub(crate) fn attach_sink(&mut self, driver: &mut Driver<OverlayNode>, node: usize) {
         if !driver.is_running(node) {
             return;
         }
@@ -190,7 +191,7 @@ impl Programs {
         self.sinks[node] = Some(Sink::new(att, self.complete));
     }
 
-    fn attach(&mut self, driver: &mut Driver<Peer>, node: usize, role: Role) -> u32 {
+    fn attach(&mut self, driver: &mut Driver<OverlayNode>, node: usize, role: Role) -> u32 {
         self.atts += 1;
         let (att, app) = (self.atts, self.app.clone());
         let attach = Command::Attach {
@@ -199,14 +200,14 @@ impl Programs {
             role,
             resume: None,
         };
-        driver.command(node, PeerCommand::Site(attach));
+        driver.command(node, MachineCommand::Site(attach));
         att
     }
 
     /// The receiving program of `node` ends.
-    pub(crate) fn detach_sink(&mut self, driver: &mut Driver<Peer>, node: usize) {
+    pub(crate) fn detach_sink(&mut self, driver: &mut Driver<OverlayNode>, node: usize) {
         if let Some(att) = self.sinks[node].as_ref().map(|sink| sink.att) {
-            driver.command(node, PeerCommand::Site(Command::Detach { att }));
+            driver.command(node, MachineCommand::Site(Command::Detach { att }));
             self.forget(node);
         }
     }
@@ -225,14 +226,15 @@ impl Programs {
     }
 
     /// The source should have sent `due` frames by now: it sends what it may.
-    pub(crate) fn publish(&mut self, driver: &mut Driver<Peer>, due: u64) {
+    pub(crate) fn publish(&mut self, driver: &mut Driver<OverlayNode>, due: u64) {
         self.due = self.due.max(due);
         while self.source.is_some() && self.sent < self.due {
             let count = (self.due - self.sent).min(BATCH_MAX);
             let numbers = self.sent..self.sent + count;
             let frames: Vec<Bytes> = numbers.map(|number| self.frame(number)).collect();
             let overlay = self.overlay;
-            let publish = |peer: &mut Peer, now| peer.publish(now, overlay, 0, &frames, false);
+            let publish =
+                |peer: &mut OverlayNode, now| peer.publish(now, overlay, 0, &frames, false);
             let Some(Ok(taken)) = driver.mutate(self.root, publish) else {
                 self.blocked += 1;
                 return;
@@ -251,14 +253,14 @@ impl Programs {
     /// Takes what a node told its programs. Adds what is wrong with it to `broken`.
     pub(crate) fn on_event(
         &mut self,
-        driver: &mut Driver<Peer>,
+        driver: &mut Driver<OverlayNode>,
         node: usize,
-        event: PeerEvent,
+        event: NodeEvent,
         broken: &mut Vec<Broken>,
     ) -> Option<Again> {
         let now = driver.now();
         match event {
-            PeerEvent::Delivery(delivery) => {
+            NodeEvent::Delivery(delivery) => {
                 let (att, bytes) = (delivery.att, delivery.data.len());
                 let given = Given {
                     att,
@@ -267,27 +269,27 @@ impl Programs {
                     data: &delivery.data,
                 };
                 broken.extend(self.on_delivery(now, node, &given));
-                let taken = PeerCommand::Taken {
+                let taken = MachineCommand::Relay(opus_relay::Command::Taken {
                     att,
                     frames: 1,
                     bytes: bytes as u64,
-                };
+                });
                 driver.mutate(node, |peer, now| peer.handle(now, Input::Command(taken)));
                 None
             }
-            PeerEvent::Site(Event::Member { member, state, .. }) if node == self.root => {
+            NodeEvent::Site(Event::Member { member, state, .. }) if node == self.root => {
                 self.on_member(member, state);
                 None
             }
-            PeerEvent::Site(Event::Attached { att, .. }) => {
+            NodeEvent::Site(Event::Attached { att, .. }) => {
                 if let Some(sink) = self.sink_of(node, att) {
                     sink.attached = true;
                 }
                 None
             }
-            PeerEvent::Site(Event::Refused { id, .. }) => self.on_refused(node, id),
-            PeerEvent::Site(Event::Ended { att, .. }) => self.on_ended(node, att),
-            PeerEvent::Site(
+            NodeEvent::Site(Event::Refused { id, .. }) => self.on_refused(node, id),
+            NodeEvent::Site(Event::Ended { att, .. }) => self.on_ended(node, att),
+            NodeEvent::Site(
                 Event::Member { .. }
                 | Event::Deployed { .. }
                 | Event::Contact(_)
@@ -299,8 +301,9 @@ impl Programs {
                 | Event::Help(_)
                 | Event::Plan(_),
             )
-            | PeerEvent::Relay(_)
-            | PeerEvent::Published { .. } => None,
+            | NodeEvent::Relay(_)
+            | NodeEvent::Dicast(_)
+            | NodeEvent::Trader(_) => None,
         }
     }
 

@@ -8,7 +8,7 @@ use opus_dicast as dicast;
 use opus_net::{Conditions, Loss, Network, RegionParameters, Regions, Topology};
 use opus_probe as probe;
 use opus_sim::{Census, Driver, Hierarchy, Options, Transport, driver::id_of};
-use opus_stack::Status;
+use opus_stack::{DicastNode, NodeEvent};
 use rand::{RngExt, seq::IndexedRandom};
 
 /// d: a third of the default, so that 600 nodes make three levels.
@@ -16,7 +16,7 @@ const SIZE_MIN: usize = 5;
 const NODES: usize = 600;
 
 struct World {
-    driver: Driver<Status>,
+    driver: Driver<DicastNode>,
     rng: Rng,
     seed: u64,
 }
@@ -49,7 +49,7 @@ impl World {
             };
             let me = Contact::bare(id_of(node));
             let own = seeds.derive("node", node as u64);
-            let host = Status::new(probe::Config::default(), dicast, me, &own, 1);
+            let host = DicastNode::new(probe::Config::default(), dicast, me, &own, 1);
             driver.start(node, host);
             let seeds = if node == 0 {
                 vec![]
@@ -84,6 +84,9 @@ impl World {
     /// The directory: whoever wants to know others is told of two that run.
     fn answer(&mut self) {
         while let Some((node, event)) = self.driver.poll_event() {
+            let NodeEvent::Dicast(event) = event else {
+                continue;
+            };
             if event != dicast::Event::WantSeeds {
                 continue;
             }

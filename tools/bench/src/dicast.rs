@@ -14,7 +14,7 @@ use opus_dicast::{
 };
 use opus_probe as probe;
 use opus_sim::{Driver, Hierarchy, Options, Transport, driver::id_of};
-use opus_stack::Status;
+use opus_stack::DicastNode;
 
 use crate::{
     figures::Lags,
@@ -29,7 +29,7 @@ const LOAD: KeyId = KeyId(1);
 /// See the module.
 #[derive(Debug)]
 pub struct Dicast {
-    driver: Driver<Status>,
+    driver: Driver<DicastNode>,
     world: World,
     /// Whether the nodes have numbers.
     values: bool,
@@ -115,7 +115,7 @@ impl Side for Dicast {
     }
 
     fn start(&mut self, node: usize, seeds: &[usize]) {
-        let host = Status::new(
+        let host = DicastNode::new(
             probe::Config::default(),
             Config::default(),
             Contact::bare(id_of(node)),

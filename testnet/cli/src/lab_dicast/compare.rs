@@ -22,7 +22,7 @@ use opus_sim::{
     },
 };
 use opus_site::summary::{LOOK, Publisher, Summary, Trade};
-use opus_stack::Status;
+use opus_stack::{DicastNode, NodeEvent};
 use rand::seq::index;
 use serde::Serialize;
 
@@ -232,7 +232,7 @@ fn sim_rate(before: &Snapshot, after: &Snapshot, formed: Duration) -> SimRate {
 
 /// The lab's nodes as the simulator has them: probe and dicast alone.
 struct Simulated {
-    driver: Driver<Status>,
+    driver: Driver<DicastNode>,
     publishers: Vec<Publisher>,
     rng: opus_core::Rng,
     seconds: u64,
@@ -255,7 +255,7 @@ impl Simulated {
             seconds: 0,
         };
         for node in 0..nodes {
-            let host = Status::new(
+            let host = DicastNode::new(
                 config.machines.probe.clone(),
                 config.machines.dicast.clone(),
                 Contact::bare(id_of(node)),
@@ -307,6 +307,9 @@ impl Simulated {
             self.publish();
         }
         while let Some((node, event)) = self.driver.poll_event() {
+            let NodeEvent::Dicast(event) = event else {
+                continue;
+            };
             if matches!(event, dicast::Event::WantSeeds) {
                 let contacts = self.contacts(node, 1);
                 let found = dicast::Command::Found {

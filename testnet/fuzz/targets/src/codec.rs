@@ -113,8 +113,8 @@ pub fn probe_wire(bytes: &[u8]) {
 /// Messages of the site manager, and of the whole peer as the simulator sends them.
 pub fn site_wire(bytes: &[u8]) {
     message::<opus_site::Message>(bytes);
-    message::<opus_stack::PeerMessage>(bytes);
-    message::<opus_stack::StatusMessage>(bytes);
+    message::<opus_stack::OverlayEnvelope>(bytes);
+    message::<opus_stack::DicastEnvelope>(bytes);
 }
 
 /// Reads, writes and reads again.

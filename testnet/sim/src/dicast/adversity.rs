@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, time::Duration};
 use opus_core::{Contact, Rng, Seed, Time};
 use opus_dicast::{Command, Name};
 use opus_net::CutId;
-use opus_stack::Status;
+use opus_stack::DicastNode;
 use rand::{RngExt, seq::IndexedRandom};
 
 use super::{
@@ -58,7 +58,7 @@ pub(super) struct Adversity {
 impl Adversity {
     pub(super) fn new(
         scenario: &DicastScenario,
-        driver: &Driver<Status>,
+        driver: &Driver<DicastNode>,
         seed: Seed,
     ) -> Result<Self, DicastScenarioError> {
         let mut rng = seed.derive("adversity", 0).rng();
@@ -204,7 +204,7 @@ impl Run<'_> {
         let Some(corrupt) = self.scenario.lying_agents.filter(|it| it.at_s == second) else {
             return;
         };
-        let has_other_above = |host: &Status| {
+        let has_other_above = |host: &DicastNode| {
             let above = host.dicast().seat_above(1);
             above.is_some_and(|(view, _)| view.agent.id != host.dicast().id())
         };

@@ -6,7 +6,7 @@ use opus_dicast::{
     Message,
     aggregate::{Change, KeyId, KeySpec, Record, Summary},
 };
-use opus_stack::StatusMessage;
+use opus_stack::DicastEnvelope;
 use rand::RngExt;
 
 use super::{
@@ -18,8 +18,8 @@ use super::{
 const MALFORMED_SELDOM: u32 = 50;
 
 /// Changes what a node says as a leaf; as an agent it is honest.
-pub(super) fn lie(message: &mut StatusMessage, rng: &mut Rng) {
-    let StatusMessage::Dicast(message) = message else {
+pub(super) fn lie(message: &mut DicastEnvelope, rng: &mut Rng) {
+    let DicastEnvelope::Dicast(message) = message else {
         return;
     };
     let Message::Beat(beat) = message.as_mut() else {
@@ -40,8 +40,8 @@ const CLUSTER_MAX: u64 = 64;
 
 /// Changes what an agent of level 1 says of its cluster: the mean of the load is off by a tenth of
 /// the range. As a leaf it is honest, and so it is to its members.
-pub(super) fn lie_as_agent(message: &mut StatusMessage, _: &mut Rng) {
-    let StatusMessage::Dicast(message) = message else {
+pub(super) fn lie_as_agent(message: &mut DicastEnvelope, _: &mut Rng) {
+    let DicastEnvelope::Dicast(message) = message else {
         return;
     };
     let Message::Beat(beat) = message.as_mut() else {

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use opus_core::{Seed, Time};
 use opus_dicast::{Config, Scope, aggregate::Value, label::Label};
 use opus_net::Regions;
-use opus_stack::Status;
+use opus_stack::DicastNode;
 
 use self::{cut::Parts, liars::Liars, recovery::Recovery, seats::Seats, sites::Together};
 use super::{
@@ -112,7 +112,7 @@ impl Watch {
         self.marks[which].set.push(at);
     }
 
-    pub(super) fn look_for_marks(&mut self, driver: &Driver<Status>, now: Time) {
+    pub(super) fn look_for_marks(&mut self, driver: &Driver<DicastNode>, now: Time) {
         for (marks, key) in self.marks.iter_mut().zip(MARKS) {
             marks.seen.resize(self.parts.len(), 0);
             for (node, host) in driver.hosts() {
@@ -137,7 +137,7 @@ impl Watch {
     /// One look a second. `second`: now.
     pub(super) fn look(
         &mut self,
-        driver: &Driver<Status>,
+        driver: &Driver<DicastNode>,
         hierarchy: &Hierarchy<'_>,
         second: u64,
         workload: &Workload,
@@ -177,7 +177,7 @@ impl Watch {
 
     fn look_at_nearness(
         &mut self,
-        driver: &Driver<Status>,
+        driver: &Driver<DicastNode>,
         hierarchy: &Hierarchy<'_>,
         regions: &Regions,
     ) {
@@ -201,7 +201,7 @@ impl Watch {
         moment.dead_seats = census.dead_seats;
     }
 
-    fn look_at_bytes(&mut self, driver: &Driver<Status>, second: u64, moment: &mut Moment) {
+    fn look_at_bytes(&mut self, driver: &Driver<DicastNode>, second: u64, moment: &mut Moment) {
         let now = driver.traffic();
         let running = || (0..self.parts.len()).filter(|&node| driver.is_running(node));
         if let Some(latest) = &self.latest {
@@ -263,7 +263,7 @@ impl Watch {
         mut self,
         scenario: &DicastScenario,
         seed: u64,
-        driver: Driver<Status>,
+        driver: Driver<DicastNode>,
         weigh: Option<Weigh<'_>>,
     ) -> DicastOutcome {
         self.told_of_liars();
@@ -322,14 +322,14 @@ impl Watch {
 
 /// What the machines of a node without a post take, the 99th percentile: their own size, and what
 /// is given back when they go.
-fn state_bytes(driver: Driver<Status>, weigh: Weigh<'_>) -> Option<u64> {
+fn state_bytes(driver: Driver<DicastNode>, weigh: Weigh<'_>) -> Option<u64> {
     let leaves = driver
         .into_hosts()
         .filter(|(_, host)| host.dicast().posts().next().is_none());
     let mut bytes: Vec<u64> = leaves
         .map(|(_, host)| {
             let mut host = Some(host);
-            size_of::<Status>() as u64 + weigh(&mut || drop(host.take()))
+            size_of::<DicastNode>() as u64 + weigh(&mut || drop(host.take()))
         })
         .collect();
     percentile(&mut bytes, 99)

@@ -5,7 +5,7 @@ use std::time::Duration;
 use opus_core::{Seed, Time};
 use opus_model::MatrixError;
 use opus_net::Topology;
-use opus_stack::Peer;
+use opus_stack::OverlayNode;
 
 use super::{at, measure::Measure, whole};
 use crate::{
@@ -39,7 +39,7 @@ impl Application {
 
     /// Sends what is due. Frame n is due n / rate seconds after the beginning. Gives when to send
     /// on; `None`: all is sent.
-    pub(super) fn publish(&mut self, driver: &mut Driver<Peer>, app: &App) -> Option<Time> {
+    pub(super) fn publish(&mut self, driver: &mut Driver<OverlayNode>, app: &App) -> Option<Time> {
         let now = driver.now();
         let passed = now.since(at(app.publish_s.0));
         let lasts = app.publish_s.1 - app.publish_s.0;
@@ -51,18 +51,18 @@ impl Application {
     }
 
     /// The look of each second.
-    pub(super) fn look(&mut self, driver: &Driver<Peer>) -> Vec<Broken> {
+    pub(super) fn look(&mut self, driver: &Driver<OverlayNode>) -> Vec<Broken> {
         let sent = (self.programs.sent, self.programs.given());
         self.measure.look(driver, self.programs.overlay, sent)
     }
 
     /// Looks for what is awaited. True: not yet, look again.
-    pub(super) fn watch(&mut self, driver: &Driver<Peer>) -> bool {
+    pub(super) fn watch(&mut self, driver: &Driver<OverlayNode>) -> bool {
         self.measure.watch(driver, self.programs.overlay)
     }
 
     /// The owner turns the knob.
-    pub(super) fn tune(&mut self, driver: &mut Driver<Peer>, alpha: f64) {
+    pub(super) fn tune(&mut self, driver: &mut Driver<OverlayNode>, alpha: f64) {
         self.measure.turn(driver, self.programs.overlay, alpha);
         self.programs.tune(driver, alpha);
     }
@@ -74,13 +74,13 @@ impl Application {
     }
 
     /// The receiving program of `node` ends, and none follows it.
-    pub(super) fn detach(&mut self, driver: &mut Driver<Peer>, node: usize) {
+    pub(super) fn detach(&mut self, driver: &mut Driver<OverlayNode>, node: usize) {
         self.measure.wanted[node] = false;
         self.programs.detach_sink(driver, node);
     }
 
     /// All but what only the experiment knows.
-    pub(super) fn outcome(&self, driver: &Driver<Peer>) -> Outcome {
+    pub(super) fn outcome(&self, driver: &Driver<OverlayNode>) -> Outcome {
         self.measure.outcome(driver, &self.programs)
     }
 }

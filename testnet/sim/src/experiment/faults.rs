@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use opus_net::FaultError;
-use opus_stack::PeerCommand;
+use opus_stack::MachineCommand;
 use rand::{RngExt, seq::SliceRandom};
 
 use super::{Due, Experiment, ExperimentError, application::Application, at, measure};
@@ -99,7 +99,7 @@ impl Experiment<'_> {
         };
         for node in nodes {
             for command in prices.commands(node) {
-                self.driver.command(node, PeerCommand::Overlay(command));
+                self.driver.command(node, MachineCommand::Overlay(command));
             }
         }
         let costs = prices.costs(self.driver.network().topology());

@@ -2,7 +2,7 @@
 
 use opus_core::Contact;
 use opus_site::help::{Command, Reach};
-use opus_stack::PeerCommand;
+use opus_stack::MachineCommand;
 use rand::{RngExt, seq::IteratorRandom};
 
 use super::Experiment;
@@ -57,7 +57,7 @@ impl Experiment<'_> {
             let helpers = self.driver.kept(node);
             let helpers = helpers.map(|peer| Contact::bare(id_of(peer))).collect();
             for command in [Command::Reach(reach), Command::Helpers(helpers)] {
-                self.driver.command(node, PeerCommand::Help(command));
+                self.driver.command(node, MachineCommand::Help(command));
             }
         }
     }

@@ -3,7 +3,7 @@
 use opus_core::{NodeId, OverlayId, Time};
 use opus_model::{Matrix, MatrixError, Stretch, Weights, lower_bound, mst};
 use opus_net::{Loss, Topology};
-use opus_stack::Peer;
+use opus_stack::OverlayNode;
 
 use super::{homes, turns};
 use crate::{
@@ -57,7 +57,7 @@ pub(super) struct Measure {
 }
 
 /// What every node claims of its place at present.
-pub(super) fn claims(driver: &Driver<Peer>, overlay: OverlayId) -> Vec<Option<Claim>> {
+pub(super) fn claims(driver: &Driver<OverlayNode>, overlay: OverlayId) -> Vec<Option<Claim>> {
     let index = |id: NodeId| usize::try_from(id.index()).unwrap_or(usize::MAX);
     let claim = |node| {
         let status = driver.host(node)?.overlay().status(overlay)?;
@@ -79,7 +79,7 @@ pub(super) fn claims(driver: &Driver<Peer>, overlay: OverlayId) -> Vec<Option<Cl
 }
 
 /// The edges of a spanner that every node claims at present.
-fn meshes(driver: &Driver<Peer>, overlay: OverlayId) -> Vec<Vec<usize>> {
+fn meshes(driver: &Driver<OverlayNode>, overlay: OverlayId) -> Vec<Vec<usize>> {
     let index = |id: NodeId| usize::try_from(id.index()).unwrap_or(usize::MAX);
     let ends = |node| {
         let mesh = driver.host(node)?.overlay().status(overlay)?.mesh?;
@@ -129,7 +129,7 @@ impl Measure {
     /// The look of each second. `(sent, given)`: frames so far.
     pub(super) fn look(
         &mut self,
-        driver: &Driver<Peer>,
+        driver: &Driver<OverlayNode>,
         overlay: OverlayId,
         (sent, given): (u64, u64),
     ) -> Vec<Broken> {
@@ -165,7 +165,13 @@ impl Measure {
     }
 
     /// The truth of a spanner: pairs of some members with all others.
-    fn look_at_mesh(&self, driver: &Driver<Peer>, overlay: OverlayId, k: f64, row: &mut Row) {
+    fn look_at_mesh(
+        &self,
+        driver: &Driver<OverlayNode>,
+        overlay: OverlayId,
+        k: f64,
+        row: &mut Row,
+    ) {
         let edges = spanner::edges(&meshes(driver, overlay));
         let members = self.members();
         let pairs = Pairs::of(
@@ -189,7 +195,7 @@ impl Measure {
     }
 
     /// Looks whether all members hang on the root. True: not yet, look again.
-    pub(super) fn watch(&mut self, driver: &Driver<Peer>, overlay: OverlayId) -> bool {
+    pub(super) fn watch(&mut self, driver: &Driver<OverlayNode>, overlay: OverlayId) -> bool {
         let now = driver.now();
         let due = self.awaited_since.filter(|&since| now >= since);
         if due.is_none() && !self.turns.awaited() {
@@ -215,13 +221,13 @@ impl Measure {
     }
 
     /// The owner turns the knob: from here on members are held to `alpha`.
-    pub(super) fn turn(&mut self, driver: &Driver<Peer>, overlay: OverlayId, alpha: f64) {
+    pub(super) fn turn(&mut self, driver: &Driver<OverlayNode>, overlay: OverlayId, alpha: f64) {
         let effort = Effort::of(driver, &claims(driver, overlay));
         self.alpha = alpha;
         self.turns.begin(driver.now(), alpha, effort);
     }
 
-    fn truth(&self, driver: &Driver<Peer>, claims: &[Option<Claim>]) -> Truth {
+    fn truth(&self, driver: &Driver<OverlayNode>, claims: &[Option<Claim>]) -> Truth {
         let wanted: Vec<bool> = self.present().collect();
         let topology = driver.network().topology();
         let mut truth = tree::truth(topology, claims, &wanted, self.root, self.alpha);
@@ -242,19 +248,19 @@ impl Measure {
     }
 
     /// Prices are about to change.
-    pub(super) fn before_price(&mut self, driver: &Driver<Peer>, overlay: OverlayId) {
+    pub(super) fn before_price(&mut self, driver: &Driver<OverlayNode>, overlay: OverlayId) {
         let ratio = self.over_last(driver, overlay);
         self.price_before = larger(self.price_before, ratio);
     }
 
     /// The tree should have followed the prices.
-    pub(super) fn after_price(&mut self, driver: &Driver<Peer>, overlay: OverlayId) {
+    pub(super) fn after_price(&mut self, driver: &Driver<OverlayNode>, overlay: OverlayId) {
         let ratio = self.over_last(driver, overlay);
         self.price_after = larger(self.price_after, ratio);
     }
 
     /// Cost at present by that of the central LAST.
-    fn over_last(&self, driver: &Driver<Peer>, overlay: OverlayId) -> Option<f64> {
+    fn over_last(&self, driver: &Driver<OverlayNode>, overlay: OverlayId) -> Option<f64> {
         let truth = self.truth(driver, &claims(driver, overlay));
         let last_ms = tree::last_cost_ms(self.weights(), &self.members(), self.root, self.alpha)?;
         Some(truth.cost_ms / last_ms)
@@ -283,7 +289,13 @@ impl Measure {
     }
 
     /// What is different where the overlay is a spanner.
-    fn on_spanner(&self, driver: &Driver<Peer>, overlay: OverlayId, k: f64, out: &mut Outcome) {
+    fn on_spanner(
+        &self,
+        driver: &Driver<OverlayNode>,
+        overlay: OverlayId,
+        k: f64,
+        out: &mut Outcome,
+    ) {
         let edges = spanner::edges(&meshes(driver, overlay));
         let members = self.members();
         let pairs = Pairs::of(&self.matrix, &edges, &members, k, 1);
@@ -311,7 +323,7 @@ impl Measure {
     }
 
     /// All but what only the experiment knows.
-    pub(super) fn outcome(&self, driver: &Driver<Peer>, programs: &Programs) -> Outcome {
+    pub(super) fn outcome(&self, driver: &Driver<OverlayNode>, programs: &Programs) -> Outcome {
         let claims = claims(driver, programs.overlay);
         let nodes = driver.len();
         let believed = |claim: &Claim| {
@@ -356,7 +368,7 @@ impl Measure {
         outcome
     }
 
-    fn figures(&self, driver: &Driver<Peer>, programs: &Programs, truth: &Truth) -> Figures {
+    fn figures(&self, driver: &Driver<OverlayNode>, programs: &Programs, truth: &Truth) -> Figures {
         let nodes = driver.len();
         let mean = |sum: u64| sum as f64 / nodes as f64;
         let seconds = driver.now().as_micros() as f64 / 1e6;
@@ -458,7 +470,7 @@ impl Got {
 }
 
 /// How many times the optimum the cost is at most, as the root says.
-fn told(driver: &Driver<Peer>, programs: &Programs) -> Option<f64> {
+fn told(driver: &Driver<OverlayNode>, programs: &Programs) -> Option<f64> {
     let root = driver.host(programs.root)?;
     let sums = root.overlay().status(programs.overlay)?.sums;
     sums.times_milli().map(|milli| milli as f64 / 1e3)

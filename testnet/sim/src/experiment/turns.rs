@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use opus_core::Time;
-use opus_stack::Peer;
+use opus_stack::OverlayNode;
 
 use crate::{
     driver::Driver,
@@ -42,7 +42,7 @@ struct Last {
 }
 
 impl Effort {
-    pub(super) fn of(driver: &Driver<Peer>, claims: &Claims) -> Self {
+    pub(super) fn of(driver: &Driver<OverlayNode>, claims: &Claims) -> Self {
         let moves = claims
             .iter()
             .map(|claim| claim.as_ref().map_or(0, |claim| claim.moves));

@@ -5,7 +5,7 @@
 
 use opus_core::{Rng, Seed, Time};
 use opus_net::{RegionParameters, Regions};
-use opus_stack::Trading;
+use opus_stack::MarketNode;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -200,7 +200,7 @@ impl Day {
         regions: &Regions,
         users: &mut [Users],
         town: &mut Town,
-        driver: &mut Driver<Trading>,
+        driver: &mut Driver<MarketNode>,
     ) {
         let mut times = vec![1.0; self.nodes];
         for crisis in &self.crises {
@@ -233,7 +233,7 @@ impl Day {
         second: u64,
         regions: &Regions,
         users: &mut [Users],
-        driver: &mut Driver<Trading>,
+        driver: &mut Driver<MarketNode>,
     ) {
         let due = self.crises.iter();
         for crisis in due.filter(|crisis| crisis.dead && crisis.at_s == second) {
@@ -267,7 +267,7 @@ impl Day {
 
     /// Applications that have to stay up and have less than they are to have; not within the
     /// fifteen seconds after something has happened.
-    fn missed(&self, second: u64, driver: &Driver<Trading>) -> u64 {
+    fn missed(&self, second: u64, driver: &Driver<MarketNode>) -> u64 {
         let changes = self.changes();
         if changes.iter().any(|&at| (at..at + 15).contains(&second)) {
             return 0;

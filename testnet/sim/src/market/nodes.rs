@@ -7,7 +7,7 @@
 use opus_core::{Seed, Time};
 use opus_market::cell::Verdict;
 use opus_net::{RegionParameters, Regions};
-use opus_stack::Trading;
+use opus_stack::MarketNode;
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
@@ -148,7 +148,7 @@ impl Nodes {
     }
 
     /// The nodes around the first want more than before, all at once.
-    fn crowd(&self, driver: &mut Driver<Trading>, town: &mut Town, regions: &Regions) {
+    fn crowd(&self, driver: &mut Driver<MarketNode>, town: &mut Town, regions: &Regions) {
         let near = regions.by_distance(0);
         for node in near.into_iter().take(self.nodes.div_ceil(20)) {
             for (_, slots) in &mut town.demand[node] {

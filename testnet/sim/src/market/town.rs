@@ -22,7 +22,7 @@ use opus_model::{
 use opus_net::{Conditions, Network, Regions, Topology};
 use opus_optimum::allocate::Row;
 use opus_probe as probe;
-use opus_stack::{Trading, TradingCommand, TradingEvent};
+use opus_stack::{MachineCommand, MarketNode, NodeEvent};
 use rand::RngExt;
 
 use super::{best::Leased, ledgers::Ledgers};
@@ -72,7 +72,7 @@ impl Town {
 }
 
 /// A node with `slots` that knows nobody, for its life number `boots`.
-pub(super) fn host(node: usize, slots: u32, seed: Seed, boots: u64) -> Trading {
+pub(super) fn host(node: usize, slots: u32, seed: Seed, boots: u64) -> MarketNode {
     let config = Config {
         slots,
         reserve: Money(micro(RESERVE)),
@@ -84,7 +84,7 @@ pub(super) fn host(node: usize, slots: u32, seed: Seed, boots: u64) -> Trading {
     };
     let (probe, dicast): (Arc<probe::Config>, Arc<dicast::Config>) = Default::default();
     let seed = seed.derive("node", node as u64);
-    Trading::new(
+    MarketNode::new(
         probe,
         dicast,
         config,
@@ -95,15 +95,15 @@ pub(super) fn host(node: usize, slots: u32, seed: Seed, boots: u64) -> Trading {
 }
 
 /// Some nodes that a newcomer knows, of the first `among`.
-pub(super) fn introduce(driver: &mut Driver<Trading>, node: usize, among: usize, rng: &mut Rng) {
+pub(super) fn introduce(driver: &mut Driver<MarketNode>, node: usize, among: usize, rng: &mut Rng) {
     let seeds = (0..among.min(3)).map(|_| rng.random_range(0..among));
     let seeds = seeds.map(|seed| Contact::bare(id_of(seed))).collect();
     let start = dicast::Command::Start { id: 1, seeds };
-    driver.command(node, TradingCommand::Dicast(start));
+    driver.command(node, MachineCommand::Dicast(start));
 }
 
 /// All nodes of a town, started within ten seconds.
-pub(super) fn start(town: &Town, slots: u32, seed: Seed, rng: &mut Rng) -> Driver<Trading> {
+pub(super) fn start(town: &Town, slots: u32, seed: Seed, rng: &mut Rng) -> Driver<MarketNode> {
     let network = Network::new(town.topology.clone(), Conditions::default(), seed);
     let network = network.expect("the best conditions are lawful");
     let options = Options {
@@ -151,7 +151,7 @@ fn overlay(app: usize) -> OverlayId {
 
 /// What applications there are, and what the users of a node want of them.
 pub(super) fn tell(
-    driver: &mut Driver<Trading>,
+    driver: &mut Driver<MarketNode>,
     node: usize,
     apps: &[AppTerms],
     demand: &[(usize, f64)],
@@ -159,13 +159,13 @@ pub(super) fn tell(
     for (app, terms) in apps.iter().enumerate() {
         let terms = Some(Box::new(terms.clone()));
         let app = overlay(app);
-        driver.command(node, TradingCommand::Trader(Command::App { app, terms }));
+        driver.command(node, MachineCommand::Trader(Command::App { app, terms }));
     }
     want(driver, node, demand);
 }
 
 /// What the users of a node want.
-pub(super) fn want(driver: &mut Driver<Trading>, node: usize, demand: &[(usize, f64)]) {
+pub(super) fn want(driver: &mut Driver<MarketNode>, node: usize, demand: &[(usize, f64)]) {
     let mut sums: BTreeMap<usize, f64> = BTreeMap::new();
     for &(app, slots) in demand {
         *sums.entry(app).or_default() += slots;
@@ -173,7 +173,7 @@ pub(super) fn want(driver: &mut Driver<Trading>, node: usize, demand: &[(usize, 
     for (app, slots) in sums {
         let app = overlay(app);
         let demand = Command::Demand { app, slots };
-        driver.command(node, TradingCommand::Trader(demand));
+        driver.command(node, MachineCommand::Trader(demand));
     }
 }
 
@@ -190,23 +190,27 @@ pub(super) struct Look {
 }
 
 impl Look {
-    pub(super) fn hear(&mut self, driver: &mut Driver<Trading>, of_node: u32) {
+    pub(super) fn hear(&mut self, driver: &mut Driver<MarketNode>, of_node: u32) {
         while let Some((node, event)) = driver.poll_event() {
             match event {
-                TradingEvent::Trader(Event::Notice { slots, after, .. }) => {
+                NodeEvent::Trader(Event::Notice { slots, after, .. }) => {
                     self.short += u64::from(after < NOTICE);
                     self.moves += u64::from(slots);
                 }
-                TradingEvent::Trader(Event::Billed(used)) => {
+                NodeEvent::Trader(Event::Billed(used)) => {
                     self.ledgers.bill(node, of_node, &used);
                 }
-                TradingEvent::Trader(_) | TradingEvent::Dicast(_) => {}
+                NodeEvent::Trader(_)
+                | NodeEvent::Dicast(_)
+                | NodeEvent::Site(_)
+                | NodeEvent::Relay(_)
+                | NodeEvent::Delivery(_) => {}
             }
         }
     }
 
     /// All cells, what users want there, and what runs.
-    pub(super) fn see(&mut self, driver: &Driver<Trading>, town: &Town, slots: u32) -> Leased {
+    pub(super) fn see(&mut self, driver: &Driver<MarketNode>, town: &Town, slots: u32) -> Leased {
         for (_, host) in driver.hosts() {
             let (all, taken) = host.trader().slots();
             self.oversold += u64::from(taken > all);
@@ -253,7 +257,7 @@ impl Look {
     /// where most nodes are that knew its name last.
     fn places(
         &mut self,
-        driver: &Driver<Trading>,
+        driver: &Driver<MarketNode>,
         agents: &[usize],
         at: impl Fn(usize) -> Option<usize>,
     ) -> BTreeMap<Cell, usize> {
@@ -294,9 +298,9 @@ impl Look {
 /// Who speaks for the cell of each node: its seat says. What it last heard of its cell may be a
 /// minute old. *While the post changes hands* some nodes follow the old agent and some the new one,
 /// and are one cell all the same: the later one speaks for it.
-fn agents(driver: &Driver<Trading>) -> BTreeMap<usize, usize> {
+fn agents(driver: &Driver<MarketNode>) -> BTreeMap<usize, usize> {
     let seats = driver.hosts().filter_map(|(node, host)| {
-        let (view, _) = host.status().dicast().leaf()?;
+        let (view, _) = host.dicast().leaf()?;
         Some((node, view.cluster, view.agent.id.index() as usize))
     });
     let seats: Vec<_> = seats.collect();

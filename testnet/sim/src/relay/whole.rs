@@ -11,7 +11,7 @@ use opus_apps::{AppRef, SignedApp, Spec};
 use opus_core::{Contact, Input, Machine, NodeId, OverlayId, Seed, Time};
 use opus_net::{Conditions, Network, Topology};
 use opus_site::{Command, Event, MemberState, Role};
-use opus_stack::{Peer, PeerCommand, PeerConfig, PeerEvent};
+use opus_stack::{MachineCommand, NodeEvent, OverlayConfig, OverlayNode};
 use rand::{RngExt, seq::IteratorRandom};
 
 use super::{Totals, outcome::SinkRow};
@@ -32,7 +32,7 @@ const JOINED_MAX: Duration = Duration::from_secs(60);
 /// See the module.
 #[derive(Debug)]
 pub(super) struct Whole {
-    pub(super) driver: Driver<Peer>,
+    pub(super) driver: Driver<OverlayNode>,
     pub(super) overlay: OverlayId,
     app: AppRef,
     deadline: Duration,
@@ -93,7 +93,7 @@ impl Whole {
             dry_run: false,
         };
         let root = whole.senders[0];
-        whole.driver.command(root, PeerCommand::Site(deploy));
+        whole.driver.command(root, MachineCommand::Site(deploy));
         whole.attach(root, Role::Source);
         whole.run_for(Duration::from_secs(2));
         for node in 0..nodes {
@@ -117,9 +117,9 @@ impl Whole {
         }
         for node in 0..nodes {
             let seed = seed.derive("node", node as u64);
-            let mut config = PeerConfig::default();
+            let mut config = OverlayConfig::default();
             config.site.secret = seed.derive("secret", 0).bytes();
-            let peer = Peer::new(config, Contact::bare(id_of(node)), &seed, 0);
+            let peer = OverlayNode::new(config, Contact::bare(id_of(node)), &seed, 0);
             self.driver.start(node, peer);
         }
     }
@@ -135,7 +135,7 @@ impl Whole {
             role,
             resume: None,
         };
-        self.driver.command(node, PeerCommand::Site(attach));
+        self.driver.command(node, MachineCommand::Site(attach));
     }
 
     /// Members that have joined the first sender.
@@ -172,7 +172,7 @@ impl Whole {
     fn send(&mut self, sender: usize) {
         let (overlay, now) = (self.overlay, self.driver.now());
         let frames = [Bytes::copy_from_slice(&now.0.to_le_bytes())];
-        let publish = |peer: &mut Peer, at| peer.publish(at, overlay, 0, &frames, false);
+        let publish = |peer: &mut OverlayNode, at| peer.publish(at, overlay, 0, &frames, false);
         // What a sender may not send is missed by all.
         *self.sent.entry(sender).or_default() += 1;
         if let Some(Err(error)) = self.driver.mutate(sender, publish) {
@@ -199,24 +199,28 @@ impl Whole {
     fn hear(&mut self) {
         while let Some((node, event)) = self.driver.poll_event() {
             match event {
-                PeerEvent::Delivery(delivery) => {
+                NodeEvent::Delivery(delivery) => {
                     let sent = delivery.data.first_chunk().expect("a payload is a time");
                     let sent = Time(u64::from_le_bytes(*sent));
                     self.count(node, delivery.flow.source, delivery.seq, sent);
-                    let taken = PeerCommand::Taken {
+                    let taken = MachineCommand::Relay(opus_relay::Command::Taken {
                         att: delivery.att,
                         frames: 1,
                         bytes: delivery.data.len() as u64,
-                    };
-                    let take = |peer: &mut Peer, now| peer.handle(now, Input::Command(taken));
+                    });
+                    let take =
+                        |peer: &mut OverlayNode, now| peer.handle(now, Input::Command(taken));
                     self.driver.mutate(node, take);
                 }
-                PeerEvent::Site(Event::Refused { id, .. }) => {
+                NodeEvent::Site(Event::Refused { id, .. }) => {
                     let is_source = id == u64::from(SOURCE);
                     let role = if is_source { Role::Source } else { Role::Sink };
                     self.refused.push((node, role));
                 }
-                PeerEvent::Site(_) | PeerEvent::Relay(_) | PeerEvent::Published { .. } => {}
+                NodeEvent::Site(_)
+                | NodeEvent::Relay(_)
+                | NodeEvent::Dicast(_)
+                | NodeEvent::Trader(_) => {}
             }
         }
     }

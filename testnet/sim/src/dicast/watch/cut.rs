@@ -5,7 +5,7 @@ use opus_dicast::{
     Scope,
     aggregate::{KeyId, Value},
 };
-use opus_stack::Status;
+use opus_stack::DicastNode;
 
 use super::Watch;
 use crate::{
@@ -44,7 +44,7 @@ impl Watch {
 
     pub(super) fn look_at_cut(
         &mut self,
-        driver: &Driver<Status>,
+        driver: &Driver<DicastNode>,
         hierarchy: &Hierarchy<'_>,
         census: &Census,
         second: u64,
@@ -85,7 +85,7 @@ impl Watch {
 
 /// How many live nodes know the size of their side exactly, how many to 1 %, and how many there
 /// are.
-fn counted(driver: &Driver<Status>, sides: &[bool]) -> (usize, usize, usize) {
+fn counted(driver: &Driver<DicastNode>, sides: &[bool]) -> (usize, usize, usize) {
     let (mut right, mut near, mut alive) = (0, 0, 0);
     for side in [false, true] {
         let here = || driver.hosts().filter(|(node, _)| sides[*node] == side);

@@ -6,7 +6,7 @@ use opus_dicast::{
     Scope,
     aggregate::{Answer, KeyId, Value},
 };
-use opus_stack::Status;
+use opus_stack::DicastNode;
 
 use super::{PAST_MAX, Watch, Workload};
 use crate::{
@@ -32,7 +32,7 @@ struct Seen {
 impl Watch {
     pub(super) fn judge(
         &mut self,
-        driver: &Driver<Status>,
+        driver: &Driver<DicastNode>,
         second: u64,
         workload: &Workload,
         moment: &mut Moment,

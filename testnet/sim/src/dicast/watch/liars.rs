@@ -1,7 +1,7 @@
 //! Agents that lie, and whether they are found; and those that were deposed though they did not.
 
 use opus_core::NodeId;
-use opus_stack::Status;
+use opus_stack::DicastNode;
 
 use super::Watch;
 use crate::{dicast::history::percentile, driver::Driver};
@@ -44,7 +44,7 @@ impl Watch {
     }
 
     /// Who gave its post away before it was found proves nothing.
-    pub(super) fn look_at_liars(&mut self, driver: &Driver<Status>, second: u64) {
+    pub(super) fn look_at_liars(&mut self, driver: &Driver<DicastNode>, second: u64) {
         let holds = |node: usize| {
             let host = driver.hosts().find(|(other, _)| *other == node);
             host.is_some_and(|(_, host)| host.dicast().seat_above(1).is_some())

@@ -1,7 +1,7 @@
 //! Restarts of public nodes: how soon after the last one every node counts all members again.
 
 use opus_dicast::{Scope, aggregate::KeyId};
-use opus_stack::Status;
+use opus_stack::DicastNode;
 
 use super::Watch;
 use crate::driver::Driver;
@@ -28,7 +28,7 @@ impl Watch {
         };
     }
 
-    pub(super) fn look_at_recovery(&mut self, driver: &Driver<Status>, second: u64) {
+    pub(super) fn look_at_recovery(&mut self, driver: &Driver<DicastNode>, second: u64) {
         let recovery = &mut self.recovery;
         let (Some(restarted), None) = (recovery.restarted, recovery.recovered_s) else {
             return;

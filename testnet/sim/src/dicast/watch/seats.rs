@@ -1,6 +1,6 @@
 //! Who sits where: each live node in one cluster of level 1, and none for long without.
 
-use opus_stack::Status;
+use opus_stack::DicastNode;
 
 use super::Watch;
 use crate::{dicast::Moment, driver::Driver, hierarchy::Hierarchy};
@@ -33,7 +33,7 @@ impl Watch {
     /// Who has a seat, and since when; who has two; who was put out though it lives.
     pub(super) fn look_at_seats(
         &mut self,
-        driver: &Driver<Status>,
+        driver: &Driver<DicastNode>,
         hierarchy: &Hierarchy<'_>,
         moment: &mut Moment,
     ) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use opus_dicast::label::Label;
-use opus_stack::Status;
+use opus_stack::DicastNode;
 
 use super::Watch;
 use crate::{driver::Driver, hierarchy::Hierarchy};
@@ -41,7 +41,7 @@ impl Together {
 impl Watch {
     pub(super) fn look_at_sites(
         &mut self,
-        driver: &Driver<Status>,
+        driver: &Driver<DicastNode>,
         hierarchy: &Hierarchy<'_>,
         second: u64,
         size_min: usize,

@@ -22,21 +22,15 @@ fn world(nodes: u32, senders: &[u32], seed: u64) -> World {
 pub(super) fn send(world: &mut World, senders: &[u32], count: u32) {
     for _ in 0..count {
         for &at in senders {
-            let before = world.net.events.len();
-            let publish = PeerCommand::Publish {
+            let publish = TestCommand::Publish {
                 overlay: world.overlay,
                 flow: 0,
                 frames: vec![Bytes::from(at.to_le_bytes().to_vec())],
                 last: false,
             };
             world.net.command(node(at), publish);
-            let taken = |(_, _, event): &(Time, NodeId, PeerEvent)| {
-                matches!(event, PeerEvent::Published { result: Ok(_), .. })
-            };
-            assert!(
-                world.net.events[before..].iter().any(taken),
-                "{at} may not send"
-            );
+            let result = world.net.machine(node(at)).published;
+            assert!(matches!(result, Some(Ok(_))), "{at} may not send");
         }
         world.net.run_for(Duration::from_millis(20));
     }
@@ -47,7 +41,7 @@ pub(super) fn send(world: &mut World, senders: &[u32], count: u32) {
 pub(super) fn heard(world: &World, events: usize) -> BTreeMap<(NodeId, NodeId), usize> {
     let mut heard = BTreeMap::new();
     for (_, at, event) in &world.net.events[events..] {
-        if let PeerEvent::Delivery(delivery) = event {
+        if let NodeEvent::Delivery(delivery) = event {
             *heard.entry((*at, delivery.flow.source)).or_default() += 1;
         }
     }
@@ -110,7 +104,7 @@ fn the_root_tells_who_sends_and_who_receives() {
     let world = world(6, &[3], 24);
     let mut roles = BTreeMap::new();
     for (_, at, event) in &world.net.events {
-        if let PeerEvent::Site(Event::Member {
+        if let NodeEvent::Site(Event::Member {
             member,
             role,
             state: MemberState::Joined,

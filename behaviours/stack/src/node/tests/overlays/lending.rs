@@ -45,7 +45,7 @@ impl Lent {
         let sending = Rc::new(RefCell::new(BTreeMap::new()));
         let counter = Rc::clone(&sending);
         world.net.set_fault(move |_, from, _, message| {
-            if let WholeMessage::Frames(bytes) = message {
+            if let TestMessage::Frames(bytes) = message {
                 *counter.borrow_mut().entry(from).or_default() += bytes.len() as u64;
             }
             LinkFault::Deliver
@@ -105,7 +105,7 @@ impl Lent {
         let mut most = BTreeMap::new();
         for _ in 0..secs {
             for _ in 0..FRAMES_PER_S {
-                let publish = PeerCommand::Publish {
+                let publish = TestCommand::Publish {
                     overlay: self.world.overlay,
                     flow: 0,
                     frames: vec![Bytes::from_static(&[7; PAYLOAD])],
@@ -246,7 +246,7 @@ fn limited_root_takes_members_that_cannot_reach_each_other() {
         }
     });
     for at in 1..4 {
-        let mut machine = whole(at, 1, &lent.world.seed);
+        let mut machine = test_node(at, 1, &lent.world.seed);
         machine.apart = (1..4).map(node).collect();
         lent.world.net.crash(node(at));
         lent.world.run(1);

@@ -15,17 +15,20 @@ use std::{
     time::Duration,
 };
 
+use bytes::{Bytes, BytesMut};
 use opus_apps::{AppRef, Kind, SignedApp, Spec, owner_of};
 use opus_core::{
-    Lane, Limits, Malformed, Rng, Wire,
+    Contact, Deadline, Input, Lane, Limits, Machine, Malformed, NodeId, Output, OverlayId, Rng,
+    Seed, Time, Wire,
     testing::{Net, Wake, test_seed},
 };
-use opus_site::{CellNews, MemberState, Role};
+use opus_relay::{SendError, Sent};
+use opus_site::{CellNews, Command, Event, MemberState, Role, Site};
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::*;
+use crate::{MachineCommand, NodeEvent, OverlayConfig, OverlayEnvelope, OverlayNode};
 
 const OWNER: [u8; 32] = [3; 32];
 /// Bytes of frames in one write.
@@ -33,25 +36,39 @@ const BUDGET: usize = 16 << 10;
 
 /// A peer whose frames travel as messages too, and whose programs take each delivery at once.
 #[derive(Debug)]
-struct Whole {
-    peer: Peer,
+struct TestNode {
+    peer: OverlayNode,
     now: Time,
     filling: Vec<NodeId>,
     taken: Vec<(u32, u64)>,
     /// Peers to which only circuits lead.
     apart: BTreeSet<NodeId>,
+    /// Result of the last [`TestCommand::Publish`].
+    published: Option<Result<Sent, SendError>>,
+}
+
+#[derive(Debug)]
+enum TestCommand {
+    Machine(MachineCommand),
+    /// Calls [`OverlayNode::publish`].
+    Publish {
+        overlay: OverlayId,
+        flow: u8,
+        frames: Vec<Bytes>,
+        last: bool,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-enum WholeMessage {
-    Control(PeerMessage),
+enum TestMessage {
+    Control(OverlayEnvelope),
     Frames(ByteBuf),
 }
 
-impl Wire for WholeMessage {
+impl Wire for TestMessage {
     const LIMITS: Limits = Limits {
         bytes: 1 << 20,
-        ..PeerMessage::LIMITS
+        ..OverlayEnvelope::LIMITS
     };
 
     fn check(&mut self) -> Result<(), Malformed> {
@@ -62,7 +79,7 @@ impl Wire for WholeMessage {
     }
 }
 
-impl Whole {
+impl TestNode {
     fn received(&mut self, from: NodeId, bytes: &[u8]) {
         let mut rest = bytes;
         while let Some((length, tail)) = rest.split_first_chunk() {
@@ -76,7 +93,7 @@ impl Whole {
         }
     }
 
-    fn frames(&mut self) -> Option<Output<WholeMessage, PeerEvent>> {
+    fn frames(&mut self) -> Option<Output<TestMessage, NodeEvent>> {
         while let Some(to) = self.filling.pop().or_else(|| self.peer.poll_wake()) {
             let mut out = BytesMut::new();
             if self.peer.fill(self.now, to, &mut out, BUDGET) {
@@ -85,7 +102,7 @@ impl Whole {
             if !out.is_empty() {
                 return Some(Output::Send {
                     to,
-                    message: WholeMessage::Frames(ByteBuf::from(out.to_vec())),
+                    message: TestMessage::Frames(ByteBuf::from(out.to_vec())),
                     lane: Lane::Bulk,
                 });
             }
@@ -96,27 +113,36 @@ impl Whole {
     fn take(&mut self) -> bool {
         let taken = std::mem::take(&mut self.taken);
         for &(att, bytes) in &taken {
-            let command = PeerCommand::Taken {
+            let command = MachineCommand::Relay(opus_relay::Command::Taken {
                 att,
                 frames: 1,
                 bytes,
-            };
+            });
             self.peer.handle(self.now, Input::Command(command));
         }
         !taken.is_empty()
     }
 }
 
-impl Machine for Whole {
+impl Machine for TestNode {
     const PROTOCOL: &'static str = "/opus/whole/1";
-    type Command = PeerCommand;
-    type Message = WholeMessage;
-    type Event = PeerEvent;
+    type Command = TestCommand;
+    type Message = TestMessage;
+    type Event = NodeEvent;
 
-    fn handle(&mut self, now: Time, input: Input<PeerCommand, WholeMessage>) {
+    fn handle(&mut self, now: Time, input: Input<TestCommand, TestMessage>) {
         self.now = now;
         let input = match input {
-            Input::Command(command) => Input::Command(command),
+            Input::Command(TestCommand::Machine(command)) => Input::Command(command),
+            Input::Command(TestCommand::Publish {
+                overlay,
+                flow,
+                frames,
+                last,
+            }) => {
+                self.published = Some(self.peer.publish(now, overlay, flow, &frames, last));
+                return;
+            }
             Input::Connected(peer) if self.apart.contains(&peer) => {
                 return self.peer.circuit(now, peer, true);
             }
@@ -128,11 +154,11 @@ impl Machine for Whole {
             Input::DialFailed(peer) => Input::DialFailed(peer),
             Input::Received {
                 from,
-                message: WholeMessage::Control(message),
+                message: TestMessage::Control(message),
             } => Input::Received { from, message },
             Input::Received {
                 from,
-                message: WholeMessage::Frames(bytes),
+                message: TestMessage::Frames(bytes),
             } => return self.received(from, &bytes),
         };
         self.peer.handle(now, input);
@@ -147,7 +173,7 @@ impl Machine for Whole {
         self.peer.poll_timeout()
     }
 
-    fn poll_output(&mut self) -> Option<Output<WholeMessage, PeerEvent>> {
+    fn poll_output(&mut self) -> Option<Output<TestMessage, NodeEvent>> {
         loop {
             let Some(output) = self.peer.poll_output() else {
                 let frames = self.frames();
@@ -156,13 +182,13 @@ impl Machine for Whole {
                 }
                 return frames;
             };
-            if let Output::Event(PeerEvent::Delivery(delivery)) = &output {
+            if let Output::Event(NodeEvent::Delivery(delivery)) = &output {
                 self.taken.push((delivery.att, delivery.data.len() as u64));
             }
             return Some(match output {
                 Output::Send { to, message, lane } => Output::Send {
                     to,
-                    message: WholeMessage::Control(message),
+                    message: TestMessage::Control(message),
                     lane,
                 },
                 Output::Dial(peer) => Output::Dial(peer),
@@ -178,22 +204,23 @@ fn node(index: u32) -> NodeId {
     NodeId::from_index(index)
 }
 
-fn whole(index: u32, boots: u64, seed: &Seed) -> Whole {
-    let mut config = PeerConfig::default();
+fn test_node(index: u32, boots: u64, seed: &Seed) -> TestNode {
+    let mut config = OverlayConfig::default();
     config.site.secret = [index.to_le_bytes()[0]; 32];
     let seed = seed.derive("node", u64::from(index));
-    Whole {
-        peer: Peer::new(config, Contact::bare(node(index)), &seed, boots),
+    TestNode {
+        peer: OverlayNode::new(config, Contact::bare(node(index)), &seed, boots),
         now: Time::ZERO,
         filling: Vec::new(),
         taken: Vec::new(),
         apart: BTreeSet::new(),
+        published: None,
     }
 }
 
 /// Nodes in a plane; the source is node 0, all others are sinks.
 struct World {
-    net: Net<Whole>,
+    net: Net<TestNode>,
     seed: Seed,
     rng: Rng,
     overlay: OverlayId,
@@ -227,7 +254,7 @@ impl World {
             Duration::from_secs_f64((1.0 + (a.0 - b.0).hypot(a.1 - b.1)) / 1_000.0)
         };
         let machine = |index| {
-            let mut machine = whole(index, 1, &seed);
+            let mut machine = test_node(index, 1, &seed);
             if index < homes {
                 machine.apart = (0..homes).map(node).collect();
             }
@@ -267,7 +294,10 @@ impl World {
     }
 
     fn site(&mut self, at: u32, command: Command) {
-        self.net.command(node(at), PeerCommand::Site(command));
+        self.net.command(
+            node(at),
+            TestCommand::Machine(MachineCommand::Site(command)),
+        );
     }
 
     /// Ends a node as `kill -9` does, and starts it again after `secs` with nothing remembered.
@@ -277,7 +307,7 @@ impl World {
         let boots = self.boots.entry(at).or_insert(1);
         *boots += 1;
         let (boots, seed) = (*boots, self.seed);
-        self.net.insert(node(at), whole(at, boots, &seed));
+        self.net.insert(node(at), test_node(at, boots, &seed));
         self.bootstrap(at);
     }
 
@@ -346,22 +376,16 @@ impl World {
             let frames: Vec<Bytes> = (0..left.min(10))
                 .map(|i| Bytes::from(vec![i.to_le_bytes()[0]; 100]))
                 .collect();
-            let before = self.net.events.len();
             self.net.command(
                 node(self.source),
-                PeerCommand::Publish {
+                TestCommand::Publish {
                     overlay: self.overlay,
                     flow: 0,
                     frames,
                     last: false,
                 },
             );
-            let result = self.net.events[before..]
-                .iter()
-                .find_map(|(_, _, event)| match event {
-                    PeerEvent::Published { result, .. } => Some(*result),
-                    _ => None,
-                });
+            let result = self.net.machine(node(self.source)).published;
             match result.expect("answered at once") {
                 Ok(sent) => {
                     left -= sent.n;
@@ -387,7 +411,7 @@ impl World {
     fn delivered(&self) -> BTreeMap<NodeId, Vec<u64>> {
         let mut delivered: BTreeMap<NodeId, Vec<u64>> = BTreeMap::new();
         for (_, at, event) in &self.net.events {
-            if let PeerEvent::Delivery(delivery) = event {
+            if let NodeEvent::Delivery(delivery) = event {
                 delivered.entry(*at).or_default().push(delivery.seq);
             }
         }

@@ -37,7 +37,10 @@ impl World {
     }
 
     fn help(&mut self, at: u32, command: help::Command) {
-        self.net.command(node(at), PeerCommand::Help(command));
+        self.net.command(
+            node(at),
+            TestCommand::Machine(MachineCommand::Help(command)),
+        );
     }
 
     fn overlays_at(&self, at: u32) -> usize {

@@ -11,11 +11,11 @@ fn lose(world: &mut World, loss: f64) {
     let mut rng = world.seed.derive("loss", 0).rng();
     world.net.set_fault(move |_, _, _, message| {
         let may_be_lost = match message {
-            WholeMessage::Frames(_) => true,
-            WholeMessage::Control(PeerMessage::Probe(message)) => {
+            TestMessage::Frames(_) => true,
+            TestMessage::Control(OverlayEnvelope::Probe(message)) => {
                 matches!(message, opus_probe::Message::Try { .. })
             }
-            WholeMessage::Control(_) => false,
+            TestMessage::Control(_) => false,
         };
         if may_be_lost && rng.random_bool(loss) {
             LinkFault::Lose
@@ -28,7 +28,7 @@ fn lose(world: &mut World, loss: f64) {
 /// 200 frames a second.
 fn stream(world: &mut World, secs: u64) {
     for _ in 0..secs * 200 {
-        let publish = PeerCommand::Publish {
+        let publish = TestCommand::Publish {
             overlay: world.overlay,
             flow: 0,
             frames: vec![Bytes::from_static(&[7; 100])],
@@ -43,7 +43,7 @@ fn stream(world: &mut World, secs: u64) {
 fn shares(world: &World, events: usize, sent: usize) -> BTreeMap<NodeId, f64> {
     let mut got: BTreeMap<NodeId, usize> = BTreeMap::new();
     for (_, at, event) in &world.net.events[events..] {
-        if matches!(event, PeerEvent::Delivery(_)) {
+        if matches!(event, NodeEvent::Delivery(_)) {
             *got.entry(*at).or_default() += 1;
         }
     }
@@ -92,8 +92,8 @@ fn sinks_get_what_was_promised_over_links_that_lose() {
 
 /// Numbers of the plans of which nodes were told a part since `events`.
 fn told_plans(world: &World, events: usize) -> BTreeSet<u64> {
-    let told = |(_, _, event): &(Time, NodeId, PeerEvent)| match event {
-        PeerEvent::Relay(opus_relay::Event::Installed { epoch, .. }) => Some(*epoch),
+    let told = |(_, _, event): &(Time, NodeId, NodeEvent)| match event {
+        NodeEvent::Relay(opus_relay::Event::Installed { epoch, .. }) => Some(*epoch),
         _ => None,
     };
     world.net.events[events..].iter().filter_map(told).collect()

@@ -10,12 +10,12 @@ use opus_market::{
 };
 use opus_model::{availability::Consistency, grant::Grant};
 
-use super::{Trading, TradingCommand, TradingEvent};
+use crate::{MachineCommand, MarketNode, NodeEvent};
 
 const SLOTS: u32 = 4;
 
 struct Market {
-    net: Net<Trading>,
+    net: Net<MarketNode>,
     seed: u64,
 }
 
@@ -46,7 +46,7 @@ impl Market {
             let seed = derived.derive("node", index.into());
             let probe = opus_probe::Config::default();
             let me = Contact::bare(id);
-            (id, Trading::new(probe, dicast, config, me, &seed, 1))
+            (id, MarketNode::new(probe, dicast, config, me, &seed, 1))
         };
         // Sites of eight nodes each, 40 ms apart.
         let delay = |a: NodeId, b: NodeId| {
@@ -63,7 +63,7 @@ impl Market {
                 net.connect(id, first.id);
             }
             let start = opus_dicast::Command::Start { id: 1, seeds };
-            net.command(id, TradingCommand::Dicast(start));
+            net.command(id, MachineCommand::Dicast(start));
         }
         Self { net, seed }
     }
@@ -79,7 +79,7 @@ impl Market {
                 app: OverlayId(number),
                 terms: Some(Box::new(terms.clone())),
             };
-            self.net.command(id, TradingCommand::Trader(command));
+            self.net.command(id, MachineCommand::Trader(command));
         }
     }
 
@@ -87,7 +87,7 @@ impl Market {
         let app = OverlayId(number);
         let demand = Command::Demand { app, slots };
         let id = NodeId::from_index(node);
-        self.net.command(id, TradingCommand::Trader(demand));
+        self.net.command(id, MachineCommand::Trader(demand));
     }
 
     fn run(&mut self, seconds: u64) {
@@ -177,12 +177,12 @@ fn slots_go_to_whom_they_are_worth_most_and_who_loses_some_hears_it_ahead() {
         market.seed
     );
     market.check();
-    let noticed = market.net.events.iter().map(|(_, _, event)| match event {
-        TradingEvent::Trader(Event::Notice { slots, after, .. }) => {
-            assert_eq!(*after, Duration::from_secs(1));
-            *slots
-        }
-        TradingEvent::Trader(_) | TradingEvent::Dicast(_) => 0,
+    let noticed = market.net.events.iter().map(|(_, _, event)| {
+        let NodeEvent::Trader(Event::Notice { slots, after, .. }) = event else {
+            return 0;
+        };
+        assert_eq!(*after, Duration::from_secs(1));
+        *slots
     });
     assert_eq!(noticed.sum::<u32>(), 20);
 }
@@ -282,7 +282,7 @@ fn a_new_agent_goes_on_with_what_the_leases_say() {
         market.check();
         let noticed = market.net.events.iter().any(|(_, _, event)| {
             let notice = |event: &Event| matches!(event, Event::Notice { .. });
-            matches!(event, TradingEvent::Trader(event) if notice(event))
+            matches!(event, NodeEvent::Trader(event) if notice(event))
         });
         assert!(!noticed, "{case}: nobody else loses a slot");
     }

@@ -1,0 +1,149 @@
+//! Maps the events and the state of each machine to commands for the other machines.
+//!
+//! | source | content | target |
+//! |---|---|---|
+//! | probe | delays, coordinate | dicast, site manager |
+//! | overlay, relay, help | all events | site manager |
+//! | site manager | wrapped commands | probe, overlay, relay, help |
+//! | site manager | terms of applications | trader |
+//! | site manager, trader | site summary | dicast |
+//! | dicast | measurement requests | probe |
+//! | dicast | cell membership | site manager |
+//! | dicast, probe | hierarchy position | trader |
+//!
+//! The caller delivers the commands in the order returned. It also chooses when to poll for
+//! changes that no event reports.
+
+use opus_dicast::Dicast;
+use opus_market::cell::Trader;
+use opus_relay::FlowStats;
+use opus_site::{Site, cell::Watch, help, summary::Publisher};
+
+pub use self::market::{AppTracker, Grants, PositionTracker};
+
+mod market;
+mod measure;
+
+/// A command, addressed to one machine of a node.
+#[derive(Clone, Debug)]
+pub enum MachineCommand {
+    /// For the probe.
+    Probe(opus_probe::Command),
+    /// For dicast.
+    Dicast(opus_dicast::Command),
+    /// For the trader.
+    Trader(opus_market::cell::Command),
+    /// For the overlay machine.
+    Overlay(opus_overlay::Command),
+    /// For the relay's forwarding core.
+    Relay(opus_relay::Command),
+    /// For the site manager.
+    Site(opus_site::Command),
+    /// For the helper protocol.
+    Help(help::Command),
+}
+
+impl From<opus_dicast::Command> for MachineCommand {
+    fn from(command: opus_dicast::Command) -> Self {
+        Self::Dicast(command)
+    }
+}
+
+/// The destination of an event of the site manager.
+#[derive(Debug)]
+pub enum SiteOutput {
+    /// A command for another machine.
+    Command(MachineCommand),
+    /// An event for the node itself; never a wrapped command.
+    Local(opus_site::Event),
+}
+
+/// Routes a probe event to dicast, to the site manager, or to both.
+pub fn from_probe(event: opus_probe::Event) -> impl Iterator<Item = MachineCommand> {
+    let dicast = measure::reply(&event).map(MachineCommand::Dicast);
+    let site = measure::concerns_site(&event)
+        .then_some(MachineCommand::Site(opus_site::Command::Probe(event)));
+    dicast.into_iter().chain(site)
+}
+
+/// The probe command for a measurement request of dicast; `None` for all other events.
+pub fn from_dicast(event: &opus_dicast::Event) -> Option<MachineCommand> {
+    let opus_dicast::Event::Measure { id, targets } = event else {
+        return None;
+    };
+    Some(MachineCommand::Probe(measure::request(*id, targets)))
+}
+
+/// Routes an overlay event to the site manager.
+pub fn from_overlay(event: opus_overlay::Event) -> MachineCommand {
+    MachineCommand::Site(opus_site::Command::Overlay(event))
+}
+
+/// Routes a relay event to the site manager.
+pub fn from_relay(event: opus_relay::Event) -> MachineCommand {
+    MachineCommand::Site(opus_site::Command::Relay(event))
+}
+
+/// Routes an event of the helper protocol to the site manager.
+pub fn from_help(event: help::Event) -> MachineCommand {
+    MachineCommand::Site(opus_site::Command::Help(event))
+}
+
+/// Unwraps the commands that the site manager emits for other machines.
+pub fn from_site(event: opus_site::Event) -> SiteOutput {
+    use opus_site::Event;
+    SiteOutput::Command(match event {
+        Event::Probe(command) => MachineCommand::Probe(command),
+        Event::Overlay(command) => MachineCommand::Overlay(command),
+        Event::Relay(command) => MachineCommand::Relay(command),
+        Event::Help(command) => MachineCommand::Help(command),
+        Event::Plan(_)
+        | Event::Deployed { .. }
+        | Event::Attached { .. }
+        | Event::Refused { .. }
+        | Event::Ended { .. }
+        | Event::Member { .. }
+        | Event::Replicas { .. }
+        | Event::Contact(_)
+        | Event::Told { .. } => return SiteOutput::Local(event),
+    })
+}
+
+/// Connects dicast and the site manager: cell membership in one direction, the site summary in
+/// the other.
+#[derive(Debug, Default)]
+pub struct SiteTracker {
+    cell: Watch,
+    publisher: Publisher,
+}
+
+impl SiteTracker {
+    /// The site manager's command for a dicast event that changes the cell.
+    pub fn on_dicast_event(&mut self, event: &opus_dicast::Event) -> Option<MachineCommand> {
+        let change = self.cell.on_event(event)?;
+        Some(MachineCommand::Site(opus_site::Command::Cell(change)))
+    }
+
+    /// The site manager's command for a change of the cell's agent that no event reported.
+    pub fn poll_cell(&mut self, dicast: &Dicast) -> Option<MachineCommand> {
+        let change = self.cell.look(dicast)?;
+        Some(MachineCommand::Site(opus_site::Command::Cell(change)))
+    }
+
+    /// The dicast commands that publish the changed values of the site summary.
+    ///
+    /// `flows`: the relay's counters. Call this at the summary interval, while the node is a
+    /// member of a cluster.
+    pub fn poll_summary<'a>(
+        &mut self,
+        site: &Site,
+        flows: impl IntoIterator<Item = &'a FlowStats>,
+        trader: &Trader,
+        dicast: &Dicast,
+    ) -> Vec<MachineCommand> {
+        let mut summary = site.summary(flows);
+        summary.market = market::trade_summary(trader);
+        let commands = self.publisher.look(summary, dicast);
+        commands.into_iter().map(MachineCommand::Dicast).collect()
+    }
+}
