@@ -1,23 +1,24 @@
-//! The trader: what a node does in the market, whatever its post.
+//! The role of a node in its cell.
 //!
-//! `opus-market` trades slots between cells and knows neither nodes nor applications; dicast knows
-//! who leads a cell and measures no value. The [`Trader`] is what joins them, on every node:
+//! The [`exchange`](crate::exchange) trades slots between cells but knows neither nodes nor
+//! applications. Dicast elects the agents of cells but knows no prices. The [`Trader`] runs on
+//! every node and connects the two. It has up to three roles:
 //!
-//! - *A node* offers its slots to the agent of its cell, says what its programs could use, signs
-//!   leases for those who get slots, gives notice before one ends, and counts what was used
-//!   (`host.rs`).
-//! - *The agent of a cell* adds up what its nodes have and want, makes tables of values from specs
-//!   (`value.rs`), runs the market's machine, and seats its tenants on nodes (`desk.rs`). Its
-//!   successor begins with what the nodes' leases say.
-//! - *The agent of a cluster of clusters* is the hub through which cells hear each other's prices
-//!   (`hub.rs`). On the same ways certificates go up, and the verdict comes down.
+//! - A *member* offers its slots to the agent of its cell and reports local demand. It signs
+//!   leases, gives notice before they end, and bills them.
+//! - The *agent* of a cell adds up the supply and demand of its members and computes marginal
+//!   values. It runs the exchange and places the tenants on nodes. A new agent starts from the
+//!   leases of the members.
+//! - A *price hub* is the agent of a cluster above level 1. It distributes prices between cells and
+//!   adds up their certificates.
 //!
-//! Each word is a state, not a change, so that the next one mends a lost one.
+//! Messages carry state instead of changes, so the next message repairs a lost one.
 //!
-//! Weaknesses. A node is believed in what it offers and wants; an agent in what it does with that,
-//! but for the leases, which are signed by who has the slots. A hub can hide cells. Floors and
-//! ceilings are split over regions by demand as it was up to an epoch ago: for that long regions
-//! may together have a slot more or fewer.
+//! # Limits
+//!
+//! The agent trusts the supply and demand that members report. Members trust the agent, but sign
+//! their own leases. A hub can hide cells. Floors and ceilings are split by demand that is up to
+//! one epoch old, so the regions together may have one slot too many or too few for that time.
 //!
 //! Source: Opus 2, 3.2 and 3.3.
 
@@ -44,17 +45,17 @@ use crate::{
 mod agent;
 mod ask;
 mod budget;
-mod choose;
 mod clock;
 mod config;
-mod desk;
-mod host;
+mod distance;
 mod hub;
+mod lease_table;
 mod legacy;
 mod member;
-mod near;
+mod placement;
+mod position;
 mod replicas;
-mod standing;
+mod sample;
 mod tell;
 mod terms;
 mod value;
@@ -63,131 +64,136 @@ mod wire;
 
 pub use self::{
     config::Config,
-    standing::{Post, Standing},
+    position::{Post, Standing},
     terms::AppTerms,
     wire::{Among, Choice, Listed, Message, Offered, Offers, Verdict},
 };
-use self::{desk::Desk, host::Host, hub::Hub, legacy::Legacy, value::Sold, wire::Offer};
+use self::{
+    hub::Hub, lease_table::LeaseTable, legacy::Legacy, placement::Placement, value::AppDemand,
+    wire::MemberOffer,
+};
 
-/// A wish of our own node, or news that it has.
+/// A request or update from the local node.
 #[derive(Clone, Debug)]
 pub enum Command {
-    /// Our place in the hierarchy, whenever it changed.
+    /// Updates this node's position in the hierarchy.
+    // RENAME-PUB Standing Position
     Standing(Box<Standing>),
-    /// The operator offers another number of slots, or wants another price.
+    /// Changes the number of slots on offer and their reserve price.
     Slots {
-        /// All slots.
+        /// Total number of slots.
         slots: u32,
         /// See [`Config::reserve`].
         reserve: Money,
     },
-    /// Only these applications may have slots here from now on.
+    /// Restricts the applications that may lease slots on this node.
     Serve(Choice),
-    /// What an application is worth; `None`: it is retired.
+    /// Sets the terms of an application, or removes a retired application.
     App {
         /// The overlay of the application.
         app: OverlayId,
-        /// Its terms.
+        /// The new terms, or `None` to remove the application.
         terms: Option<Box<AppTerms>>,
     },
-    /// Slots that an application could use for the requests that come in at this node.
+    /// Sets an application's demand from the requests that arrive at this node.
     Demand {
         /// The overlay of the application.
         app: OverlayId,
-        /// How many; 0: none any more.
+        /// Demand in slots; 0 removes the entry.
         slots: f64,
     },
-    /// Programs of an application answered so many requests here since this was said last, and so
-    /// many of them in time; for the ledger.
+    /// Records an application's requests since the last report, for the ledger: all answered
+    /// requests, then those answered in time.
     Served(OverlayId, [u64; 2]),
-    /// What could an application buy? Answered by [`Event::Offers`], or not at all if the agent of
-    /// the cell goes meanwhile.
+    /// Queries the prices that an application would pay. The reply is [`Event::Offers`]. There is
+    /// no reply if the cell loses its agent in the meantime.
     Ask {
         /// Chosen by the caller.
         id: u64,
         /// The overlay of the application, which need not exist.
         app: OverlayId,
     },
-    /// The node's ledger ends so after an epoch: the agent of the cell shall sign that.
+    /// Asks the agent of the cell to seal this node's ledger at the end of an epoch.
     Close {
-        /// Which.
+        /// The epoch that ended.
         epoch: u64,
         /// The end of the chain.
         head: Head,
     },
     /// The system's clock was corrected. It replaces [`Config::clock_ms`].
     Clock(u64),
-    /// Take nobody in any more; who has slots hears that they end.
+    /// Stops granting leases and gives notice on the current ones.
     Drain,
 }
 
-/// What the trader tells our own node.
+/// An event for the local node.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event {
-    /// An application has so many slots of this node from now on, until it hears otherwise.
+    /// A lease was granted, changed or renewed.
     Leased(Box<SignedLease>),
-    /// Slots of an application end after this.
+    /// Some slots of a lease will end.
     Notice {
-        /// Of which lease.
+        /// The number of the lease.
         lease: u64,
-        /// Whose.
+        /// The tenant.
         pair: Pair,
-        /// How many.
+        /// Number of slots that end.
         slots: u32,
-        /// When.
+        /// Time until they end.
         after: Duration,
-        /// Since no agent renewed the lease, and not because the market wants them elsewhere.
+        /// Whether the lease expired without renewal. Otherwise the market reassigned the slots.
         lapsed: bool,
     },
-    /// A lease is over.
+    /// A lease has ended.
     Ended {
-        /// Which.
+        /// The number of the lease.
         lease: u64,
-        /// Whose it was.
+        /// The former tenant.
         pair: Pair,
     },
-    /// The answer to [`Command::Ask`].
+    /// The reply to [`Command::Ask`].
     Offers {
-        /// Of the command.
+        /// The ID of the command.
         id: u64,
-        /// `None`: our cell has no agent that trades.
+        /// `None` if the cell has no agent that trades.
         offers: Option<Box<Offers>>,
     },
-    /// The agent of the cell signed the end of our ledger.
+    /// The agent of the cell sealed this node's ledger.
     Sealed(Box<Seal>),
-    /// What leases cost in the epoch that has ended.
+    /// Usage of all leases in the epoch that ended.
     Billed(Vec<Used>),
-    /// The market of our cell, whose agent we are, said something that an operator wants to know.
+    /// A message for the operator from the exchange that this node runs as agent.
+    // RENAME-PUB Told Diagnostic
     Told(String),
 }
 
-/// Names of the timers.
+/// Timers of the trader. The order of the variants breaks ties.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Name {
-    /// Tell the agent of the cell what we have and want.
+    /// Send supply and demand to the agent of the cell.
     Offer,
-    /// Leases end.
+    /// A notice period ends or a lease expires.
     Leases,
     /// An epoch ends: leases are billed.
     Bill,
-    /// As a new agent: begin, whoever has not told its leases.
+    /// A new agent starts trading even if some members have not reported their leases.
     Lead,
-    /// Seat the tenants.
+    /// Place the tenants on nodes.
     Seat,
-    /// Nodes want something else: look at the tables.
+    /// Recompute marginal values after a change of demand.
     Value,
-    /// A round of the cell: demand, supply, other cells.
+    /// Update the exchange with demand, supply and the prices of other cells.
     Round,
-    /// As a hub: tell those below.
+    /// The hub at this level sends price updates to its children.
     Board(u8),
-    /// As a hub: add up what is there of the epoch's certificate.
+    /// The hub at this level adds up the certificates that have arrived.
     Sum(u8),
 }
 
-/// Timers of a node, and those of each level.
+/// Seven timers per node and two per hub level.
 const TIMERS_MAX: usize = 7 + 2 * opus_core::LEVELS_MAX as usize;
 
-/// See the module.
+/// The market's state machine on one node. See the [module documentation](self).
 #[derive(Debug)]
 pub struct Trader {
     config: Config,
@@ -198,7 +204,7 @@ pub struct Trader {
     outputs: VecDeque<Output<Message, Event>>,
     links: BoundedMap<NodeId, Bucket>,
     standing: Standing,
-    host: Host,
+    host: LeaseTable,
     /// Who may have slots of it.
     choice: Choice,
     /// What our programs could use; at most `Config::apps_max`.
@@ -218,9 +224,9 @@ pub struct Trader {
     draining: bool,
     market: Market,
     /// As the agent of the cell.
-    desk: Option<Desk>,
+    desk: Option<Placement>,
     /// What nodes offered that we do not know to be seated.
-    early: BTreeMap<NodeId, Offer>,
+    early: BTreeMap<NodeId, MemberOffer>,
     /// Who was it before us: it may be dead, and will not say what it has.
     predecessor: Option<NodeId>,
     /// What our cell left when it became part of another, until that has told its name.
@@ -232,13 +238,13 @@ pub struct Trader {
     /// What slots cost when all nodes of the cell were told last; 0 until they have a price.
     told_price: Money,
     /// What that machine knows of our slots, and of applications that some nodes do not serve.
-    supplied: Option<(desk::Supply, BTreeMap<OverlayId, Limit>)>,
+    supplied: Option<(placement::Supply, BTreeMap<OverlayId, Limit>)>,
     /// The price of our cell as it is, and as the hub above heard it.
     asked: (Option<Price>, Option<Price>),
     /// Whether the hub above knows that nothing is traded here.
     idle: bool,
     /// Applications for which we bid. At most `Config::apps_max`.
-    sold: BTreeMap<OverlayId, Sold>,
+    sold: BTreeMap<OverlayId, AppDemand>,
     /// When offers of nodes had us look at the tables last.
     valued: Time,
     /// When we looked at the tables last. `None`: what they are made of may have changed since.
@@ -249,9 +255,9 @@ pub struct Trader {
     /// `VOUCHED_MAX`. Overflow: of those that are listed alone.
     vouched: BTreeMap<Cell, NodeId>,
     /// Where our region stands among all that could use an application's slots.
-    among: BTreeMap<u64, Among>,
+    demand_ranges: BTreeMap<u64, Among>,
     /// Slots that fit into the budgets of applications.
-    fits: BTreeMap<u64, Slots>,
+    affordable: BTreeMap<u64, Slots>,
     /// Cells in which applications may have slots at all, and the epoch in which we heard it.
     replicas: BTreeMap<u64, (u64, Vec<Cell>)>,
     /// Agents who heard our price from ourselves in this epoch.
@@ -268,10 +274,10 @@ pub struct Trader {
 }
 
 impl Trader {
-    /// The trader of node `id`, which has no place in the hierarchy yet.
+    /// Creates the trader of node `id`, which has no position in the hierarchy yet.
     pub fn new(config: Config, id: NodeId, rng: Rng) -> Self {
         // Leases of an earlier run have lower numbers: the ledger knows these as ended.
-        let mut host = Host::new(config.clock_ms);
+        let mut host = LeaseTable::new(config.clock_ms);
         host.resize(config.slots, config.reserve);
         Self {
             me: id,
@@ -307,8 +313,8 @@ impl Trader {
             looked: None,
             listed: BTreeMap::new(),
             vouched: BTreeMap::new(),
-            among: BTreeMap::new(),
-            fits: BTreeMap::new(),
+            demand_ranges: BTreeMap::new(),
+            affordable: BTreeMap::new(),
             replicas: BTreeMap::new(),
             introduced: (0, BTreeSet::new()),
             met: BTreeMap::new(),
@@ -320,47 +326,49 @@ impl Trader {
         }
     }
 
-    /// Slots of this node: all, and those that somebody has.
+    /// Returns the number of slots on offer and the number in use.
     pub fn slots(&self) -> (u32, u32) {
         (self.host.slots(), self.host.taken())
     }
 
-    /// What a slot of our cell costs a second, as far as we know.
+    /// The last known price of a slot in this cell, per second.
     pub const fn price(&self) -> Money {
         self.price
     }
 
-    /// How far all cells together are from the best, as far as we know.
+    /// The last known optimality gap of the whole market.
+    // RENAME-PUB verdict optimality_gap
     pub const fn verdict(&self) -> Option<&Verdict> {
         self.verdict.as_ref()
     }
 
-    /// Our cell, as the market knows it.
+    /// The ID of this node's cell.
     pub fn cell(&self) -> Option<Cell> {
         self.cell.map(|(cell, _)| cell)
     }
 
-    /// Nodes of our cell, and its slots that nobody has, as far as we know.
+    /// Returns the last known number of nodes and of free slots in this cell.
+    // RENAME-PUB room cell_capacity
     pub fn room(&self) -> (u32, u32) {
         (self.cell.map_or(0, |(_, size)| size), self.free)
     }
 
-    /// Whose the slots of this node are.
+    /// The tenants of this node and their slots, excluding slots under notice.
     pub fn tenants(&self) -> impl Iterator<Item = (Pair, u32)> {
         self.host.tenants().map(|(pair, slots)| (pair, slots.0))
     }
 
-    /// Whose programs run in them: also of those who have heard that they lose their slots.
+    /// The tenants of this node and their slots, including slots under notice.
     pub fn running(&self) -> impl Iterator<Item = (Pair, u32)> {
         self.host.running()
     }
 
-    /// The machine of the market, which trades while we are the agent of our cell.
+    /// The exchange, while this node trades as the agent of its cell.
     pub fn market(&self) -> Option<&Market> {
         self.leads.then_some(&self.market)
     }
 
-    /// Other cells that ours may trade with, as its agent knows them.
+    /// The other cells that this node may trade with as agent.
     pub fn listed(&self) -> impl Iterator<Item = &Listed> {
         self.listed.values()
     }
@@ -375,7 +383,7 @@ impl Trader {
                 self.offer_soon();
             }
             Command::Serve(choice) => {
-                self.host.dismiss(|app| !choice.lets(app));
+                self.host.dismiss(|app| !choice.allows(app));
                 self.choice = choice;
                 self.settle_leases();
                 self.offer_soon();
@@ -400,7 +408,7 @@ impl Trader {
     }
 
     fn on_message(&mut self, from: NodeId, message: Message) {
-        if !message.is_of(from) {
+        if !message.is_plausible_from(from) {
             self.outputs
                 .push_back(Output::Penalise(from, Offence::Forged));
             return;
@@ -424,9 +432,9 @@ impl Trader {
                     self.tell(Event::Sealed(seal));
                 }
             }
-            Message::Heir(heir) => self.on_heir(from, &heir),
+            Message::Merge(heir) => self.on_heir(from, &heir),
             Message::Ask { id, app } => self.on_ask(from, id, OverlayId(app)),
-            Message::Told { id, offers } => self.on_told(from, id, offers),
+            Message::AskReply { id, offers } => self.on_told(from, id, offers),
         }
     }
 
@@ -441,7 +449,7 @@ impl Trader {
             self.offer_soon();
         }
         for hub in self.hubs.values_mut() {
-            hub.greet_again(peer);
+            hub.resync(peer);
         }
         let levels: Vec<u8> = self.hubs.keys().copied().collect();
         for level in levels {
@@ -486,7 +494,7 @@ impl Trader {
         self.links.contains_key(&peer)
     }
 
-    /// Sends to a peer; to ourselves at once.
+    /// Sends a message. A message to this node itself is handled immediately.
     fn say(&mut self, to: NodeId, message: Message) {
         if to == self.me {
             self.on_message(to, message);
@@ -533,7 +541,7 @@ impl Machine for Trader {
             return;
         }
         self.now = now;
-        // What one does may make the other due at once.
+        // A timer of the trader may make a timer of the exchange due, and vice versa.
         loop {
             let trades = self.market.poll_timeout();
             if trades.is_some_and(|deadline| deadline.at <= now) {

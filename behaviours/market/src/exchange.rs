@@ -1,51 +1,51 @@
-//! The market: agents of cells trade slots by what they are worth, until no trade gains anything.
+//! The exchange: the agents of cells trade slots until no trade increases utility.
 //!
-//! A *cell* is a cluster of nodes near each other. Its agent keeps the book of the cell's slots,
-//! and owns the *pairs* of each application and the cell's *region*: what further slots are worth
-//! to them, and what they hold where. There is no centre, and nobody knows the whole market.
+//! A *cell* is a cluster of nearby nodes, and its *region* is the users at those nodes. A *bidder*
+//! is one application in one region. The agent of a cell keeps the book of the cell's slots. It
+//! also manages the region's bidders: their marginal values and their holdings in each cell. There
+//! is no coordinator, and no agent knows the whole market.
 //!
 //! # How it works
 //!
-//! - *Prices are hints.* A cell asks its reserve while a slot is free, else what the cheapest
-//!   holder would leave one for: by giving it up, or by moving at what other cells ask. Prices come
-//!   late and lost. An answer is fresh, so *a price yields only to a newer version*.
-//! - *A trade stands on a verified gain.* The buyer bids values. The cell asks its holders what
-//!   they would lose, a holder may ask one cell further, and each names costs from its true state.
-//!   All that say yes keep what they promised until they hear `Commit` or `Abort` (`sale.rs`,
-//!   `concede.rs`, `deal.rs`).
-//! - *Order-free.* A buyer takes no lock: its agent values it again when the answer is there. Of
-//!   each pair one trade at a time may take slots away, and beside it only buys commit, which lower
-//!   its loss. Moves keep the number of slots. So in whatever order trades commit, each gains at
-//!   least what was verified.
-//! - *Each message may be lost, doubled or late.* Requests are sent until answered and carried out
-//!   once (`calls.rs`). Nothing waits without a deadline, and who is busy says so at once.
-//! - *Swaps.* A move names where it comes from; a holder that is better off there takes that slot
-//!   itself. Two pairs of one agent exchange cells without asking anybody (`redeal.rs`).
-//! - *Calm.* A trade must gain more than `Config::gain_min` a slot, and what it costs to move
-//!   running ones. Who was refused asks again when the price moved, or ever later.
-//! - *Certificate.* Whatever prices are taken, they bound what any allotment can be worth. Each
-//!   epoch all agents add up the same prices, and know how far from the best they are
-//!   (`certify.rs`).
-//! - *Deaths.* The leases that nodes signed are the truth. A new agent sells what they say is free,
-//!   and buys once the other cells have told what its pairs hold there (`renew.rs`).
+//! - **Prices are hints.** A cell asks its reserve while a slot is free. Otherwise it asks the
+//!   lowest *release price* of its holders: the cost of giving up a slot or moving it to another
+//!   cell. Prices may be delayed or lost, so only a newer version replaces a known price.
+//! - **Each trade has a verified gain.** Trades use two-phase commit. The buyer bids its values,
+//!   and the cell asks its holders for their costs. A holder may bid in one further cell. Each
+//!   participant votes from its current state and reserves the slots until `Commit` or `Abort`.
+//! - **Trades commute.** A buyer takes no lock; its agent values the slots again when the vote
+//!   arrives. Only one trade at a time may reduce a bidder's slots. Concurrent purchases only lower
+//!   that loss, and moves keep the slot count. Each trade therefore gains at least the verified
+//!   amount in any commit order.
+//! - **Messages may be lost, duplicated or delayed.** Requests are repeated until answered and
+//!   executed at most once. Every wait has a deadline, and a busy participant refuses immediately.
+//! - **Swaps.** A move names its origin, and a holder that prefers the origin takes the freed slot.
+//!   Two bidders of one agent swap cells without negotiation.
+//! - **Stability.** A trade must gain more than [`Config::gain_min`] per slot, plus the cost of
+//!   moving running slots. A refused bidder retries when the price changes, or with exponential
+//!   backoff.
+//! - **Certificates.** Any set of prices gives an upper bound on the utility of all allotments.
+//!   Each epoch all agents evaluate the same prices, which bounds the distance to the optimum.
+//! - **Failures.** The leases that nodes signed are authoritative. A new agent sells the slots that
+//!   they leave free, and buys once the other cells have reported its bidders' holdings.
 //!
-//! The node brings prices by dicast ([`Event::Priced`], [`Command::Heard`]), signs leases as the
-//! book says, and compiles tables of values from utility curves, which this crate does not know.
+//! The caller distributes prices ([`Event::Priced`], [`Command::Heard`]), signs leases according to
+//! the book, and computes marginal values from utility curves. See [`crate::cell`].
 //!
-//! # Weaknesses
+//! # Limits
 //!
-//! - A chain displaces one pair and moves one, not more: the last ten-thousandth of the optimum may
+//! - A trade displaces at most one bidder and moves one. The last ten-thousandth of the optimum may
 //!   need longer chains.
-//! - Whoever dies between two steps of a trade leaves it torn: no slot is sold twice, but for some
-//!   rounds a pair may have fewer than it paid for.
-//! - A lying cell can sell slots that it has not, a lying region name any value. Signatures say
-//!   who.
-//! - A run of rounds and epochs is counted by a shared clock; agents that are seconds apart certify
-//!   nothing, and trade on.
+//! - A crash between two steps leaves a trade incomplete. No slot is sold twice, but a bidder may
+//!   have fewer slots than it paid for during some rounds.
+//! - A dishonest cell can sell slots that do not exist, and a dishonest region can bid any value.
+//!   Signatures identify them.
+//! - Rounds and epochs follow a shared clock. Agents whose clocks differ by seconds still trade,
+//!   but produce no certificate.
 //!
 //! Source: Opus 2 and 3.2.
 
-mod apart;
+mod backoff;
 mod book;
 mod calls;
 mod certify;
@@ -60,8 +60,8 @@ mod gone;
 mod heir;
 mod holding;
 mod local;
-mod luck;
 mod machine;
+mod mismatch;
 mod missing;
 mod redeal;
 mod renew;

@@ -1,8 +1,7 @@
-//! Leases: a node promises slots to an application of a region, and signs it.
+//! Leases: a node's signed grant of slots to a bidder.
 //!
-//! *A node never promises more slots than it has*, whatever agents believe: that is kept by who
-//! signs. A lease holds for [`LIFE_MS`] and is renewed while it stands, so one that nobody speaks
-//! for any more ends by itself.
+//! The signing node ensures that it never leases more slots than it has, regardless of the agents.
+//! A lease is valid for [`LIFE_MS`] and expires unless it is renewed.
 //!
 //! Source: Opus 2: allocation of the resources of each site to applications.
 
@@ -15,28 +14,28 @@ use opus_core::{
 
 use crate::{Money, Pair, exchange::wire::Slots};
 
-/// How long a lease holds from when it was last renewed, milliseconds.
+/// Lifetime of a lease after its last renewal, in milliseconds.
 pub const LIFE_MS: u64 = 30_000;
 
-/// Keeps a signature over a lease from being one over anything else.
+/// Domain separator for lease signatures.
 const DOMAIN: &[u8] = b"opus/lease/1";
 
 /// Slots of one node for one application of one region.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
-    /// Whose slots.
+    /// The node that provides the slots.
     pub node: NodeId,
-    /// Rises with each new lease of the node; one that is renewed keeps its number.
+    /// Increases with each new lease of the node. A renewal keeps the number.
     pub id: u64,
-    /// For whom.
+    /// The tenant.
     pub pair: Pair,
-    /// How many.
+    /// Number of slots.
     pub slots: Slots,
-    /// Of one slot, a second, as it was when this was signed.
+    /// The price per slot and second at the time of signing.
     pub price: Money,
-    /// In which epoch it was signed.
+    /// The epoch of the signature.
     pub epoch: u64,
-    /// Until when it holds, by the clock that all agents share.
+    /// Expiry time on the shared clock, in milliseconds.
     pub until_ms: u64,
 }
 
@@ -65,7 +64,7 @@ impl SignedLease {
         Self { lease, signature }
     }
 
-    /// A lease that nobody believes: for simulations in which nobody looks.
+    /// Creates a lease with an invalid signature, for simulations that do not verify it.
     pub const fn unsigned(lease: Lease) -> Self {
         let signature = [0; 64];
         Self { lease, signature }
@@ -80,7 +79,7 @@ impl SignedLease {
         Some(self.lease)
     }
 
-    /// What it says, whoever signed it.
+    /// The lease, without verifying the signature.
     pub const fn lease(&self) -> &Lease {
         &self.lease
     }
@@ -126,12 +125,12 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_is_believed_as_its_node_signed_it_and_not_otherwise() {
+    fn verifies_only_unchanged_lease_signed_by_its_node() {
         let secret = [7; 32];
         let signed = SignedLease::sign(lease(&secret), "main", &secret);
-        let heard: SignedLease = from_bytes(&to_bytes(&signed)).unwrap();
-        assert_eq!(heard.verify("main"), Some(lease(&secret)));
-        assert_eq!(heard.verify("other"), None);
+        let decoded: SignedLease = from_bytes(&to_bytes(&signed)).unwrap();
+        assert_eq!(decoded.verify("main"), Some(lease(&secret)));
+        assert_eq!(decoded.verify("other"), None);
         let more = Lease {
             slots: Slots(3),
             ..lease(&secret)
@@ -141,7 +140,7 @@ mod tests {
             ..signed
         };
         assert_eq!(forged.verify("main"), None);
-        let stranger = SignedLease::sign(lease(&secret), "main", &[8; 32]);
-        assert_eq!(stranger.verify("main"), None);
+        let other_signer = SignedLease::sign(lease(&secret), "main", &[8; 32]);
+        assert_eq!(other_signer.verify("main"), None);
     }
 }

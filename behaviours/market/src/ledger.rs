@@ -1,24 +1,23 @@
-//! The ledger: what a node's leases earned, so that it can be proved and not be changed later.
+//! The ledger: a verifiable, tamper-evident record of the income from a node's leases.
 //!
-//! Each node keeps one *chain* of signed [`Record`]s about its own leases. A record holds the hash
-//! of the one before, so the signature under the last covers them all. Once an epoch the agent of
-//! the node's cell signs the chain's [`Head`] ([`Seal`]): who writes the past anew needs the
-//! signatures of agents that have long gone on.
+//! Each node keeps one *chain* of signed [`Record`]s about its own leases. A record contains the
+//! hash of its predecessor, so the last signature covers all records. Once per epoch, the agent of
+//! the node's cell signs the [`Head`] of the chain ([`Seal`]). Rewriting history would need new
+//! signatures from past agents.
 //!
-//! Why a chain a node and not one a cell: agents change, and cells part and merge. Who earned
-//! something keeps the proof of it, whoever leads, and no agent has to copy a chain that it does
-//! not know.
+//! Chains belong to nodes instead of cells, because agents change and cells split and merge. Each
+//! node keeps the proof of its own income, and no agent has to copy and trust a foreign chain.
 //!
-//! [`Books`] are what a chain adds up to, by *double entry*: what an account is charged, the node
-//! earns. Whatever breaks a rule is refused with its record ([`Broken`]).
+//! [`Books`] sum up a chain by double entry: each charge to an account is income of the node. A
+//! record that violates a rule is rejected ([`Broken`]).
 //!
-//! # Weaknesses
+//! # Limits
 //!
-//! - It moves no money, and does not prove that slots did what the node says they did. That is what
-//!   applications report.
-//! - A reader has to know from elsewhere that who sealed an epoch led the node's cell then.
-//! - After a clock that was ahead is set back by up to a minute ([`SET_BACK`]), leases that were
-//!   charged meanwhile cost nothing until it has caught up, or until they are replaced.
+//! - The ledger moves no money. It does not prove that the slots did the reported work;
+//!   applications report that.
+//! - A reader must verify separately that the signer of a seal was the cell's agent at that time.
+//! - After the clock is set back by up to a minute ([`SET_BACK`]), leases that were already charged
+//!   are free until the clock catches up or they are replaced.
 //!
 //! Source: Opus 3.2.
 
@@ -43,20 +42,20 @@ pub use self::{
     record::{Body, ENTRIES_MAX, RECORD_BYTES_MAX, Record, Seal, Signer},
 };
 
-/// Epochs by which a clock is set back at most while the same epochs count on. After a larger
-/// correction they were other ones, and books begin anew ([`Books::set_back`]). 6: a minute.
+/// The largest backward clock correction that is waited out, in epochs: one minute. After a larger
+/// one, the books reopen the affected epochs ([`Books::set_back`]).
 pub const SET_BACK: u64 = 6;
 
 /// BLAKE3 of a record.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub struct Hash(pub [u8; 32]);
 
-/// The end of a chain: all records up to here, and no others, have this hash.
+/// The end of a chain. The hash identifies all records up to this point.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Head {
-    /// So many records.
+    /// Number of records.
     pub records: u64,
-    /// Of the last one; zeros without one.
+    /// The hash of the last record; zeros for an empty chain.
     pub hash: Hash,
 }
 

@@ -10,12 +10,12 @@
 
 pub mod cell;
 pub mod exchange;
+mod id;
 pub mod lease;
 pub mod ledger;
 mod money;
-mod name;
 
 pub use crate::{
+    id::{Cell, Pair, Region},
     money::Money,
-    name::{Cell, Pair, Region},
 };

@@ -1,4 +1,4 @@
-//! Money: whole millionths of a unit of value, so that equal inputs give equal sums everywhere.
+//! Money in whole millionths of a unit, so that all nodes compute identical sums.
 
 use std::{
     fmt,
@@ -10,21 +10,24 @@ use opus_core::{
     pack::{Pack, Reader, Writer},
 };
 
-/// Millionths of value per second. Sums saturate; [`Money::NEVER`] stays beyond all prices in them.
+/// Millionths of value per second. Addition and subtraction saturate, and [`Money::NEVER`] stays
+/// above all prices.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Money(pub i64);
 
 impl Money {
-    /// Nothing.
+    /// Zero.
     pub const ZERO: Self = Self(0);
-    /// More than any slot is worth, also one of a floor of the strongest tier.
+    /// Upper bound of the value of any slot, including floors of the highest tier.
     pub const MOST: Self = Self(100_000_000_000_000_000);
-    /// Slots of floors cost more, others less.
+    /// Bids for floors are above this amount, and all other bids below it.
     pub(crate) const FLOORS: Self = Self(1_000_000_000);
-    /// A price that nobody pays: not for sale. Far enough from the end that sums keep its meaning.
+    /// The price of a slot that is not for sale. It is far enough from overflow that sums keep this
+    /// meaning.
     pub const NEVER: Self = Self(i64::MAX / 4);
 
-    /// Within what a peer may say: at most [`Money::MOST`] either way, or [`Money::NEVER`].
+    /// Clamps an amount from a peer to plus or minus [`Money::MOST`]. Larger amounts become
+    /// [`Money::NEVER`].
     #[must_use]
     pub fn clamped(self) -> Self {
         if self > Self::MOST {
@@ -34,7 +37,7 @@ impl Money {
         }
     }
 
-    /// This many hundredths of its size.
+    /// Returns `hundredths` percent of the absolute value.
     #[must_use]
     pub fn percent(self, hundredths: u32) -> Self {
         let share = i128::from(self.0).abs() * i128::from(hundredths) / 100;
@@ -69,7 +72,7 @@ impl fmt::Debug for Money {
     }
 }
 
-/// Small amounts of either sign are short. What no honest peer says is clamped.
+/// Zigzag encoding keeps small amounts of either sign short. Decoding clamps the amount.
 impl Pack for Money {
     fn pack(&self, to: &mut Writer) {
         to.varint(((self.0 << 1) ^ (self.0 >> 63)).cast_unsigned());
@@ -90,15 +93,15 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_a_peer_says_is_clamped_and_comes_back_the_same(amount: i64) {
-            let heard: Money = from_bytes(&to_bytes(&Money(amount))).unwrap();
-            prop_assert_eq!(heard, Money(amount).clamped());
-            let again: Money = from_bytes(&to_bytes(&heard)).unwrap();
-            prop_assert_eq!(again, heard);
+        fn decoding_clamps_and_then_round_trips(amount: i64) {
+            let decoded: Money = from_bytes(&to_bytes(&Money(amount))).unwrap();
+            prop_assert_eq!(decoded, Money(amount).clamped());
+            let again: Money = from_bytes(&to_bytes(&decoded)).unwrap();
+            prop_assert_eq!(again, decoded);
         }
 
         #[test]
-        fn three_prices_beside_never_are_still_beyond_all_prices(a: i64, b: i64, c: i64) {
+        fn never_stays_above_all_prices_in_sums(a: i64, b: i64, c: i64) {
             let [a, b, c] = [a, b, c].map(|amount| Money(amount % Money::MOST.0));
             prop_assert!(Money::NEVER + a - b - c > Money::MOST);
         }

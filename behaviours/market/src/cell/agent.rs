@@ -1,4 +1,4 @@
-//! The agent of a cell: it sells what the nodes have, and seats who bought.
+//! The agent of a cell: sells the slots of its members and places the buyers on nodes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,10 +10,10 @@ use opus_core::{Input, Machine, NodeId, Output, OverlayId, pack::Few};
 use super::{
     Event, Name, Trader,
     clock::CLOCK_OFF_MS,
-    desk::{Desk, Distances, is_enough},
     member::narrow,
-    standing::Standing,
-    wire::{Message, Offer, Tenants},
+    placement::{Distances, Placement, keeps_id},
+    position::Standing,
+    wire::{MemberOffer, Message, Tenants},
 };
 use crate::{
     Cell, Money, Pair,
@@ -24,16 +24,16 @@ use crate::{
     ledger::{Head, Signer},
 };
 
-/// How long a new agent waits for what its nodes have leased. Who says so later brings its slots
-/// along, and what is leased goes on meanwhile.
+/// Time that a new agent waits for its members to report their leases. A member that reports later
+/// adds its slots then, and its leases continue in the meantime.
 const GATHER: Duration = Duration::from_secs(3);
-/// Offers of nodes that do not sit in the cell yet, as far as we know. Overflow: these offer again
-/// within an epoch.
+/// Buffered offers from nodes that are not known as members yet. Overflow: the offer is dropped,
+/// and the node repeats it within an epoch.
 const EARLY_MAX: usize = 64;
-/// After so many rounds tables are looked at though nothing was heard: parts of floors that fell
-/// are kept only for a while.
+/// Rounds after which marginal values are recomputed even without new input, because a reduced
+/// floor share is only kept for a limited time.
 const LOOK_AGAIN: u32 = 5;
-/// Trades of one moment are seated together.
+/// Delay that batches the placement of simultaneous trades.
 const SEAT: Duration = Duration::from_millis(100);
 
 impl Trader {
@@ -51,7 +51,7 @@ impl Trader {
             self.leave_legacy(&before);
             self.resign();
         } else if leads && self.desk.is_none() {
-            self.desk = Some(Desk::default());
+            self.desk = Some(Placement::default());
             self.predecessor = before.agent;
             self.timers.set(Name::Lead, self.now + GATHER);
             self.gather();
@@ -63,7 +63,7 @@ impl Trader {
         let early = std::mem::take(&mut self.early);
         let (early, later) = early.into_iter().partition(|(id, _)| seated(id));
         self.early = later;
-        let early: BTreeMap<NodeId, Offer> = early;
+        let early: BTreeMap<NodeId, MemberOffer> = early;
         for (from, offer) in early {
             self.on_offer(from, &offer);
         }
@@ -79,8 +79,8 @@ impl Trader {
         }
     }
 
-    /// Asks the nodes that have not said what they have. Most do unasked, since they have a new
-    /// agent; but who lost its post for a moment is none to them.
+    /// Requests an offer from each member that has not sent one. Most members send it on their own
+    /// when the agent changes, but they see no change if the agent lost its role only briefly.
     fn gather(&mut self) {
         let desk = self.desk.as_ref();
         let mates = self.standing.mates.iter().copied();
@@ -105,12 +105,12 @@ impl Trader {
         self.order(Command::Resign);
     }
 
-    /// Nodes that sit in the cell no more take their slots along.
+    /// Removes departed members together with their slots and their demand.
     fn part_with(&mut self, before: &[NodeId]) {
         let gone = before.iter();
         let gone = gone.filter(|id| self.standing.mates.binary_search(id).is_err());
         let gone: Vec<_> = gone.copied().collect();
-        // Who never said what it has may have been dead before we led.
+        // A member that never sent an offer may have crashed before this node became agent.
         let desk = self.desk.as_ref();
         let known = |ids: &[NodeId]| {
             let known = ids
@@ -136,11 +136,11 @@ impl Trader {
             return;
         }
         let count = |mates: usize| u32::try_from(mates).unwrap_or(u32::MAX);
-        if !is_enough(count(all - left), count(all)) {
-            // The others are a cell too, and may go on under our name.
+        if !keeps_id(count(all - left), count(all)) {
+            // The departed members form a cell too, and may keep the old ID.
             self.cell = None;
             if let Some(desk) = &mut self.desk {
-                desk.forget_name();
+                desk.invalidate_id();
             }
             return self.lead();
         }
@@ -150,9 +150,9 @@ impl Trader {
         self.supply();
     }
 
-    pub(super) fn on_offer(&mut self, from: NodeId, offer: &Offer) {
+    pub(super) fn on_offer(&mut self, from: NodeId, offer: &MemberOffer) {
         if self.standing.mates.binary_search(&from).is_err() {
-            // Its word may be faster than that of who seated it.
+            // The offer may arrive before the membership update.
             if self.early.len() < EARLY_MAX || self.early.contains_key(&from) {
                 self.early.insert(from, offer.clone());
             }
@@ -175,34 +175,35 @@ impl Trader {
         let tenants = desk.tenants(from);
         self.supply();
         if new {
-            // Who comes late, or from another cell, brings along who has its slots.
+            // A member that reports late, or comes from another cell, brings its tenants.
             for (pair, Slots(slots)) in tenants {
                 self.order(Command::Found { pair, slots });
             }
         }
-        // Or it has not heard what the cell is called.
+        // The member may also have missed the cell's ID.
         let heard = offer.cell.map(|(cell, _)| cell);
         if new || heard != self.cell.map(|(cell, _)| cell) {
             self.tell_tenants(from);
         }
-        // A table takes its time: *whoever offers often does not keep us from the others*.
+        // Computing marginal values is expensive, so frequent offers trigger it at most once per
+        // round.
         let at = (self.now + SEAT).max(self.valued + self.config.market.round);
         self.timers.set_earliest(Name::Value, at);
     }
 
-    /// Begins to trade with what the nodes' leases say.
+    /// Starts trading from the leases that the members reported.
     pub(super) fn lead(&mut self) {
         self.timers.clear(Name::Lead);
         let (now_ms, own) = (self.clock_ms(), self.cell());
         let (Some(desk), Some(cluster)) = (&mut self.desk, self.standing.cell) else {
             return;
         };
-        let named = desk.name(own);
+        let named = desk.inherited_id(own);
         let inherits = named.is_some();
         let cell = named.unwrap_or_else(|| fresh_name(cluster.id, now_ms));
-        let size = desk.call(cell);
+        let size = desk.adopt_all(cell);
         let book: Vec<_> = desk.book().into_iter().collect();
-        // A cell without neighbours knows all there is; one that begins has nothing elsewhere.
+        // No holdings in other cells need recovery if the cell is new or has no neighbours.
         let knows = !inherits || self.standing.hub.is_none();
         let ours = book.iter().filter(|(pair, _)| pair.home() == cell);
         let held = ours.map(|&(pair, slots)| (pair, cell, slots)).collect();
@@ -210,7 +211,7 @@ impl Trader {
         self.cell = Some((cell, size));
         self.leads = true;
         self.looked = None;
-        // The market begins without slots, and without any table.
+        // The exchange restarts without slots and without marginal values.
         self.supplied = None;
         for sold in self.sold.values_mut() {
             sold.revalue();
@@ -222,19 +223,19 @@ impl Trader {
             held: knows.then_some(held),
         }));
         self.inherit(cell);
-        // What there is and what is wanted comes before the first price.
+        // The exchange needs supply and demand before it publishes its first price.
         self.on_round();
         self.renew(true);
     }
 
-    /// Each round: what others ask, what we have, what our users want.
+    /// Updates the exchange with the prices of other cells and with local supply and demand.
     pub(super) fn on_round(&mut self) {
         if !self.leads {
             return;
         }
         self.timers
             .set(Name::Round, self.now + self.config.market.round);
-        // The hub vouches for the cells that it tells of.
+        // A cell counts as alive while the hub lists it.
         let prices: Vec<_> = self.listed.values().map(|listed| listed.price).collect();
         for price in prices {
             self.order(Command::Heard(price));
@@ -253,7 +254,7 @@ impl Trader {
         }
     }
 
-    /// Tells the market how many slots there are, if it does not know.
+    /// Reports changes of the supply to the exchange.
     pub(super) fn supply(&mut self) {
         let Some(desk) = self.desk.as_ref().filter(|_| self.leads) else {
             return;
@@ -279,9 +280,9 @@ impl Trader {
         }
     }
 
-    /// Gives each tenant its slots of nodes, and tells these. `follows`: a slot may also change
-    /// nodes because its users are elsewhere.
-    pub(super) fn seat(&mut self, follows: bool) {
+    /// Places the tenants on nodes and notifies the affected members. With `follow_demand`, slots
+    /// may also move closer to their users.
+    pub(super) fn seat(&mut self, follow_demand: bool) {
         let (home, apps) = (self.cell(), &self.apps);
         let cost = |app| {
             apps.get(&OverlayId(app))
@@ -295,26 +296,27 @@ impl Trader {
         let (mut changed, mut lost) = (BTreeSet::new(), Vec::new());
         if !desk.is_settled(version) {
             let book = self.market.book().collect();
-            changed = desk.seat(&book, distances);
-            lost = desk.unseated(&book);
+            changed = desk.place(&book, distances);
+            lost = desk.unplaced(&book);
             desk.settle(lost.is_empty().then_some(version));
         }
-        if follows {
-            changed.extend(desk.draw_near(distances));
+        if follow_demand {
+            changed.extend(desk.follow_demand(distances));
         }
         for node in changed {
             self.tell_tenants(node);
         }
-        // *Who has no seat has no slot*: its region shall know, and buy another.
+        // A slot that fits on no node is lost. Its region is notified and buys another.
         for (pair, slots) in lost {
             self.order(Command::Lost { pair, slots });
         }
     }
 
-    /// A node of ours ends an epoch in its ledger. Who signs says when: the past is over then.
+    /// Seals a member's ledger for an epoch, provided that the epoch has just ended by the agent's
+    /// clock.
     pub(super) fn on_close(&mut self, from: NodeId, epoch: u64, head: Head) {
         let seated = self.standing.mates.binary_search(&from).is_ok();
-        // Its clock may be a little ahead of ours: then it is always too early.
+        // Without this tolerance, a member whose clock is slightly ahead would always be too early.
         let soon = self.clock_ms().saturating_add(CLOCK_OFF_MS) / self.epoch_ms() + 1;
         let ended = [self.epoch(), soon].contains(&epoch.saturating_add(1));
         if let Some(secret) = &self.config.secret
@@ -328,8 +330,8 @@ impl Trader {
         }
     }
 
-    /// Each epoch nodes with tenants hear again who these are: their leases live on. The others
-    /// hear each minute what slots cost, and sooner if `all` shall.
+    /// Renews leases by sending each member its tenants again, once per epoch. Members without
+    /// tenants receive the price once per minute, or now if `all` is set.
     fn renew(&mut self, all: bool) {
         self.gather();
         let all = all || self.epoch().is_multiple_of(6);
@@ -338,7 +340,7 @@ impl Trader {
         }
         let Some(desk) = &mut self.desk else { return };
         if let Some((cell, size)) = &mut self.cell {
-            *size = desk.call(*cell);
+            *size = desk.adopt_all(*cell);
         }
         let nodes = desk.nodes();
         let nodes: Vec<_> = nodes
@@ -358,7 +360,7 @@ impl Trader {
             size,
             free: Slots(desk.free()),
             price: self.price,
-            seats: Few(desk.tenants(node)),
+            assigned: Few(desk.tenants(node)),
             verdict: self.verdict,
             clock_ms: self.clock_ms(),
         };
@@ -378,7 +380,7 @@ impl Trader {
         }
     }
 
-    /// Passes on what the market says.
+    /// Forwards the outputs of the exchange.
     pub(super) fn carry(&mut self) {
         while let Some(output) = self.market.poll_output() {
             match output {
@@ -409,23 +411,25 @@ impl Trader {
             }
             Traded::Moved(_) | Traded::Traded { .. } => self.seat_soon(),
             Traded::Mended { .. } => {
-                // Perhaps in a cell that no table names.
+                // The slots may be in a cell that has no delay cost yet.
                 self.looked = None;
                 self.seat_soon();
             }
             Traded::Certified(certificate) => self.on_certified(certificate),
             &Traded::Unserved { pair, cell } => self.on_unserved(pair.app, cell),
             Traded::Silent(cell) => {
-                self.tell(Event::Told(format!("{cell:?} does not answer any more")));
+                self.tell(Event::Told(format!("{cell:?} stopped responding")));
             }
             Traded::Refused { id, reason } => {
-                self.tell(Event::Told(format!("the market refused {id:x}: {reason}")));
+                self.tell(Event::Told(format!(
+                    "the exchange rejected the command for {id:x}: {reason}"
+                )));
             }
         }
     }
 }
 
-/// A name that no other cell has, very likely. That of the cluster alone would come again.
+/// Returns a cell ID that is unique with high probability. The cluster ID alone could repeat.
 fn fresh_name(cluster: u64, now_ms: u64) -> Cell {
     let salt = now_ms.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     Cell(cluster ^ salt)

@@ -1,5 +1,5 @@
-//! What an application could buy where, as the agent of the cell knows it: for explanations and for
-//! a trial before anything is deployed.
+//! Price queries: the slots that an application could buy in each cell. Used for explanations and
+//! for dry runs of a deployment.
 
 use opus_core::{NodeId, OverlayId, pack::Few};
 
@@ -9,11 +9,11 @@ use super::{
 };
 use crate::{Cell, Money, Pair, Region, exchange::wire::Slots};
 
-/// Questions of our own node under way. Overflow: the oldest is given up.
+/// Pending queries of this node. Overflow: the oldest is dropped.
 const QUESTIONS_MAX: usize = 64;
 
 impl Trader {
-    /// Asks the agent of our cell; who asks hears by [`Event::Offers`], or nothing if it is gone.
+    /// Queries the agent of the cell. The reply is [`Event::Offers`], unless the agent fails.
     pub(super) fn ask(&mut self, id: u64, app: OverlayId) {
         let agent = self.standing.agent;
         let agent = agent.filter(|&agent| agent == self.me || self.is_connected(agent));
@@ -35,7 +35,7 @@ impl Trader {
             return;
         }
         let offers = self.offers(app).map(Box::new);
-        self.say(from, Message::Told { id, offers });
+        self.say(from, Message::AskReply { id, offers });
     }
 
     pub(super) fn on_told(&mut self, from: NodeId, id: u64, offers: Option<Box<Offers>>) {
@@ -44,7 +44,7 @@ impl Trader {
         }
     }
 
-    /// `None`: we lead no cell yet, or have no price.
+    /// Returns `None` if this node does not trade as agent yet, or has no price.
     fn offers(&self, app: OverlayId) -> Option<Offers> {
         let (cell, _) = self.cell.filter(|_| self.leads)?;
         let region = Region { cell, part: 0 };
@@ -78,14 +78,14 @@ impl Trader {
         let mut cells: Vec<_> = std::iter::once(own).chain(others).collect();
         cells.sort_by_key(|offered| (offered.held == Slots(0), offered.ask, offered.cell));
         cells.truncate(OFFERED_MAX);
-        let demand = self.sold.get(&app).map_or(0.0, super::Sold::demand);
+        let demand = self.sold.get(&app).map_or(0.0, super::AppDemand::demand);
         Some(Offers {
             cell,
             slots: Slots(explained.as_ref().map_or(0, |standing| standing.slots)),
             next: explained.map_or(Money::ZERO, |standing| standing.next),
             demand: super::member::narrow(demand),
-            among: self.among.get(&app.0).copied(),
-            fits: self.fits.get(&app.0).copied(),
+            demand_range: self.demand_ranges.get(&app.0).copied(),
+            affordable: self.affordable.get(&app.0).copied(),
             cells: Few(cells),
         })
     }

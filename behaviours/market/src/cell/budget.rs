@@ -1,13 +1,13 @@
-//! Budgets: an owner says what all slots of an application together may cost a second.
+//! Budgets: limits on the total cost per second of an application's slots.
 //!
-//! Slots cost nearly the same everywhere, so a budget is a ceiling in slots that follows the price.
-//! Each epoch the hubs add up what an application has and what that costs; the one at the top says
-//! how many slots fit, and regions cut their parts out of that as of any ceiling. Since each region
-//! then has as many slots for its demand as every other, no other allotment of that size is worth
-//! more. *A price as ceiling would not do*: where it is a little too low for one slot, it is so for
-//! all.
+//! Slots cost nearly the same everywhere, so a budget becomes a slot ceiling that follows the
+//! price. Each epoch the hubs add up the application's slots and their cost. The root hub computes
+//! the number of affordable slots, and the regions split it like any other ceiling. Each region
+//! then has the same number of slots per unit of demand, which is optimal for that total.
 //!
-//! Source: Opus 2, what an application is willing to pay.
+//! A price ceiling would not work: if it is slightly too low for one slot, it is too low for all.
+//!
+//! Source: Opus 2, on an application's willingness to pay.
 
 use std::collections::BTreeMap;
 
@@ -22,10 +22,12 @@ use super::{
 };
 use crate::{Money, exchange::wire::Slots};
 
-/// How many slots fit into a `budget` a second, for an application that has `spent` so much. It
-/// goes down at once, and up half of the way: who buys more makes slots dearer. `before`: what was
-/// said an epoch ago. `None`: it has no slot yet, or they cost nothing.
-pub(super) fn fits(budget: f64, spent: &Spent, before: Option<u32>) -> Option<u32> {
+/// Returns the number of slots that `budget` per second pays for at the average price in `spent`.
+///
+/// The result falls immediately but rises only halfway from `before`, the result of the previous
+/// epoch, because buying more raises the price. Returns `None` if the application has no slots or
+/// they cost nothing.
+pub(super) fn affordable_slots(budget: f64, spent: &Spent, before: Option<u32>) -> Option<u32> {
     let price = f64::from(spent.cost) / f64::from(spent.slots);
     let slots = (price.is_finite() && price > 0.0).then(|| whole(budget / price + SLACK))?;
     let slots = u32::try_from(slots).unwrap_or(u32::MAX);
@@ -33,8 +35,8 @@ pub(super) fn fits(budget: f64, spent: &Spent, before: Option<u32>) -> Option<u3
     Some(rises.map_or(slots, |before| before + (slots - before).div_ceil(2)))
 }
 
-/// Sums by application, the dearest first and no more than fit into a message.
-pub(super) fn dearest(all: impl Iterator<Item = Spent>) -> Vec<Spent> {
+/// Sums by application, most expensive first, truncated to fit a message.
+pub(super) fn total_spending(all: impl Iterator<Item = Spent>) -> Vec<Spent> {
     let mut sums: BTreeMap<u64, Spent> = BTreeMap::new();
     for Spent { app, slots, cost } in all {
         let sum = sums.entry(app).or_default();
@@ -55,16 +57,19 @@ impl Trader {
         self.apps.get(&app)?.budget
     }
 
-    /// Who is not named had no room in the message, or has no use for a slot now.
-    pub(super) fn on_fits(&mut self, fits: &[(u64, Slots)]) {
-        let mut known = std::mem::take(&mut self.fits);
+    /// Updates the budget ceilings. An application that is not listed keeps its ceiling: it did not
+    /// fit into the message, or has no demand at the moment.
+    pub(super) fn on_fits(&mut self, affordable: &[(u64, Slots)]) {
+        let mut known = std::mem::take(&mut self.affordable);
         known.retain(|&app, _| self.budget_of(OverlayId(app)).is_some());
-        known.extend(fits.iter().copied());
-        self.fits = known;
+        known.extend(affordable.iter().copied());
+        self.affordable = known;
     }
 
-    /// What our users' slots cost the applications that have a budget. *Who has no slot tells what
-    /// one would cost*, or a budget below the price would be forgotten once all are given back.
+    /// Returns the cost of this region's slots for each application with a budget.
+    ///
+    /// An application without slots reports the price of one slot. Otherwise a budget below the
+    /// price would be forgotten as soon as all slots are released.
     pub(super) fn spent(&self) -> Vec<Spent> {
         let held = self.market.held();
         let held = held.filter(|(pair, ..)| self.budget_of(pair.app).is_some());
@@ -79,7 +84,7 @@ impl Trader {
                 cost: narrow(cost),
             }
         });
-        let mut spent = dearest(spent);
+        let mut spent = total_spending(spent);
         let wanted = self.sold.iter().filter(|(_, sold)| sold.demand() > 0.0);
         for (app, _) in wanted {
             let limited = self.budget_of(*app).is_some();
@@ -91,12 +96,12 @@ impl Trader {
         spent
     }
 
-    /// How many slots fit into each budget, at what they cost now.
+    /// Returns the number of slots that each budget pays for at current prices.
     pub(super) fn fitting(&self, spent: &[Spent], before: &[(u64, Slots)]) -> Vec<(u64, Slots)> {
         let fit = spent.iter().filter_map(|spent| {
             let budget = self.budget_of(OverlayId(spent.app))?;
             let before = before.iter().find(|(app, _)| *app == spent.app);
-            let slots = fits(budget, spent, before.map(|(_, slots)| slots.0))?;
+            let slots = affordable_slots(budget, spent, before.map(|(_, slots)| slots.0))?;
             Some((spent.app, Slots(slots)))
         });
         fit.collect()
@@ -116,22 +121,26 @@ mod tests {
     }
 
     #[test]
-    fn as_many_slots_fit_as_the_price_allows_and_more_come_step_by_step() {
-        assert_eq!(fits(1.0, &spent(10.0, 0.5), None), Some(2));
-        assert_eq!(fits(1.0, &spent(2.0, 0.1), Some(2)), Some(6));
-        assert_eq!(fits(1.0, &spent(6.0, 0.1), Some(9)), Some(10));
-        assert_eq!(fits(1.0, &spent(2.0, 0.0), Some(9)), None, "free of charge");
-        assert_eq!(fits(0.0, &spent(2.0, 0.5), None), Some(0));
-        assert_eq!(fits(1.0, &spent(0.0, 0.0), Some(3)), None);
+    fn ceiling_follows_price_and_rises_gradually() {
+        assert_eq!(affordable_slots(1.0, &spent(10.0, 0.5), None), Some(2));
+        assert_eq!(affordable_slots(1.0, &spent(2.0, 0.1), Some(2)), Some(6));
+        assert_eq!(affordable_slots(1.0, &spent(6.0, 0.1), Some(9)), Some(10));
+        assert_eq!(
+            affordable_slots(1.0, &spent(2.0, 0.0), Some(9)),
+            None,
+            "free of charge"
+        );
+        assert_eq!(affordable_slots(0.0, &spent(2.0, 0.5), None), Some(0));
+        assert_eq!(affordable_slots(1.0, &spent(0.0, 0.0), Some(3)), None);
     }
 
     #[test]
-    fn sums_are_by_application() {
+    fn sums_spending_by_application() {
         let other = Spent {
             app: 2,
             ..spent(1.0, 9.0)
         };
-        let sums = dearest([spent(1.0, 0.5), other, spent(3.0, 0.5)].into_iter());
+        let sums = total_spending([spent(1.0, 0.5), other, spent(3.0, 0.5)].into_iter());
         assert_eq!(sums, [other, spent(4.0, 0.5)]);
     }
 }

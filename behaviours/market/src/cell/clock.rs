@@ -1,19 +1,19 @@
-//! The clock that all nodes of a market share, as far as each knows it.
+//! The shared clock of the market.
 //!
 //! The agent at the top of the hierarchy follows its system's clock. All others follow the agent
 //! above them, whatever their own clocks show.
 
 use super::{Name, Trader};
 
-/// Clocks that differ by less are taken to be equal.
+/// Tolerance within which two clocks count as equal.
 pub(super) const CLOCK_OFF_MS: u64 = 500;
 
-/// The beginning of 2026. A clock that shows less was never set: boards without a battery start in
-/// 1970.
+/// The beginning of 2026. A clock that shows an earlier time was never set: boards without a
+/// battery start in 1970.
 const SET_MS: u64 = 1_767_225_600_000;
 
 impl Trader {
-    /// The clock that all share: rounds and epochs are counted by it.
+    /// The shared clock, which defines rounds and epochs.
     pub(super) fn clock_ms(&self) -> u64 {
         self.system_ms().saturating_add_signed(self.ahead_ms)
     }
@@ -29,7 +29,7 @@ impl Trader {
         self.config.clock_ms.saturating_add(ms)
     }
 
-    /// The system's clock was corrected; it showed `clock_ms` at time zero.
+    /// Applies a correction of the system clock. `clock_ms` is its new value at time zero.
     pub(super) fn on_clock(&mut self, clock_ms: u64) {
         let shared = self.clock_ms();
         self.config.clock_ms = clock_ms;
@@ -53,13 +53,13 @@ impl Trader {
     /// Follows the clock of the agent above, so that all nodes agree. The delay of its message is
     /// within [`CLOCK_OFF_MS`]. A clock that was never set is ignored, because ledgers accept no
     /// charges for the past.
-    pub(super) fn set_clock(&mut self, told_ms: u64) {
+    pub(super) fn set_clock(&mut self, reported_ms: u64) {
         let ours = self.clock_ms();
-        if told_ms < SET_MS && ours >= SET_MS {
+        if reported_ms < SET_MS && ours >= SET_MS {
             return;
         }
         self.clock_known = Some(self.now);
-        let off = difference(told_ms, ours);
+        let off = difference(reported_ms, ours);
         if off.unsigned_abs() <= CLOCK_OFF_MS {
             return;
         }
@@ -74,7 +74,7 @@ impl Trader {
         }
     }
 
-    /// Numbers of leases rise over restarts, because they begin with the time.
+    /// Keeps lease numbers increasing across restarts by deriving them from the time.
     fn number_leases(&mut self) {
         let system = self.system_ms();
         let now = if system < SET_MS {
@@ -91,7 +91,7 @@ impl Trader {
         u64::try_from(epoch.as_millis()).unwrap_or(u64::MAX).max(1)
     }
 
-    /// The number of the present epoch, from 1, as the market counts them.
+    /// The number of the current epoch, counted from 1 as in the exchange.
     pub(super) fn epoch(&self) -> u64 {
         self.clock_ms() / self.epoch_ms() + 1
     }

@@ -1,32 +1,32 @@
-//! What a trader may use.
+//! Configuration of the trader.
 
 use std::time::Duration;
 
 use crate::Money;
 
-/// See the module.
+/// Settings and limits of a [`Trader`](super::Trader).
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The network's name, which each lease is signed for.
+    /// The name of the network. It is part of each lease signature.
     pub network: String,
-    /// The node's ed25519 secret, by which it signs leases. `None`: they bear no signature, and no
-    /// ledger is sealed, in a simulation where nobody reads them.
+    /// The node's ed25519 secret key. With `None`, for simulations, leases are unsigned and ledgers
+    /// are not sealed.
     pub secret: Option<[u8; 32]>,
-    /// What the clock that all nodes share shows at [`opus_core::Time::ZERO`], milliseconds.
+    /// The system clock at [`opus_core::Time::ZERO`], in milliseconds.
     pub clock_ms: u64,
     /// Slots that this node offers; at most [`crate::exchange::wire::COUNT_MAX`].
     pub slots: u32,
-    /// Below this price of a slot and second they rather idle.
+    /// Minimum price per slot and second. Below it, slots stay idle.
     pub reserve: Money,
-    /// Of the market's machine, which agents run.
+    /// Configuration of the exchange, which only agents run.
     pub market: crate::exchange::Config,
-    /// Applications known. Overflow: the others get no slots.
+    /// Maximum number of applications. Overflow: further ones get no slots.
     pub apps_max: usize,
-    /// Connected peers that are listened to. Overflow: further ones are not.
+    /// Maximum number of connected peers. Overflow: messages of further peers are ignored.
     pub peers_max: usize,
-    /// Messages of one peer taken at once after a rest.
+    /// Burst size of the message limit per peer.
     pub messages_burst: u32,
-    /// Messages of one peer taken a second. Beyond: dropped, and the peer is penalised.
+    /// Messages per second, per peer. Excess messages are dropped and the peer is penalised.
     pub messages_per_s: u32,
 }
 
@@ -39,12 +39,14 @@ impl Default for Config {
             slots: 4,
             reserve: Money(1_000),
             market: crate::exchange::Config {
-                // Hubs vouch for cells, and dicast for their agents: silence is rare, and real.
+                // Hubs and dicast already track cells and agents, so a timeout is rare and
+                // indicates a real failure.
                 silent_rounds: 15,
-                // Its own slots count as lost by then, too.
+                // By then the silent cell has written off its remote slots too.
                 lapse_rounds: 15,
-                // Connections lose nothing while they stand: this is for agents who do not know us
-                // yet. Sooner, all that are far away would hear each word twice.
+                // Connections are reliable, so retransmission only serves agents that do not know
+                // this cell yet. With a shorter interval, distant agents would receive each request
+                // twice.
                 resend: Duration::from_millis(400),
                 ..crate::exchange::Config::default()
             },

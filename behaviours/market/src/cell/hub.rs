@@ -1,8 +1,9 @@
-//! A hub: the agent of a cluster of clusters tells those below what they may trade with.
+//! A price hub: the agent of a cluster above level 1, which distributes prices to its children.
 //!
-//! Prices go up as reports and come down as boards, each only when it changed. A hub of cells tells
-//! each of all others below it, and of some that are farther away (`choose.rs`). Certificates are
-//! added up on the way up, and the verdict comes down with the boards.
+//! Prices travel up in reports and down in boards, in both cases only when they change. A level-2
+//! hub sends each cell the prices of all its siblings and of a sample of remote cells
+//! (`sample.rs`). Certificates are added up on the way to the root, and the optimality gap returns
+//! with the boards.
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
@@ -10,12 +11,12 @@ use opus_core::{NodeId, pack::Few};
 use opus_model::Place;
 
 use super::{
-    budget::dearest,
-    choose::{Hearer, choose},
-    replicas::{Candidate, Silence},
+    budget::total_spending,
+    replicas::{Candidate, Outages},
+    sample::{Recipient, choose},
     wire::{
-        Among, Board, CELLS_MAX, DEMANDS_MAX, Demand, GONE_MAX, Listed, Replicas, Report, Spent,
-        Sums, Verdict,
+        Among, Board, CELLS_MAX, CertificateSums, ClusterReport, DEMANDS_MAX, Demand, GONE_MAX,
+        Listed, Replicas, Spent, Verdict,
     },
 };
 use crate::{Cell, exchange::wire::Slots};
@@ -23,53 +24,54 @@ use crate::{Cell, exchange::wire::Slots};
 #[cfg(test)]
 mod tests;
 
-/// Cells that one node hears of: all siblings, some elsewhere. Overflow: not traded with.
+/// Cells known to one node: all siblings and some remote cells. Overflow: further cells are not
+/// traded with.
 const LISTED_MAX: usize = 128;
-/// Of those elsewhere so many are told to the agent of a cell.
+/// Remote cells sent to the agent of a cell.
 const FAR_MAX: usize = 24;
-/// The same for a hub, which tells each agent of others.
+/// Remote cells sent to a child hub, which draws a different sample for each of its own children.
 const FAR_OF_HUB_MAX: usize = 64;
 
-/// A cluster above level 1 whose agent this node is.
+/// The state of one cluster above level 1 that this node is the agent of.
 #[derive(Debug, Default)]
 pub(super) struct Hub {
     pub(super) level: u8,
-    /// Who speaks for the clusters below; at most as many as a cluster has seats.
-    below: BTreeMap<NodeId, Below>,
-    /// Cells elsewhere, as the hub above tells of them.
-    above: BTreeMap<Cell, Listed>,
+    /// The agents of the child clusters. Bounded by the maximum cluster size.
+    children: BTreeMap<NodeId, Child>,
+    /// Remote cells, as received from the parent hub.
+    remote: BTreeMap<Cell, Listed>,
     pub(super) verdict: Option<Verdict>,
-    /// Where the cluster stands among all who could use an application's slots.
-    among: Vec<(u64, Among)>,
-    /// Slots that fit into the budgets of applications.
-    pub(super) fits: Vec<(u64, Slots)>,
+    /// This cluster's range of each application's global demand.
+    demand_ranges: Vec<(u64, Among)>,
+    /// The number of slots that each application's budget pays for.
+    pub(super) affordable: Vec<(u64, Slots)>,
     /// Cells in which applications may have replicas.
     pub(super) replicas: Vec<Replicas>,
-    /// As a hub of cells: how often each was silent.
-    silence: Silence,
-    /// As a hub of cells: what the one at each seat was called last, and who said so.
-    named: BTreeMap<u8, (Cell, NodeId)>,
-    /// What the hub above heard last.
+    /// At level 2: the outage history of each cell.
+    outages: Outages,
+    /// At level 2: the last cell ID and agent at each member index.
+    cell_ids: BTreeMap<u8, (Cell, NodeId)>,
+    /// The cells in the last report to the parent hub.
     reported: Vec<Listed>,
 }
 
 #[derive(Debug, Default)]
-struct Below {
-    /// Where it sits.
-    seat: u8,
+struct Child {
+    /// The child's member index in the cluster.
+    index: u8,
     cells: Vec<Listed>,
-    sums: Option<Sums>,
+    sums: Option<CertificateSums>,
     demand: Vec<Demand>,
     spent: Vec<Spent>,
-    /// What it was told of each cell: the version of its price, and the epoch.
-    told: BTreeMap<Cell, (u64, u64)>,
-    /// Agents whose clusters are no more, of which it has not heard yet. At most `GONE_MAX`.
-    /// Overflow: it finds out by itself.
+    /// The price version and epoch last sent to this child, by cell.
+    sent: BTreeMap<Cell, (u64, u64)>,
+    /// Agents of dissolved clusters that are not announced to this child yet. At most `GONE_MAX`.
+    /// Overflow: the child detects the failure by timeout.
     ended: Vec<NodeId>,
-    /// Whether it has heard a board from us.
-    greeted: bool,
-    /// The epoch of the last verdict that it was told.
-    judged: u64,
+    /// Whether the child has received an initial board.
+    synced: bool,
+    /// The epoch of the last optimality gap sent to this child.
+    gap_epoch: u64,
 }
 
 impl Hub {
@@ -80,131 +82,133 @@ impl Hub {
         }
     }
 
-    /// Those who sit in the cluster now, and where. Whether a seat is free that was not.
-    pub(super) fn seat(&mut self, seats: &[(NodeId, u8)]) -> bool {
-        let is_taken = |seat: u8| seats.iter().any(|&(_, at)| at == seat);
-        let sits = |id: NodeId| seats.iter().any(|&(agent, _)| agent == id);
-        let left = self.below.iter().filter(|(id, _)| !sits(**id));
-        let ended = left.filter(|(_, below)| !is_taken(below.seat));
+    /// Sets the children and their member indices. Returns whether a child cluster has dissolved.
+    pub(super) fn set_children(&mut self, members: &[(NodeId, u8)]) -> bool {
+        let is_taken = |index: u8| members.iter().any(|&(_, at)| at == index);
+        let is_member = |id: NodeId| members.iter().any(|&(agent, _)| agent == id);
+        let left = self.children.iter().filter(|(id, _)| !is_member(**id));
+        let ended = left.filter(|(_, child)| !is_taken(child.index));
         let ended: Vec<NodeId> = ended.map(|(&id, _)| id).collect();
-        self.below.retain(|&id, _| sits(id));
-        for &(id, seat) in seats {
-            self.below.entry(id).or_default().seat = seat;
+        self.children.retain(|&id, _| is_member(id));
+        for &(id, index) in members {
+            self.children.entry(id).or_default().index = index;
         }
-        self.named.retain(|&seat, _| is_taken(seat));
-        self.tell_ended(&ended);
+        self.cell_ids.retain(|&index, _| is_taken(index));
+        self.announce_ended(&ended);
         !ended.is_empty()
     }
 
-    /// Who hears of cells from us trades with them: nobody speaks for those of `agents` any more.
-    fn tell_ended(&mut self, agents: &[NodeId]) {
-        for below in self.below.values_mut().filter(|_| self.level == 2) {
-            let news = agents.iter().filter(|agent| !below.ended.contains(agent));
-            let news: Vec<NodeId> = news.copied().collect();
-            below.ended.extend(news);
-            below.ended.truncate(GONE_MAX);
+    /// Queues the announcement that the cells of `agents` have dissolved. Only the children of a
+    /// level-2 hub trade, so only they need it.
+    fn announce_ended(&mut self, agents: &[NodeId]) {
+        for child in self.children.values_mut().filter(|_| self.level == 2) {
+            let changed = agents.iter().filter(|agent| !child.ended.contains(agent));
+            let changed: Vec<NodeId> = changed.copied().collect();
+            child.ended.extend(changed);
+            child.ended.truncate(GONE_MAX);
         }
     }
 
-    /// The agent of a cell has said what this is called. *Who follows another agent under a new
-    /// name* has found too few nodes of the old cell: that is no more, and nobody answers for it.
-    /// (Who goes on itself under another name has parted with others, who may bear the old one.)
-    fn on_name(&mut self, seat: u8, cell: Cell, agent: NodeId) {
-        let before = self.named.insert(seat, (cell, agent));
+    /// Records the cell ID that an agent reported.
+    ///
+    /// A new agent with a new ID found too few nodes of the old cell, so the old cell has
+    /// dissolved. If the same agent reports a new ID, its cluster has split, and the other half may
+    /// still use the old ID.
+    fn on_cell_id(&mut self, index: u8, cell: Cell, agent: NodeId) {
+        let before = self.cell_ids.insert(index, (cell, agent));
         let follows = before.filter(|&(former, of)| former != cell && of != agent);
         let Some((former, of)) = follows else {
             return;
         };
-        if !self.named.values().any(|&(name, _)| name == former) {
-            self.tell_ended(&[of]);
+        if !self.cell_ids.values().any(|&(name, _)| name == former) {
+            self.announce_ended(&[of]);
         }
     }
 
-    /// We are the top, and some below are gone: the others hear at once which part of floors and
-    /// ceilings is theirs now.
-    pub(super) fn deal_again(&mut self) {
-        self.among = alone(&self.demand_below());
-        for below in self.below.values_mut() {
-            below.judged = 0;
+    /// At the root, splits floors and ceilings again immediately after a child has dissolved.
+    pub(super) fn redistribute_shares(&mut self) {
+        self.demand_ranges = whole_ranges(&self.demand_below());
+        for child in self.children.values_mut() {
+            child.gap_epoch = 0;
         }
     }
 
     pub(super) fn knows(&self, id: NodeId) -> bool {
-        self.below.contains_key(&id)
+        self.children.contains_key(&id)
     }
 
-    /// One below is connected anew: it may have missed what it was told.
-    pub(super) fn greet_again(&mut self, id: NodeId) {
-        if let Some(below) = self.below.get_mut(&id) {
-            below.greeted = false;
+    /// Schedules a full board for a child that reconnected and may have missed updates.
+    pub(super) fn resync(&mut self, id: NodeId) {
+        if let Some(child) = self.children.get_mut(&id) {
+            child.synced = false;
         }
     }
 
-    pub(super) fn on_report(&mut self, from: NodeId, report: Report) {
-        let Some(below) = self.below.get_mut(&from) else {
+    pub(super) fn on_report(&mut self, from: NodeId, report: ClusterReport) {
+        let Some(child) = self.children.get_mut(&from) else {
             return;
         };
-        // Who lost its post for a moment has forgotten what it was told.
-        below.greeted &= !report.begins || below.told.is_empty();
-        below.cells = report.cells.0;
+        // A child that briefly lost its agent role has dropped its price list.
+        child.synced &= !report.is_new || child.sent.is_empty();
+        child.cells = report.cells.0;
         if self.level == 2 {
-            // The agent of a cell speaks for itself alone.
-            below.cells.retain(|listed| listed.price.agent == from);
-            below.cells.truncate(1);
-            for listed in &mut below.cells {
+            // The agent of a cell may report only its own cell.
+            child.cells.retain(|listed| listed.price.agent == from);
+            child.cells.truncate(1);
+            for listed in &mut child.cells {
                 listed.near = true;
-                listed.silent = self.silence.permille(listed.price.cell);
+                listed.silent = self.outages.permille(listed.price.cell);
             }
         }
         if let Some(sums) = report.sums {
-            below.sums = Some(sums);
-            below.demand = report.demand.0;
-            below.spent = report.spent.0;
+            child.sums = Some(sums);
+            child.demand = report.demand.0;
+            child.spent = report.spent.0;
         }
-        let named = below.cells.first().map(|listed| listed.price.cell);
+        let named = child.cells.first().map(|listed| listed.price.cell);
         if let Some(cell) = named.filter(|_| self.level == 2) {
-            let seat = below.seat;
-            self.on_name(seat, cell, from);
+            let index = child.index;
+            self.on_cell_id(index, cell, from);
         }
     }
 
-    /// Whether neither we have told the hub above anything, nor it us.
-    pub(super) fn begins(&self) -> bool {
-        self.reported.is_empty() && self.above.is_empty()
+    /// Returns whether this hub has exchanged no prices with its parent yet.
+    pub(super) fn is_new(&self) -> bool {
+        self.reported.is_empty() && self.remote.is_empty()
     }
 
-    /// What the hub above tells of cells elsewhere.
+    /// Applies a board from the parent hub.
     pub(super) fn on_board(&mut self, board: &Board) {
-        take(&mut self.above, board);
+        apply_board(&mut self.remote, board);
         if board.fresh {
-            // It begins, and knows nothing of us.
+            // The parent is new and needs a full report.
             self.reported.clear();
         }
         if board.verdict.is_some() {
             self.verdict = board.verdict;
-            self.among.clone_from(&board.demand.0);
-            self.fits.clone_from(&board.fits.0);
+            self.demand_ranges.clone_from(&board.demand.0);
+            self.affordable.clone_from(&board.affordable.0);
             self.replicas.clone_from(&board.replicas.0);
         }
     }
 
-    /// Whether all below have told their sums of `epoch`.
+    /// Returns whether all children have reported their sums for `epoch`.
     pub(super) fn is_summed(&self, epoch: u64) -> bool {
-        let mut below = self.below.values();
-        below.all(|below| below.sums.is_some_and(|sums| sums.is_of(epoch)))
+        let mut child = self.children.values();
+        child.all(|child| child.sums.is_some_and(|sums| sums.covers(epoch)))
     }
 
-    /// The sums of `epoch` over all below who have told theirs.
-    pub(super) fn sums(&self, epoch: u64) -> Sums {
-        let mut whole = Sums {
+    /// Adds up the sums that the children reported for `epoch`.
+    pub(super) fn sums(&self, epoch: u64) -> CertificateSums {
+        let mut whole = CertificateSums {
             epoch,
-            ..Sums::default()
+            ..CertificateSums::default()
         };
-        for below in self.below.values() {
-            // Who has not told any stands for one cell at least.
-            let of = below.sums.map_or(1, |sums| sums.of.max(1));
+        for child in self.children.values() {
+            // A child that never reported counts as at least one cell.
+            let of = child.sums.map_or(1, |sums| sums.of.max(1));
             whole.of = whole.of.saturating_add(of);
-            if let Some(sums) = below.sums.filter(|sums| sums.is_of(epoch)) {
+            if let Some(sums) = child.sums.filter(|sums| sums.covers(epoch)) {
                 whole.utility += sums.utility;
                 whole.cells = whole.cells.saturating_add(sums.cells);
                 for (bound, more) in whole.bounds.iter_mut().zip(sums.bounds) {
@@ -215,114 +219,116 @@ impl Hub {
         whole
     }
 
-    /// What applications could use below, the largest first and no more than fit into a message.
+    /// Total demand by application, largest first, truncated to fit a message.
     pub(super) fn demand_below(&self) -> Vec<Demand> {
-        let all = self.below.values().flat_map(|below| &below.demand);
-        largest(all.copied())
+        let all = self.children.values().flat_map(|child| &child.demand);
+        total_demand(all.copied())
     }
 
-    /// What slots cost applications with a budget below.
+    /// Total spending of the applications that have a budget.
     pub(super) fn spent_below(&self) -> Vec<Spent> {
-        let all = self.below.values().flat_map(|below| &below.spent);
-        dearest(all.copied())
+        let all = self.children.values().flat_map(|child| &child.spent);
+        total_spending(all.copied())
     }
 
-    /// As a hub of cells: an epoch has ended, and who told nothing of it was silent.
-    pub(super) fn listen(&mut self, epoch: u64) {
+    /// At level 2, records which cells reported in `epoch`. The others count as unavailable.
+    pub(super) fn record_outages(&mut self, epoch: u64) {
         if self.level == 2 {
-            let told = self.below.values();
-            let told = told.filter(|below| below.sums.is_some_and(|sums| sums.is_of(epoch)));
-            let cells = told.flat_map(|below| &below.cells);
+            let reporting = self.children.values();
+            let reporting =
+                reporting.filter(|child| child.sums.is_some_and(|sums| sums.covers(epoch)));
+            let cells = reporting.flat_map(|child| &child.cells);
             let cells = cells.map(|listed| listed.price.cell);
-            self.silence.note(epoch, &cells.collect());
+            self.outages.record(epoch, &cells.collect());
         }
     }
 
-    /// Cells that may have replicas of an application, and how many slots it could use there. What
-    /// a cluster of several could use counts alike for those of them that we know.
+    /// Returns the cells that could hold replicas of `app`, with their demand. The demand of a
+    /// child with several cells is split evenly over its known cells.
     pub(super) fn candidates(&self, app: u64) -> Vec<Candidate<'_>> {
-        let of_cluster = |below: &Below| {
-            let demand = below.demand.iter().find(|demand| demand.app == app);
-            demand.map_or(0.0, |demand| f64::from(demand.slots)) / below.cells.len() as f64
+        let of_cluster = |child: &Child| {
+            let demand = child.demand.iter().find(|demand| demand.app == app);
+            demand.map_or(0.0, |demand| f64::from(demand.slots)) / child.cells.len() as f64
         };
-        let below = self.below.values().flat_map(|below| {
-            let demand = of_cluster(below);
-            let cells = below.cells.iter();
+        let child = self.children.values().flat_map(|child| {
+            let demand = of_cluster(child);
+            let cells = child.cells.iter();
             cells.map(move |listed| Candidate { listed, demand })
         });
-        below.collect()
+        child.collect()
     }
 
-    /// We are the top: this is the verdict over all, what applications could use everywhere, how
-    /// many slots fit into their budgets, and where they may have replicas.
-    pub(super) fn judge(
+    /// At the root, stores the results of an epoch for distribution: the optimality gap, budget
+    /// ceilings, replica sets and global demand.
+    pub(super) fn set_results(
         &mut self,
         verdict: Verdict,
-        fits: Vec<(u64, Slots)>,
+        affordable: Vec<(u64, Slots)>,
         replicas: Vec<Replicas>,
     ) {
         self.verdict = Some(verdict);
-        self.fits = fits;
+        self.affordable = affordable;
         self.replicas = replicas;
-        self.among = alone(&self.demand_below());
+        self.demand_ranges = whole_ranges(&self.demand_below());
     }
 
-    /// The cheapest cells below, for the hub above.
+    /// The cheapest cells in this subtree, for the parent hub.
     pub(super) fn cheapest(&self) -> Vec<Listed> {
-        let cells = self.below.values().flat_map(|below| &below.cells);
+        let cells = self.children.values().flat_map(|child| &child.cells);
         cheapest(cells, CELLS_MAX)
     }
 
-    /// The same, if it is news to the hub above.
-    pub(super) fn cheapest_news(&mut self) -> Option<Vec<Listed>> {
+    /// Like [`Self::cheapest`], but `None` if unchanged since the last report.
+    pub(super) fn cheapest_if_changed(&mut self) -> Option<Vec<Listed>> {
         let cheapest = self.cheapest();
-        let news = cheapest != self.reported;
+        let changed = cheapest != self.reported;
         self.reported.clone_from(&cheapest);
-        news.then_some(cheapest)
+        changed.then_some(cheapest)
     }
 
-    /// What each below is to be told now.
+    /// Returns the pending boards for all connected children.
     pub(super) fn boards(&mut self, connected: impl Fn(NodeId) -> bool) -> Vec<(NodeId, Board)> {
         let ids: Vec<_> = self
-            .below
+            .children
             .keys()
             .copied()
             .filter(|&id| connected(id))
             .collect();
         let mut boards = Vec::new();
-        let judged = self.verdict.map_or(0, |verdict| verdict.epoch);
-        let is_due = |below: &Below| judged > below.judged || !below.greeted;
-        let mut among = if self.below.values().any(is_due) {
-            self.in_a_row()
+        let gap_epoch = self.verdict.map_or(0, |verdict| verdict.epoch);
+        let is_due = |child: &Child| gap_epoch > child.gap_epoch || !child.synced;
+        let mut ranges = if self.children.values().any(is_due) {
+            self.split_demand_ranges()
         } else {
             BTreeMap::new()
         };
-        let (fits, replicas) = (self.fits.clone(), self.replicas.clone());
+        let (affordable, replicas) = (self.affordable.clone(), self.replicas.clone());
         for id in ids {
-            let Some(mut below) = self.below.remove(&id) else {
+            let Some(mut child) = self.children.remove(&id) else {
                 continue;
             };
-            let shown = self.shown(id, &below);
+            let selected = self.select_for(id, &child);
             let verdict = self.verdict;
             let level = self.level;
-            let verdict = verdict.filter(|verdict| verdict.epoch > below.judged || !below.greeted);
-            let news = below.news(&shown);
-            let mut ended = std::mem::take(&mut below.ended);
-            let still = news.0.is_empty() && news.1.is_empty();
+            let verdict =
+                verdict.filter(|verdict| verdict.epoch > child.gap_epoch || !child.synced);
+            let changed = child.diff(&selected);
+            let mut ended = std::mem::take(&mut child.ended);
+            let still = changed.0.is_empty() && changed.1.is_empty();
             let quiet = still && ended.is_empty() && verdict.is_none();
-            if quiet && below.greeted {
-                self.below.insert(id, below);
+            if quiet && child.synced {
+                self.children.insert(id, child);
                 continue;
             }
-            let (mut cells, mut gone) = (news.0.into_iter().peekable(), news.1);
-            let mut fresh = !std::mem::replace(&mut below.greeted, true);
-            below.judged = verdict.map_or(below.judged, |verdict| verdict.epoch);
+            let (mut cells, mut gone) = (changed.0.into_iter().peekable(), changed.1);
+            let mut fresh = !std::mem::replace(&mut child.synced, true);
+            child.gap_epoch = verdict.map_or(child.gap_epoch, |verdict| verdict.epoch);
             let mut verdict =
-                verdict.map(|verdict| (verdict, among.remove(&id).unwrap_or_default()));
+                verdict.map(|verdict| (verdict, ranges.remove(&id).unwrap_or_default()));
             loop {
                 let (verdict, demand) = verdict.take().unzip();
-                let with_it = verdict.map(|_| (fits.clone(), replicas.clone()));
-                let (fits, replicas) = with_it.unwrap_or_default();
+                let with_it = verdict.map(|_| (affordable.clone(), replicas.clone()));
+                let (affordable, replicas) = with_it.unwrap_or_default();
                 let board = Board {
                     level,
                     fresh: std::mem::take(&mut fresh),
@@ -331,7 +337,7 @@ impl Hub {
                     ended: Few(std::mem::take(&mut ended)),
                     verdict,
                     demand: Few(demand.unwrap_or_default()),
-                    fits: Few(fits),
+                    affordable: Few(affordable),
                     replicas: Few(replicas),
                     clock_ms: 0,
                 };
@@ -340,83 +346,83 @@ impl Hub {
                     break;
                 }
             }
-            self.below.insert(id, below);
+            self.children.insert(id, child);
         }
         boards
     }
 
-    /// Where each below stands among all who could use slots, as [`Among`] has it.
-    fn in_a_row(&self) -> BTreeMap<NodeId, Vec<(u64, Among)>> {
-        let mut next = self.among.clone();
-        let below = self.below.iter().map(|(&id, below)| {
+    /// Splits this cluster's demand ranges among its children. See [`Among`].
+    fn split_demand_ranges(&self) -> BTreeMap<NodeId, Vec<(u64, Among)>> {
+        let mut next = self.demand_ranges.clone();
+        let child = self.children.iter().map(|(&id, child)| {
             let mut here = next.clone();
-            for ((app, among), (_, next)) in here.iter_mut().zip(&mut next) {
-                let own = below.demand.iter().find(|demand| demand.app == *app);
-                among.end = among.before + own.map_or(0.0, |demand| demand.slots);
-                next.before = among.end;
+            for ((app, ranges), (_, next)) in here.iter_mut().zip(&mut next) {
+                let own = child.demand.iter().find(|demand| demand.app == *app);
+                ranges.end = ranges.before + own.map_or(0.0, |demand| demand.slots);
+                next.before = ranges.end;
             }
             (id, here)
         });
-        below.collect()
+        child.collect()
     }
 
-    /// What `id` may trade with: cells of the others, and some that are farther away. `below` is
-    /// what it is itself.
-    fn shown(&self, id: NodeId, below: &Below) -> Vec<Shown<'_>> {
-        let others = self.below.values().flat_map(|below| &below.cells);
-        // Always the same one of several: they are near each other.
-        let listed = below.cells.iter().min_by_key(|listed| listed.price.cell);
+    /// Returns the cells that child `id` may trade with: the cells of its siblings and a sample of
+    /// remote cells.
+    fn select_for(&self, id: NodeId, child: &Child) -> Vec<Selected<'_>> {
+        let others = self.children.values().flat_map(|child| &child.cells);
+        // A child's cells are close to each other, so any fixed one represents its position.
+        let listed = child.cells.iter().min_by_key(|listed| listed.price.cell);
         let place = listed.map_or(Place::default(), |listed| listed.place);
-        let knows = |cell| below.told.contains_key(&cell);
-        let hearer = Hearer { id, place };
-        let mut shown = Vec::new();
+        let knows = |cell| child.sent.contains_key(&cell);
+        let recipient = Recipient { id, place };
+        let mut selected = Vec::new();
         let far = if self.level == 2 {
-            shown.extend(others.map(|listed| Shown { listed, near: true }));
-            choose(self.above.values(), hearer, knows, FAR_MAX)
+            selected.extend(others.map(|listed| Selected { listed, near: true }));
+            choose(self.remote.values(), recipient, knows, FAR_MAX)
         } else {
-            let all = others.chain(self.above.values());
-            choose(all, hearer, knows, FAR_OF_HUB_MAX)
+            let all = others.chain(self.remote.values());
+            choose(all, recipient, knows, FAR_OF_HUB_MAX)
         };
-        shown.extend(far.into_iter().map(|listed| Shown {
+        selected.extend(far.into_iter().map(|listed| Selected {
             listed,
             near: false,
         }));
-        shown
+        selected
     }
 }
 
-/// A cell that somebody is to hear of.
-struct Shown<'a> {
+/// A cell selected for a child's price list.
+struct Selected<'a> {
     listed: &'a Listed,
-    /// Whether it hears of the hearer too.
+    /// Whether the cell also receives the child's price.
     near: bool,
 }
 
-impl Below {
-    /// What of `shown` it does not know yet, and what is not there any more. Marks both as told.
-    fn news(&mut self, shown: &[Shown<'_>]) -> (Vec<Listed>, Vec<Cell>) {
-        if !self.greeted {
-            self.told.clear();
+impl Child {
+    /// Returns the new or changed cells in `selected` and the removed cells, and marks both as sent.
+    fn diff(&mut self, selected: &[Selected<'_>]) -> (Vec<Listed>, Vec<Cell>) {
+        if !self.synced {
+            self.sent.clear();
         }
-        let mut left = std::mem::take(&mut self.told);
-        let mut news = Vec::new();
-        for &Shown { listed, near } in shown {
+        let mut left = std::mem::take(&mut self.sent);
+        let mut changed = Vec::new();
+        for &Selected { listed, near } in selected {
             let cell = listed.price.cell;
             let state = (listed.price.quote.version, listed.price.epoch);
             let before = left.remove(&cell);
-            if self.told.insert(cell, state).is_none() && before != Some(state) {
-                news.push(Listed {
+            if self.sent.insert(cell, state).is_none() && before != Some(state) {
+                changed.push(Listed {
                     near,
                     ..listed.clone()
                 });
             }
         }
-        (news, left.into_keys().collect())
+        (changed, left.into_keys().collect())
     }
 }
 
-/// Puts what a board says into a table of cells. Whether any came, went or moved.
-pub(super) fn take(cells: &mut BTreeMap<Cell, Listed>, board: &Board) -> bool {
+/// Applies a board to a price list. Returns whether a cell was added, removed or moved.
+pub(super) fn apply_board(cells: &mut BTreeMap<Cell, Listed>, board: &Board) -> bool {
     let mut moved = board.fresh || !board.gone.0.is_empty();
     if board.fresh {
         cells.clear();
@@ -441,11 +447,11 @@ pub(super) fn take(cells: &mut BTreeMap<Cell, Listed>, board: &Board) -> bool {
     moved
 }
 
-fn cheapest<'a>(cells: impl Iterator<Item = &'a Listed>, most: usize) -> Vec<Listed> {
+fn cheapest<'a>(cells: impl Iterator<Item = &'a Listed>, max: usize) -> Vec<Listed> {
     let mut cells: Vec<_> = cells.collect();
     cells.sort_by_key(|listed| (listed.price.quote.asks.last(), listed.price.cell));
     cells.dedup_by_key(|listed| listed.price.cell);
-    let cheapest = cells.into_iter().take(most);
+    let cheapest = cells.into_iter().take(max);
     let far = cheapest.map(|listed| Listed {
         near: false,
         ..listed.clone()
@@ -453,8 +459,8 @@ fn cheapest<'a>(cells: impl Iterator<Item = &'a Listed>, most: usize) -> Vec<Lis
     far.collect()
 }
 
-/// Where a cluster stands that is all there is.
-pub(super) fn alone(demand: &[Demand]) -> Vec<(u64, Among)> {
+/// Returns the demand ranges of a cluster that covers the whole network.
+pub(super) fn whole_ranges(demand: &[Demand]) -> Vec<(u64, Among)> {
     let all = demand.iter().map(|&Demand { app, slots }| {
         let total = slots;
         let (before, end) = (0.0, total);
@@ -463,8 +469,8 @@ pub(super) fn alone(demand: &[Demand]) -> Vec<(u64, Among)> {
     all.collect()
 }
 
-/// Sums by application, the largest first.
-pub(super) fn largest(all: impl Iterator<Item = Demand>) -> Vec<Demand> {
+/// Sums by application, largest first, truncated to fit a message.
+pub(super) fn total_demand(all: impl Iterator<Item = Demand>) -> Vec<Demand> {
     let mut sums: BTreeMap<u64, f32> = BTreeMap::new();
     for Demand { app, slots } in all {
         *sums.entry(app).or_default() += slots;

@@ -1,39 +1,41 @@
-//! What a cell leaves when it becomes part of another: its region's slots in other cells.
+//! Handover of a region's remote slots when its cell merges into another.
 //!
-//! Nodes take their own leases along ([`Desk::adopt`](super::Desk::adopt)). What the region holds
-//! elsewhere only its agent knows, and others know the slots of its nodes by a name that is no
-//! more. So *a cell tells of its end*: the agent that was, once it has heard whose node it is, says
-//! to all near cells who the heir is, and to the heir what it has. Whoever misses that finds out as
-//! if the agent had died: counts are compared, and leases lapse.
+//! Nodes take their own leases with them. Only the former agent knows the region's slots in other
+//! cells, and other cells still list the merged nodes under the old cell ID. Once the former agent
+//! learns its new cell ID, it announces this successor to all nearby cells and sends its holdings
+//! to the successor's agent.
+//!
+//! A cell that misses the announcement recovers as after an agent crash: counts are reconciled and
+//! leases expire.
 
 use opus_core::{NodeId, pack::Few};
 
 use super::{
     Trader,
-    standing::Standing,
-    wire::{HELD_MAX, Heir, Message},
+    position::Standing,
+    wire::{CellMerge, HELD_MAX, Message},
 };
 use crate::{
     Cell, Pair,
     exchange::{Command, wire::Slots},
 };
 
-/// What is told to the heir at most. Overflow: it hears of the rest from the cells.
+/// Holdings sent to the successor. Overflow: it learns the rest from the other cells.
 const HELD_OF_CELL_MAX: usize = 16 * HELD_MAX;
 
-/// What the agent of a cell knew when that ended.
+/// The state that an agent keeps from a merged cell until it can hand it over.
 #[derive(Debug)]
 pub(super) struct Legacy {
     cell: Cell,
-    /// In other cells.
+    /// Holdings in other cells.
     held: Vec<(Pair, Cell, u32)>,
-    /// The agents of near cells.
+    /// The agents of nearby cells.
     near: Vec<NodeId>,
 }
 
 impl Trader {
-    /// We are no agent any more. If we sit in another cluster in that moment, ours has become part
-    /// of it; else another one goes on with it.
+    /// Saves the handover state when this node loses the agent role. If it is in another cluster at
+    /// that moment, its cell has merged. Otherwise another agent continues the cell.
     pub(super) fn leave_legacy(&mut self, before: &Standing) {
         let was = before.cell.map(|cluster| cluster.id);
         let sits = self.standing.cell.map(|cluster| cluster.id);
@@ -53,7 +55,7 @@ impl Trader {
         });
     }
 
-    /// The agent of our cell has told its name.
+    /// Sends the handover once the new agent has reported the cell ID.
     pub(super) fn hand_down(&mut self, agent: NodeId, heir: Cell) {
         let Some(legacy) = self.legacy.take().filter(|legacy| legacy.cell != heir) else {
             return;
@@ -62,7 +64,7 @@ impl Trader {
         let say = |held| {
             let held = Few(held);
             let into = heir;
-            Message::Heir(Box::new(Heir { cell, into, held }))
+            Message::Merge(Box::new(CellMerge { cell, into, held }))
         };
         for other in near.into_iter().filter(|&other| other != agent) {
             self.say(other, say(Vec::new()));
@@ -75,15 +77,15 @@ impl Trader {
         }
     }
 
-    /// The agent of a cell says that this has become part of another: perhaps of ours.
-    pub(super) fn on_heir(&mut self, from: NodeId, told: &Heir) {
+    /// Handles the announcement that a cell has merged into another, possibly this one.
+    pub(super) fn on_heir(&mut self, from: NodeId, told: &CellMerge) {
         let (cell, heir) = (told.cell, told.into);
-        // *Who introduced itself speaks for no slots of others*: the hub must have named it.
+        // Only an agent that the hub listed may reassign slots. An introduction is not enough.
         if !self.leads || self.vouched.get(&cell) != Some(&from) {
             return;
         }
         for (_, cells) in self.replicas.values_mut() {
-            // What may be in a cell may be where its nodes are.
+            // The successor takes the merged cell's place in replica sets.
             if let Some(at) = cells.iter().position(|&it| it == cell) {
                 cells[at] = heir;
             }

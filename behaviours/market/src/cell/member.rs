@@ -1,4 +1,4 @@
-//! A node in its cell: what it offers and wants, and who gets its slots.
+//! A node as a member of its cell: its offer, its demand and its leases.
 
 use std::collections::BTreeMap;
 
@@ -6,9 +6,9 @@ use opus_core::{NodeId, OverlayId, pack::Few};
 
 use super::{
     Event, Name, Trader,
-    host::{Change, ChangeKind},
+    lease_table::{ChangeKind, LeaseChange},
     terms::AppTerms,
-    wire::{DEMAND_MAX, Demand, Message, Offer, TENANTS_MAX, Tenants},
+    wire::{DEMAND_MAX, Demand, MemberOffer, Message, TENANTS_MAX, Tenants},
 };
 use crate::{
     Money, Pair,
@@ -16,24 +16,24 @@ use crate::{
     lease::{LIFE_MS, Lease, SignedLease},
 };
 
-/// What changes in one moment is told together.
+/// Delay that batches simultaneous changes into one offer.
 const SOON: std::time::Duration = std::time::Duration::from_millis(100);
-/// What did not change is told again after this.
+/// Interval at which an unchanged offer is repeated.
 const AGAIN: std::time::Duration = std::time::Duration::from_secs(60);
-/// The same while the agent has not said what our cell is called: one of both words was lost.
+/// Repeat interval until the agent has sent the cell ID, in case the offer or the reply was lost.
 const UNTOLD: std::time::Duration = std::time::Duration::from_secs(2);
-/// An application that nobody knows any more hears this long ahead that its slots end.
+/// Notice period for an application whose terms are unknown.
 const NOTICE: std::time::Duration = std::time::Duration::from_secs(10);
 
 impl Trader {
     pub(super) fn on_app(&mut self, app: OverlayId, terms: Option<Box<AppTerms>>) {
         let known = match terms {
-            // Overflow: as written at `Config::apps_max`.
+            // See `Config::apps_max` for the overflow policy.
             Some(terms) => self.apps.insert(app, *terms).is_ok(),
             None => self.apps.remove(&app).is_some(),
         };
         if known && self.desk.is_some() {
-            // How many slots it can have comes before the first bid.
+            // The exchange needs the application's limit before its first bid.
             self.supply();
             self.value_again(app);
         }
@@ -46,7 +46,7 @@ impl Trader {
         } else if !full {
             self.demand.insert(app, slots.min(DEMAND_MAX.into()));
         }
-        // What is within a tenth of what was said waits for the next offer that is due anyway.
+        // A change of less than a tenth waits for the next regular offer.
         let of = |demand: &BTreeMap<_, _>| demand.get(&app).copied().unwrap_or(0.0);
         let (said, now): (f64, f64) = (of(&self.offered), of(&self.demand));
         if (now - said).abs() > 0.1 * said.max(0.1) {
@@ -60,7 +60,7 @@ impl Trader {
         }
     }
 
-    /// Tells the agent of our cell what we have and want; again each minute, if the word was lost.
+    /// Sends supply and demand to the agent, and schedules a repeat in case of loss.
     pub(super) fn offer(&mut self) {
         let Some(agent) = self.standing.agent else {
             return;
@@ -76,19 +76,19 @@ impl Trader {
         let tenants = self.host.tenants().take(TENANTS_MAX);
         let is_closed = self.draining || self.choice.is_none();
         let slots = if is_closed { 0 } else { self.host.slots() };
-        let offer = Offer {
+        let offer = MemberOffer {
             cell: self.cell,
             slots: Slots(slots),
             place: self.standing.place,
             reserve: self.host.reserve,
             choice: self.choice.clone(),
-            demand: Few(super::hub::largest(demand)),
+            demand: Few(super::hub::total_demand(demand)),
             tenants: Few(tenants.collect()),
         };
         self.say(agent, Message::Offer(Box::new(offer)));
     }
 
-    /// The agent of our cell says who our slots are for.
+    /// Applies the agent's assignment of this node's slots.
     pub(super) fn on_tenants(&mut self, from: NodeId, tenants: &Tenants) {
         if self.standing.agent != Some(from) || self.draining {
             return;
@@ -103,16 +103,16 @@ impl Trader {
         self.free = tenants.free.0;
         self.verdict = tenants.verdict.or(self.verdict);
         self.host
-            .on_tenants(self.now, tenants.price, &tenants.seats.0);
+            .on_tenants(self.now, tenants.price, &tenants.assigned.0);
         // The agent may not have received our latest choice yet.
-        self.host.dismiss(|app| !self.choice.lets(app));
+        self.host.dismiss(|app| !self.choice.allows(app));
         self.settle_leases();
-        if !tenants.seats.0.is_empty() && self.timers.get(Name::Bill).is_none() {
+        if !tenants.assigned.0.is_empty() && self.timers.get(Name::Bill).is_none() {
             self.bill_next();
         }
     }
 
-    /// Signs, gives notice, ends: whatever is due.
+    /// Grants leases, gives notice and ends leases as they become due.
     pub(super) fn settle_leases(&mut self) {
         let apps = &self.apps;
         let notice = |app| apps.get(&app).map_or(NOTICE, |terms| terms.notice);
@@ -126,8 +126,8 @@ impl Trader {
         }
     }
 
-    fn on_change(&mut self, change: &Change) {
-        let &Change {
+    fn on_change(&mut self, change: &LeaseChange) {
+        let &LeaseChange {
             pair,
             lease,
             slots,
@@ -164,7 +164,7 @@ impl Trader {
         }
     }
 
-    /// The epoch is over.
+    /// Bills the epoch that just ended.
     pub(super) fn bill(&mut self) {
         let ended = self.epoch().saturating_sub(1);
         let used = self.host.bill(self.now, ended);
@@ -186,7 +186,7 @@ impl Trader {
 
 #[expect(
     clippy::cast_possible_truncation,
-    reason = "a demand needs no more than the digits of an f32"
+    reason = "the precision of f32 is enough for demand"
 )]
 pub(super) const fn narrow(slots: f64) -> f32 {
     slots as f32

@@ -1,15 +1,18 @@
-//! The slow loop: in which cells an application may have replicas that have to agree.
+//! Replica sets: the cells in which a service with consistent replicas may hold slots.
 //!
-//! Trades settle within seconds who gets which slot, one slot and one region at a time. Where
-//! replicas have to agree, that is not enough: each cell more may make writes of all users fail
-//! more often. So the hub at the top, which hears of all cells and of what users everywhere want,
-//! chooses the cells, for each application once a minute. Others are out of its reach from then
-//! on, and the market moves its slots.
+//! Trades allocate slots within seconds, one slot and one region at a time. That is not enough for
+//! replicas that must agree, because each additional cell can make writes fail more often for all
+//! users. The root hub knows all cells and the global demand, so it selects a replica set for each
+//! such application once per minute. All other cells are then barred, and the exchange moves the
+//! slots.
 //!
-//! Weaknesses. How often a cell is out is how often its hub did not hear from it, whatever lies
-//! between; a new hub begins to count anew. Half of the requests are taken to write, since nobody
-//! measures it. In networks with several levels of hubs only the cheapest cells are known at the
-//! top. A set that nobody repeats is forgotten.
+//! # Limits
+//!
+//! - A cell's availability is the fraction of epochs in which its hub received its report, whatever
+//!   the cause of a gap. A new hub starts without history.
+//! - Half of the requests are assumed to be writes; the ratio is not measured.
+//! - With several levels of hubs, the root knows only the cheapest cells.
+//! - A replica set expires unless the root repeats it.
 //!
 //! Source: Opus 2.
 
@@ -28,59 +31,60 @@ use super::{
 };
 use crate::{Cell, Money};
 
-/// Epochs between two looks at an application: a minute.
-const SLOW: u64 = 6;
-/// Epochs after which a set counts no more.
-const LASTS: u64 = 60;
-/// Applications whose cells are chosen in one epoch: each takes some milliseconds.
-const AT_ONCE: usize = 4;
-/// Cells among which is chosen: those with replicas, then those with most users.
+/// Epochs between two selections for an application: one minute.
+const INTERVAL_EPOCHS: u64 = 6;
+/// Epochs after which a replica set expires.
+const LIFE_EPOCHS: u64 = 60;
+/// Selections per epoch. Each takes a few milliseconds.
+const SELECTIONS_MAX: usize = 4;
+/// Candidate cells per selection: current replicas first, then by demand.
 const CANDIDATES_MAX: usize = 12;
 
-/// Requests that a slot answers a second, as for a trial of a spec.
+/// Requests per second that one slot answers, as in a dry run of a spec.
 const REQUESTS: f64 = 100.0;
-/// Share of the requests that write.
+/// Fraction of requests that are writes.
 const WRITES: f64 = 0.5;
-/// A cell that loses its agent has another one in less, and is heard again.
+/// Assumed length of an outage. A cell replaces a failed agent within this time.
 const OUTAGE_S: f64 = 60.0;
 
-/// A replica that moves runs twice for a minute, which has to pay within ten.
-const MOVE: f64 = 0.1;
-/// Sets that are better by less, as a share of all that service is worth, are not.
-const CALM: f64 = 0.002;
+/// Cost of a move relative to a replica's price. A moving replica runs twice for one minute, which
+/// must pay off within ten.
+const MOVE_COST: f64 = 0.1;
+/// Minimum improvement for a new set, as a fraction of the service's total value.
+const GAIN_MIN: f64 = 0.002;
 
-/// Epochs of which a hub knows whether it heard a cell; older ones fade. A day.
-const KNOWN_MAX: u32 = 8_640;
-/// Cells that were silent for so many epochs in a row are gone for good. An hour.
-const GONE: u32 = 360;
-/// Cells whose silence is known. Overflow: others count as new.
+/// Epochs of outage history, one day. Beyond it, the counts are halved.
+const HISTORY_MAX: u32 = 8_640;
+/// Consecutive silent epochs after which a cell is forgotten: one hour.
+const FORGET_EPOCHS: u32 = 360;
+/// Cells with an outage history. Overflow: further cells count as new.
 const CELLS_MAX: usize = 256;
 
-/// A cell that may have replicas, and how many slots its users could use.
+/// A cell that could hold replicas, and its demand in slots.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Candidate<'a> {
     pub(super) listed: &'a Listed,
     pub(super) demand: f64,
 }
 
-/// How often cells were silent.
+/// The number of epochs in which each cell did and did not report.
 #[derive(Debug, Default)]
-pub(super) struct Silence {
+pub(super) struct Outages {
     epoch: u64,
-    cells: BTreeMap<Cell, Heard>,
+    cells: BTreeMap<Cell, ReportCounts>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Heard {
-    told: u32,
+struct ReportCounts {
+    reported: u32,
     silent: u32,
-    /// Silent epochs since it was heard last.
+    /// Consecutive silent epochs since the last report.
     since: u32,
 }
 
-impl Silence {
-    /// Those who were heard of an epoch. What comes late is not counted again.
-    pub(super) fn note(&mut self, epoch: u64, heard: &BTreeSet<Cell>) {
+impl Outages {
+    /// Records the cells that reported in `epoch`. Each epoch is counted only once.
+    pub(super) fn record(&mut self, epoch: u64, heard: &BTreeSet<Cell>) {
         if epoch <= self.epoch {
             return;
         }
@@ -92,31 +96,35 @@ impl Silence {
         }
         for (cell, counts) in &mut self.cells {
             if heard.contains(cell) {
-                counts.told += 1;
+                counts.reported += 1;
                 counts.since = 0;
             } else {
                 counts.silent += 1;
                 counts.since += 1;
             }
-            if counts.told + counts.silent > KNOWN_MAX {
-                counts.told /= 2;
+            if counts.reported + counts.silent > HISTORY_MAX {
+                counts.reported /= 2;
                 counts.silent /= 2;
             }
         }
-        self.cells.retain(|_, counts| counts.since < GONE);
+        self.cells.retain(|_, counts| counts.since < FORGET_EPOCHS);
     }
 
-    /// Thousandths of the time that a cell was silent. Of a new one nothing is known: it is taken
-    /// to have been so for five of a thousand epochs: one silent epoch then moves nobody.
+    /// Returns the thousandths of epochs in which `cell` was silent. A prior of 5 in 1,000 epochs
+    /// covers new cells and keeps a single silent epoch from moving replicas.
     pub(super) fn permille(&self, cell: Cell) -> u16 {
-        let Heard { told, silent, .. } = self.cells.get(&cell).copied().unwrap_or_default();
+        let ReportCounts {
+            reported: told,
+            silent,
+            ..
+        } = self.cells.get(&cell).copied().unwrap_or_default();
         let share = (1_000 * silent + 5_000) / (told + silent + 1_000);
         u16::try_from(share).unwrap_or(1_000)
     }
 }
 
-/// The cells in which an application may have replicas from now on. `before`: those of now.
-fn choice(terms: &AppTerms, candidates: &[Candidate<'_>], before: &[Cell]) -> Vec<Cell> {
+/// Selects the replica set of an application. `before` is its current set.
+fn select_cells(terms: &AppTerms, candidates: &[Candidate<'_>], before: &[Cell]) -> Vec<Cell> {
     let mut cells = candidates.to_vec();
     let cell = |candidate: &Candidate<'_>| candidate.listed.price.cell;
     cells.sort_by(|one, other| {
@@ -132,7 +140,7 @@ fn choice(terms: &AppTerms, candidates: &[Candidate<'_>], before: &[Cell]) -> Ve
     let sum: f64 = asks.iter().map(|ask| value(ask.0.into())).sum();
     let bid = Bid {
         worth: terms.worth.curve.gain(1.0) * demand,
-        // Wherever it is, it takes a slot at least.
+        // Each replica needs at least one slot.
         each: sum / asks.len().max(1) as f64,
         most: REPLICAS_MAX,
     };
@@ -149,8 +157,8 @@ fn choice(terms: &AppTerms, candidates: &[Candidate<'_>], before: &[Cell]) -> Ve
     let moves = new
         .count()
         .max(had.replicas.len().saturating_sub(best.replicas.len()));
-    let toll = MOVE * bid.each * moves as f64 + CALM * bid.worth;
-    let adopts = had.replicas.is_empty() || best.value - had.value > toll;
+    let threshold = MOVE_COST * bid.each * moves as f64 + GAIN_MIN * bid.worth;
+    let adopts = had.replicas.is_empty() || best.value - had.value > threshold;
     let chosen = if adopts { best.replicas } else { had.replicas };
     chosen.into_iter().map(|at| cell(&cells[at])).collect()
 }
@@ -173,7 +181,7 @@ fn sites(terms: &AppTerms, cells: &[Candidate<'_>]) -> Sites {
             latency_ms / 2.0
         };
         Way {
-            // It is part of how often the hub does not hear a cell.
+            // Link failures are already part of the cell's outage rate.
             out: 0.0,
             delay_ms: if trip_ms > latency_ms {
                 f64::INFINITY
@@ -185,7 +193,7 @@ fn sites(terms: &AppTerms, cells: &[Candidate<'_>]) -> Sites {
 }
 
 impl Trader {
-    /// As the hub at the top: chooses for those applications whose turn it is.
+    /// At the root hub, selects replica sets for the applications that are due.
     pub(super) fn place_replicas(&self, level: u8) -> Vec<Replicas> {
         let (Some(hub), epoch) = (self.hubs.get(&level), self.epoch()) else {
             return Vec::new();
@@ -198,21 +206,22 @@ impl Trader {
         let mut due: Vec<_> = wanted
             .map(|demand| (told(demand.app).map(|(heard, _)| *heard), demand.app))
             .filter(|&(heard, app)| {
-                let rests = heard.is_some_and(|heard| epoch.saturating_sub(heard) < SLOW);
+                let rests =
+                    heard.is_some_and(|heard| epoch.saturating_sub(heard) < INTERVAL_EPOCHS);
                 !rests && self.agreeing(app).is_some()
             })
             .collect();
         due.sort_unstable();
-        due.truncate(AT_ONCE);
+        due.truncate(SELECTIONS_MAX);
         let chosen = due.into_iter().filter_map(|(_, app)| {
             let before = told(app).map_or(&[][..], |(_, cells)| cells);
-            let cells = choice(self.agreeing(app)?, &hub.candidates(app), before);
+            let cells = select_cells(self.agreeing(app)?, &hub.candidates(app), before);
             (!cells.is_empty()).then_some((app, Few(cells)))
         });
         chosen.take(SETS_MAX).collect()
     }
 
-    /// The terms of an application whose replicas have to agree.
+    /// Returns the terms of `app` if its replicas must agree.
     fn agreeing(&self, app: u64) -> Option<&AppTerms> {
         let terms = self.apps.get(&OverlayId(app))?;
         (terms.consistency != Consistency::None).then_some(terms)
@@ -225,12 +234,12 @@ impl Trader {
                 self.replicas.insert(*app, (epoch, cells.0.clone()));
             }
         }
-        self.keep_replicas(LASTS);
+        self.keep_replicas(LIFE_EPOCHS);
     }
 
-    /// Our cell is alone: if it is so for long, what was chosen among others means nothing.
+    /// Expires replica sets sooner while this cell has no hub, since they refer to other cells.
     pub(super) fn forget_replicas(&mut self) {
-        self.keep_replicas(SLOW);
+        self.keep_replicas(INTERVAL_EPOCHS);
     }
 
     fn keep_replicas(&mut self, epochs: u64) {
@@ -242,7 +251,7 @@ impl Trader {
         self.replicas = known;
     }
 
-    /// Whether an application may have no replica in this cell.
+    /// Returns whether the replica set of `app` excludes `cell`.
     pub(super) fn is_barred(&self, app: OverlayId, cell: Cell) -> bool {
         let chosen = self
             .replicas
@@ -257,22 +266,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cell_is_as_silent_as_it_was_and_a_new_one_hardly() {
-        let mut silence = Silence::default();
+    fn outage_rate_follows_history_from_a_low_prior() {
+        let mut silence = Outages::default();
         let both = BTreeSet::from([Cell(1), Cell(2)]);
         let one = BTreeSet::from([Cell(1)]);
         for epoch in 1..=1_000 {
             let heard = if epoch % 10 == 0 { &one } else { &both };
-            silence.note(epoch, heard);
-            // A late word changes nothing.
-            silence.note(epoch, &BTreeSet::new());
+            silence.record(epoch, heard);
+            // A late report is ignored.
+            silence.record(epoch, &BTreeSet::new());
         }
         assert_eq!(silence.permille(Cell(1)), 2);
         assert_eq!(silence.permille(Cell(2)), 52);
         assert_eq!(silence.permille(Cell(3)), 5);
         for epoch in 1_001..=1_400 {
-            silence.note(epoch, &one);
+            silence.record(epoch, &one);
         }
-        assert_eq!(silence.permille(Cell(2)), 5, "it is another one by now");
+        assert_eq!(silence.permille(Cell(2)), 5, "the history has expired");
     }
 }

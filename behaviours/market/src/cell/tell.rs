@@ -1,4 +1,4 @@
-//! Prices and certificates on their way through the hubs.
+//! Distribution of prices and certificates through the hubs.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -7,7 +7,7 @@ use opus_core::{NodeId, pack::Few};
 use super::{
     Name, Trader, Verdict,
     hub::{self, Hub},
-    wire::{Among, Board, Demand, Listed, Message, Report, Sums},
+    wire::{Among, Board, CertificateSums, ClusterReport, Demand, Listed, Message},
 };
 use crate::{
     Money,
@@ -17,33 +17,33 @@ use crate::{
     },
 };
 
-/// What comes in within this time goes on together.
+/// Delay that batches price updates.
 const SOON: Duration = Duration::from_millis(50);
-/// How long a hub waits for the sums of those who are late.
+/// Time that a hub waits for late sums.
 const LATE: Duration = Duration::from_secs(1);
 
-/// Cells whose agents are remembered.
+/// Maximum number of cells whose agents are remembered.
 const VOUCHED_MAX: usize = 256;
 
 impl Trader {
-    /// Tells the hub above what our cell asks, if that is news.
+    /// Reports this cell's price to the hub if it has changed significantly.
     pub(super) fn report_cell(&mut self) {
         let (Some(price), Some(hub)) = (self.asked.0, self.standing.hub) else {
             return;
         };
         let news = self.asked.1.is_none_or(|before| is_news(&before, &price));
         if self.leads && news && (hub == self.me || self.is_connected(hub)) {
-            let begins = self.asked.1.is_none() && self.listed.is_empty();
+            let is_new = self.asked.1.is_none() && self.listed.is_empty();
             self.asked.1 = Some(price);
-            let rest = Report {
-                begins,
-                ..Report::default()
+            let rest = ClusterReport {
+                is_new,
+                ..ClusterReport::default()
             };
             self.report(hub, rest);
         }
     }
 
-    fn report(&mut self, hub: NodeId, rest: Report) {
+    fn report(&mut self, hub: NodeId, rest: ClusterReport) {
         let supply = self.desk.as_ref().map(|desk| desk.supply(self.price));
         let listed = self.asked.1.map(|price| Listed {
             price,
@@ -52,7 +52,7 @@ impl Trader {
             slots: Slots(supply.unwrap_or_default().slots),
             silent: 0,
         });
-        let report = Report {
+        let report = ClusterReport {
             level: 1,
             cells: Few(listed.into_iter().collect()),
             ..rest
@@ -60,7 +60,7 @@ impl Trader {
         self.say(hub, Message::Report(Box::new(report)));
     }
 
-    /// An agent that no hub tells of our cell hears of it from us, before we trade with it.
+    /// Sends this cell's price to an agent before trading with it, unless a hub already does.
     pub(super) fn introduce(&mut self, to: NodeId) {
         let epoch = self.epoch();
         if self.introduced.0 != epoch {
@@ -78,8 +78,8 @@ impl Trader {
         }
     }
 
-    /// An agent speaks for one cell in an epoch, and for none of which the hub says that it is
-    /// another's.
+    /// Accepts an introduction. An agent may represent one cell per epoch, and no cell that the hub
+    /// lists with another agent.
     pub(super) fn on_introduced(&mut self, price: &Price) {
         let (agent, cell, epoch) = (price.agent, price.cell, self.epoch());
         let listed = self.listed.get(&cell);
@@ -95,57 +95,62 @@ impl Trader {
         }
     }
 
-    /// Our own part of the epoch's certificate.
+    /// Reports this cell's part of the epoch's certificate.
     pub(super) fn on_certified(&mut self, certificate: &Certificate) {
         let mut bounds = [0.0; RATES];
         for (bound, &micros) in bounds.iter_mut().zip(&certificate.bounds) {
             *bound = opus_model::money::value(micros);
         }
-        let sums = Sums {
+        let sums = CertificateSums {
             epoch: certificate.epoch,
             utility: opus_model::money::value(certificate.utility),
             bounds,
             cells: 1,
             of: 1,
         };
-        let demand = self.desk.iter().flat_map(super::Desk::demand);
+        let demand = self.desk.iter().flat_map(super::Placement::demand);
         let demand = demand.map(|(app, slots)| Demand {
             app,
             slots: super::member::narrow(slots),
         });
-        let demand = hub::largest(demand);
+        let demand = hub::total_demand(demand);
         let spent = self.spent();
         let idle = sums.is_idle() && self.idle;
         self.idle = sums.is_idle();
         match self.standing.hub {
-            // What the hub heard last goes on.
+            // The hub keeps using the last idle report.
             Some(_) if idle && spent.is_empty() => {}
             Some(hub) => {
-                let rest = Report {
+                let rest = ClusterReport {
                     sums: Some(sums),
                     demand: Few(demand),
                     spent: Few(spent),
-                    ..Report::default()
+                    ..ClusterReport::default()
                 };
                 self.report(hub, rest);
             }
             None => {
-                let before = self.fits.iter().map(|(&app, &slots)| (app, slots));
-                let fits = self.fitting(&spent, &before.collect::<Vec<_>>());
-                self.on_verdict(verdict(&sums), &hub::alone(&demand), &fits);
+                let before = self.affordable.iter().map(|(&app, &slots)| (app, slots));
+                let affordable = self.fitting(&spent, &before.collect::<Vec<_>>());
+                self.on_verdict(verdict(&sums), &hub::whole_ranges(&demand), &affordable);
                 self.forget_replicas();
             }
         }
     }
 
-    fn on_verdict(&mut self, verdict: Verdict, demand: &[(u64, Among)], fits: &[(u64, Slots)]) {
+    fn on_verdict(
+        &mut self,
+        verdict: Verdict,
+        demand: &[(u64, Among)],
+        affordable: &[(u64, Slots)],
+    ) {
         self.verdict = Some(verdict);
         self.looked = None;
-        self.among = demand.iter().copied().collect();
-        self.on_fits(fits);
+        self.demand_ranges = demand.iter().copied().collect();
+        self.on_fits(affordable);
     }
 
-    /// As the dicast has it: the clusters of clusters whose agent we are.
+    /// Creates and removes hubs to match this node's agent roles in dicast.
     pub(super) fn take_posts(&mut self) {
         let posts = self.standing.posts.clone();
         let levels: Vec<_> = posts.iter().map(|post| post.level).collect();
@@ -159,8 +164,8 @@ impl Trader {
         for post in posts {
             let hub = self.hubs.entry(post.level);
             let hub = hub.or_insert_with(|| Hub::new(post.level));
-            if hub.seat(&post.seats) && post.hub.is_none() {
-                hub.deal_again();
+            if hub.set_children(&post.seats) && post.hub.is_none() {
+                hub.redistribute_shares();
             }
             self.board_soon(post.level);
         }
@@ -171,8 +176,8 @@ impl Trader {
         post.and_then(|post| post.hub)
     }
 
-    /// A cluster below one of ours speaks.
-    pub(super) fn on_report(&mut self, from: NodeId, report: Report) {
+    /// Handles a report from a child cluster.
+    pub(super) fn on_report(&mut self, from: NodeId, report: ClusterReport) {
         let level = report.level.saturating_add(1);
         let Some(hub) = self.hubs.get_mut(&level).filter(|hub| hub.knows(from)) else {
             return;
@@ -188,7 +193,7 @@ impl Trader {
         self.board_soon(level);
     }
 
-    /// All sums of an epoch are there, or as many as will be.
+    /// Adds up an epoch once all sums have arrived or the wait has timed out.
     pub(super) fn sum_up(&mut self, level: u8) {
         self.timers.clear(Name::Sum(level));
         let ended = self.epoch().saturating_sub(1);
@@ -200,12 +205,12 @@ impl Trader {
         if sums.cells == 0 {
             return;
         }
-        hub.listen(ended);
+        hub.record_outages(ended);
         let spent = hub.spent_below();
         if let Some(above) = above {
-            let report = Report {
+            let report = ClusterReport {
                 level,
-                begins: false,
+                is_new: false,
                 cells: Few(hub.cheapest()),
                 sums: Some(sums),
                 demand: Few(hub.demand_below()),
@@ -213,18 +218,18 @@ impl Trader {
             };
             self.say(above, Message::Report(Box::new(report)));
         } else {
-            let (before, placed) = (hub.fits.clone(), hub.replicas.clone());
-            // Late sums come in a second time, and everybody has heard the first.
+            let (before, placed) = (hub.affordable.clone(), hub.replicas.clone());
+            // Late sums trigger a second pass. Keep the results that were already distributed.
             let again = hub
                 .verdict
                 .is_some_and(|verdict| verdict.epoch == sums.epoch);
-            let (fits, replicas) = if again {
+            let (affordable, replicas) = if again {
                 (before, placed)
             } else {
                 (self.fitting(&spent, &before), self.place_replicas(level))
             };
             if let Some(hub) = self.hubs.get_mut(&level) {
-                hub.judge(verdict(&sums), fits, replicas);
+                hub.set_results(verdict(&sums), affordable, replicas);
             }
         }
         self.board_soon(level);
@@ -237,32 +242,32 @@ impl Trader {
         }
     }
 
-    /// Tells those below what changed, and the hub above which cells are cheapest now.
+    /// Sends changes to the children, and the cheapest cells to the parent hub.
     pub(super) fn tell_below(&mut self, level: u8) {
         let Some(mut hub) = self.hubs.remove(&level) else {
             return;
         };
         let boards = hub.boards(|id| id == self.me || self.is_connected(id));
         let above = self.above(level);
-        let begins = hub.begins();
-        let news = above.and_then(|above| Some((above, hub.cheapest_news()?)));
+        let is_new = hub.is_new();
+        let news = above.and_then(|above| Some((above, hub.cheapest_if_changed()?)));
         self.hubs.insert(level, hub);
         for (to, mut board) in boards {
             board.clock_ms = self.clock_ms();
             self.say(to, Message::Board(Box::new(board)));
         }
         if let Some((above, cells)) = news {
-            let report = Report {
+            let report = ClusterReport {
                 level,
-                begins,
+                is_new,
                 cells: Few(cells),
-                ..Report::default()
+                ..ClusterReport::default()
             };
             self.say(above, Message::Report(Box::new(report)));
         }
     }
 
-    /// The hub above tells of other cells.
+    /// Handles a board from a parent hub.
     pub(super) fn on_board(&mut self, from: NodeId, board: &Board) {
         let told = self.standing.hub == Some(from)
             || self.above(board.level.saturating_sub(1)) == Some(from);
@@ -270,18 +275,18 @@ impl Trader {
             self.set_clock(board.clock_ms);
         }
         if board.level == 2 && self.standing.hub == Some(from) {
-            // Another price alone makes no new table; another distance does.
-            if hub::take(&mut self.listed, board) {
+            // Marginal values depend on distances, but not on prices.
+            if hub::apply_board(&mut self.listed, board) {
                 self.looked = None;
             }
             if board.fresh {
-                // It begins, and knows nothing of us.
+                // The hub is new and needs a full report.
                 self.asked.1 = None;
                 self.idle = false;
                 self.report_cell();
             }
             if let Some(verdict) = board.verdict {
-                self.on_verdict(verdict, &board.demand.0, &board.fits.0);
+                self.on_verdict(verdict, &board.demand.0, &board.affordable.0);
                 self.on_replicas(&board.replicas.0);
             }
             for agent in &board.ended.0 {
@@ -310,7 +315,7 @@ impl Trader {
     }
 }
 
-fn verdict(sums: &Sums) -> Verdict {
+fn verdict(sums: &CertificateSums) -> Verdict {
     let bound = sums.bounds.into_iter().fold(f64::INFINITY, f64::min);
     Verdict {
         epoch: sums.epoch,
@@ -321,9 +326,9 @@ fn verdict(sums: &Sums) -> Verdict {
     }
 }
 
-/// Whether others should hear of it: what a slot costs moved by 1 %, twice as many are free or half
-/// as many, or a price of the epoch was named that they cannot guess. One that they do not hear
-/// counts as the reserve.
+/// Returns whether a price change is worth reporting: an ask moved by 1%, the reserve changed, the
+/// free slots doubled or halved, or a new certificate price differs from the reserve. Other agents
+/// assume the reserve for a certificate price that they did not receive.
 fn is_news(before: &Price, now: &Price) -> bool {
     let moved = |old: Money, new: Money| (new - old).0.abs() > old.percent(1).0.max(100);
     let asks = before.quote.asks.0.into_iter().zip(now.quote.asks.0);

@@ -1,4 +1,4 @@
-//! What an application is worth, as its spec and the network's grant say.
+//! The value of slots to an application, derived from its spec and the network's grant.
 
 use std::time::Duration;
 
@@ -13,33 +13,33 @@ use opus_model::{
 use super::wire::Among;
 use crate::{Cell, Money, exchange::wire::Slots};
 
-/// A slot so far away that its answers just come in time is worth less by this share of what a full
-/// slot brings: near slots are better, and far ones better than none.
+/// Fraction of a slot's value that is lost at the latency bound. Near slots beat distant ones, and
+/// distant ones beat no slot.
 const FAR_LOSS: f64 = 0.1;
-/// Shares and costs come as numbers of few digits: what lacks so little of a slot is a whole one.
+/// Rounding tolerance in slots, because fractions and costs arrive with limited precision.
 pub(super) const SLACK: f64 = 1e-3;
 
-/// What the market has to know of an application.
+/// The properties of an application that the market needs.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AppTerms {
-    /// What service is worth, and what a slot serves.
+    /// The utility curve and service model.
     pub worth: Worth,
     /// Floors and ceilings over all regions.
     pub terms: Terms,
-    /// How its replicas agree, which limits the cells where they may be.
+    /// The consistency level, which limits the cells that may hold replicas.
     pub consistency: Consistency,
-    /// What all its slots together may cost, a second.
+    /// Maximum total cost of its slots, per second.
     pub budget: Option<f64>,
-    /// What a slot loses for each millisecond of round trip to its users, a second.
+    /// Value lost per slot and second for each millisecond of round-trip time to the users.
     pub delay_cost: f64,
-    /// Slots farther away serve nobody in time, milliseconds of round trip.
+    /// Maximum useful round-trip time to the users, in milliseconds.
     pub latency_ms: u32,
-    /// How long ahead it hears that it loses a slot.
+    /// Notice period before the application loses a slot.
     pub notice: Duration,
 }
 
 impl AppTerms {
-    /// The terms of a spec within what `grant` allows, and what was cut of them.
+    /// Returns the terms of `spec`, limited by `grant`, and the reductions that were applied.
     pub fn of(spec: &Spec, grant: &Grant) -> (Self, Vec<Cut>) {
         let sla = &spec.sla;
         let (worth, terms, cuts) = spec.granted(grant);
@@ -59,28 +59,37 @@ impl AppTerms {
         (terms, cuts)
     }
 
-    /// What a slot loses at `delay_us` of round trip; `None`: it is too far to serve. A delay that
-    /// nobody knows is taken to be half of what is allowed: small networks measure little.
+    /// Returns the delay cost of a slot at a round-trip time of `delay_us`, or `None` if it is too
+    /// far to serve. An unknown delay counts as half of the bound, because small networks have few
+    /// measurements.
     pub fn delay_cost(&self, delay_us: Option<u32>) -> Option<Money> {
         let allowed = f64::from(self.latency_ms);
         let trip = delay_us.map_or(allowed / 2.0, |delay_us| f64::from(delay_us) / 1e3);
         (trip <= allowed).then(|| Money(micro(trip * self.delay_cost)))
     }
 
-    /// The part that a region has in floor and ceiling, if it could use `demand` slots and stands
-    /// there `among` all regions. The parts of all are whole, and together what the terms say.
-    /// `fits`: slots for which its budget is enough.
-    pub fn part(&self, demand: f64, among: Option<Among>, fits: Option<Slots>) -> Part {
-        let among = among.unwrap_or_default();
-        let begin = f64::from(among.before);
-        // *All cut the same row*, though demand has changed since: the parts are whole only then.
-        // A region that the row does not know has its part on top, until the next epoch.
-        let end = if among.end > among.before {
-            among.end.into()
+    /// Returns a region's share of the floor and ceiling. The shares are whole slots and add up to
+    /// the application's terms.
+    ///
+    /// `demand` is the region's current demand, `demand_range` its range of the global demand, and `affordable`
+    /// the number of slots that the budget pays for.
+    pub fn part(
+        &self,
+        demand: f64,
+        demand_range: Option<Among>,
+        affordable: Option<Slots>,
+    ) -> Part {
+        let demand_range = demand_range.unwrap_or_default();
+        let begin = f64::from(demand_range.before);
+        // All regions use the ranges of the same epoch, even if demand has changed since. Otherwise
+        // the shares would not add up. A region without a range gets an extra share until the next
+        // epoch.
+        let end = if demand_range.end > demand_range.before {
+            demand_range.end.into()
         } else {
             begin + demand
         };
-        let total = f64::from(among.total).max(end);
+        let total = f64::from(demand_range.total).max(end);
         let cut =
             |slots: u64, at: f64| whole((slots as f64 * at / total + SLACK).min(slots as f64));
         let part = |slots: u64| {
@@ -92,32 +101,32 @@ impl AppTerms {
         };
         Part {
             floor: part(self.terms.floor),
-            ceiling: fewer(self.terms.ceiling, fits).map(part),
+            ceiling: fewer(self.terms.ceiling, affordable).map(part),
         }
     }
 
-    /// What further slots are worth to it. `least`: below it none is of interest.
-    pub fn table(&self, part: Part, demand: f64, least: Money) -> Table {
-        Table::new(&self.worth, &self.terms, part, demand, least.0)
+    /// Returns the marginal values of further slots, omitting values below `min`.
+    pub fn table(&self, part: Part, demand: f64, min: Money) -> Table {
+        Table::new(&self.worth, &self.terms, part, demand, min.0)
     }
 }
 
 /// The lower of two ceilings.
-fn fewer(ceiling: Option<u64>, fits: Option<Slots>) -> Option<u64> {
-    let fits = fits.map(|slots| slots.0.into());
-    ceiling.into_iter().chain(fits).min()
+fn fewer(ceiling: Option<u64>, affordable: Option<Slots>) -> Option<u64> {
+    let affordable = affordable.map(|slots| slots.0.into());
+    ceiling.into_iter().chain(affordable).min()
 }
 
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
-    reason = "a share of a whole number is not negative, and the cast saturates"
+    reason = "a share of a count is not negative, and the cast saturates"
 )]
 pub(super) const fn whole(slots: f64) -> u64 {
     slots as u64
 }
 
-/// What a slot loses by delay in each cell that an application may use, rising by cell.
+/// The delay cost of a slot in each cell that an application may use, sorted by cell.
 pub(super) type Costs = Vec<(Cell, Money)>;
 
 #[cfg(test)]
@@ -139,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn the_parts_of_all_regions_are_together_what_the_terms_say() {
+    fn regional_shares_add_up_to_floor_and_ceiling() {
         let seed = test_seed(1);
         let mut rng = Seed::new(seed).rng();
         for _ in 0..1_000 {
@@ -160,9 +169,9 @@ mod tests {
             let (mut floors, mut ceilings) = (0, 0);
             for demand in demands {
                 let end = before + demand;
-                let among = Some(Among { before, end, total });
-                // What it wants by now does not matter.
-                let part = terms.part((2.0 * demand).into(), among, None);
+                let demand_range = Some(Among { before, end, total });
+                // The current demand does not affect the share.
+                let part = terms.part((2.0 * demand).into(), demand_range, None);
                 floors += part.floor;
                 ceilings += part.ceiling.unwrap();
                 before = end;
@@ -177,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_region_that_has_heard_of_no_other_has_all() {
+    fn isolated_region_gets_whole_floor_and_ceiling() {
         let part = terms(2, 9).part(1.0, None, None);
         assert_eq!((part.floor, part.ceiling), (2, Some(9)));
         let part = terms(2, 9).part(1.0, None, Some(Slots(4)));

@@ -1,4 +1,4 @@
-//! One trader alone, hearing whatever others may say.
+//! Tests of a single trader with arbitrary input.
 
 use opus_apps::{Kind, Spec};
 use opus_core::{
@@ -9,7 +9,7 @@ use opus_model::{Place, Position, availability::Consistency, grant::Grant};
 use rand::RngExt;
 
 use super::{
-    wire::{Board, Demand, Heir, Report, Spent, Sums, Tenants},
+    wire::{Board, CellMerge, CertificateSums, ClusterReport, Demand, Spent, Tenants},
     *,
 };
 use crate::{
@@ -18,11 +18,11 @@ use crate::{
 };
 
 mod cells;
-mod choice;
 mod clock;
+mod filter;
 mod lost;
 
-/// Peers and cells of a small world, so that words often concern each other.
+/// Number of peers and cells. It is small so that random messages often interact.
 const WORLD: u32 = 6;
 
 fn peer(rng: &mut Rng) -> NodeId {
@@ -102,7 +102,7 @@ fn demand<const MAX: usize>(rng: &mut Rng) -> Few<Demand, MAX> {
     Few((0..rng.random_range(0..4)).map(|_| one(rng)).collect())
 }
 
-fn among(rng: &mut Rng) -> Among {
+fn demand_range(rng: &mut Rng) -> Among {
     Among {
         end: rng.random(),
         before: rng.random_range(-1.0..1e9),
@@ -123,7 +123,7 @@ fn verdict(rng: &mut Rng) -> Option<Verdict> {
 fn message(rng: &mut Rng) -> Message {
     match rng.random_range(0..8) {
         0 => Message::Introduce(price(rng)),
-        1 => Message::Offer(Box::new(Offer {
+        1 => Message::Offer(Box::new(MemberOffer {
             cell: rng.random_bool(0.5).then(|| (cell(rng), rng.random())),
             slots: slots(rng),
             place: Place::at(Position([rng.random(); 3], rng.random(), rng.random()).clamped()),
@@ -140,15 +140,15 @@ fn message(rng: &mut Rng) -> Message {
             size: rng.random(),
             free: slots(rng),
             price: money(rng),
-            seats: tenants(rng),
+            assigned: tenants(rng),
             verdict: verdict(rng),
             clock_ms: rng.random(),
         })),
-        3 => Message::Report(Box::new(Report {
+        3 => Message::Report(Box::new(ClusterReport {
             level: rng.random(),
-            begins: rng.random(),
+            is_new: rng.random(),
             cells: Few((0..rng.random_range(0..4)).map(|_| listed(rng)).collect()),
-            sums: rng.random_bool(0.5).then(|| Sums {
+            sums: rng.random_bool(0.5).then(|| CertificateSums {
                 epoch: rng.random_range(0..4),
                 utility: rng.random_range(-1e300..1e300),
                 bounds: [rng.random_range(-1e300..1e300); RATES],
@@ -169,12 +169,12 @@ fn message(rng: &mut Rng) -> Message {
             gone: Few(vec![cell(rng)]),
             ended: Few(vec![peer(rng)]),
             verdict: verdict(rng),
-            demand: Few(vec![(rng.random_range(0..4), among(rng))]),
-            fits: Few(vec![(rng.random_range(0..4), slots(rng))]),
+            demand: Few(vec![(rng.random_range(0..4), demand_range(rng))]),
+            affordable: Few(vec![(rng.random_range(0..4), slots(rng))]),
             replicas: Few(vec![(rng.random_range(0..4), Few(vec![cell(rng)]))]),
             clock_ms: rng.random(),
         })),
-        5 => Message::Heir(Box::new(Heir {
+        5 => Message::Merge(Box::new(CellMerge {
             cell: cell(rng),
             into: cell(rng),
             held: Few(vec![(pair(rng), (cell(rng), slots(rng))); 9]),
@@ -183,7 +183,7 @@ fn message(rng: &mut Rng) -> Message {
             id: rng.random_range(0..4),
             app: rng.random_range(0..4),
         },
-        _ => Message::Told {
+        _ => Message::AskReply {
             id: rng.random_range(0..4),
             offers: None,
         },
@@ -197,14 +197,14 @@ fn standing(rng: &mut Rng, me: NodeId) -> Standing {
     if agent != me {
         mates.clear();
     }
-    let post = |level, rng: &mut Rng| Post {
+    let role = |level, rng: &mut Rng| Post {
         level,
         seats: (0..WORLD)
             .map(|node| (NodeId::from_index(node), rng.random_range(0..3)))
             .collect(),
         hub: rng.random_bool(0.5).then(|| peer(rng)),
     };
-    let posts = [2, 3].map(|level| rng.random_bool(0.5).then(|| post(level, rng)));
+    let posts = [2, 3].map(|level| rng.random_bool(0.5).then(|| role(level, rng)));
     Standing {
         cell: rng.random_bool(0.9).then(|| ClusterRef {
             id: rng.random_range(0..3),
@@ -244,9 +244,9 @@ fn command(rng: &mut Rng, me: NodeId) -> Command {
     }
 }
 
-/// *Remote bytes never panic, block or grow memory*, and neither does our own node.
+/// Neither remote bytes nor local commands may panic, block or grow memory.
 #[test]
-fn whatever_is_said_in_whatever_order_the_trader_stands_and_oversells_nothing() {
+fn random_input_never_panics_or_oversells() {
     let seed = test_seed(1);
     for run in 0..300 {
         let mut rng = Seed::new(seed).derive("run", run).rng();
@@ -261,7 +261,7 @@ fn whatever_is_said_in_whatever_order_the_trader_stands_and_oversells_nothing() 
                 2 => Input::Connected(from),
                 3 if rng.random_bool(0.3) => Input::Disconnected(from),
                 _ => {
-                    // As it is read off the wire: what does not decode is not heard.
+                    // Pass the message through the codec, which drops invalid ones.
                     let bytes = codec::encode(&message(&mut rng));
                     let Ok(message) = codec::decode_wire(&bytes) else {
                         continue;
@@ -277,7 +277,7 @@ fn whatever_is_said_in_whatever_order_the_trader_stands_and_oversells_nothing() 
                 while trader.poll_output().is_some() {}
             }
             let (slots, taken) = trader.slots();
-            // Who was there before the operator offered less stays until it has had its notice.
+            // After the operator reduces the supply, tenants stay until their notice period ends.
             let leaving = trader.host.tenants().map(|(_, slots)| slots.0).sum::<u32>();
             assert!(leaving <= slots.max(taken), "seed {seed}, run {run}");
             assert!(trader.listed.len() <= 128, "seed {seed}, run {run}");
@@ -287,7 +287,7 @@ fn whatever_is_said_in_whatever_order_the_trader_stands_and_oversells_nothing() 
 }
 
 #[test]
-fn the_most_that_a_hub_says_at_once_is_heard() {
+fn largest_report_and_board_decode() {
     let any = Cell(u64::MAX);
     let region = Region {
         cell: any,
@@ -331,11 +331,11 @@ fn the_most_that_a_hub_says_at_once_is_heard() {
         ..Verdict::default()
     };
     let set = (u64::MAX, Few(vec![any; wire::REPLICAS_MAX]));
-    let report = Report {
+    let report = ClusterReport {
         level: u8::MAX,
-        begins: true,
+        is_new: true,
         cells: cells(),
-        sums: Some(Sums::default()),
+        sums: Some(CertificateSums::default()),
         demand: Few(vec![demand; wire::DEMANDS_MAX]),
         spent: Few(vec![spent; wire::DEMANDS_MAX]),
     };
@@ -347,20 +347,20 @@ fn the_most_that_a_hub_says_at_once_is_heard() {
         ended: Few(vec![NodeId([255; 32]); wire::GONE_MAX]),
         verdict: Some(verdict),
         demand: Few(vec![(u64::MAX, Among::default()); wire::DEMANDS_MAX]),
-        fits: Few(vec![(u64::MAX, Slots(u32::MAX)); wire::DEMANDS_MAX]),
+        affordable: Few(vec![(u64::MAX, Slots(u32::MAX)); wire::DEMANDS_MAX]),
         replicas: Few(vec![set; wire::SETS_MAX]),
         clock_ms: u64::MAX,
     };
-    let said = [Message::Report(report.into()), Message::Board(board.into())];
-    for message in said {
+    let messages = [Message::Report(report.into()), Message::Board(board.into())];
+    for message in messages {
         let bytes = codec::encode(&message);
-        let heard = codec::decode_wire::<Message>(&bytes);
-        assert!(heard.is_ok(), "{} bytes: {heard:?}", bytes.len());
+        let decoded = codec::decode_wire::<Message>(&bytes);
+        assert!(decoded.is_ok(), "{} bytes: {decoded:?}", bytes.len());
     }
 }
 
 #[test]
-fn demand_that_rises_by_little_each_time_is_told_before_the_minute_is_over() {
+fn slowly_rising_demand_is_reported_before_the_repeat() {
     let (me, agent) = (NodeId::from_index(0), NodeId::from_index(1));
     let mut trader = Trader::new(Config::default(), me, Seed::new(1).rng());
     let standing = Standing {
@@ -370,7 +370,7 @@ fn demand_that_rises_by_little_each_time_is_told_before_the_minute_is_over() {
     trader.handle(Time::ZERO, Input::Connected(agent));
     let standing = Command::Standing(Box::new(standing));
     trader.handle(Time::ZERO, Input::Command(standing));
-    let (app, mut slots, mut told) = (OverlayId(1), 3.0, 0.0);
+    let (app, mut slots, mut reported) = (OverlayId(1), 3.0, 0.0);
     for second in 1..12 {
         let until = Time::from_secs(second);
         while let Some(due) = trader.poll_timeout().filter(|due| due.at <= until) {
@@ -380,11 +380,11 @@ fn demand_that_rises_by_little_each_time_is_told_before_the_minute_is_over() {
             if let Output::Send { message, .. } = output
                 && let Message::Offer(offer) = message
             {
-                told = offer.demand.0.first().map_or(0.0, |demand| demand.slots);
+                reported = offer.demand.0.first().map_or(0.0, |demand| demand.slots);
             }
         }
         slots *= 1.05;
         trader.handle(until, Input::Command(Command::Demand { app, slots }));
     }
-    assert!(f64::from(told) * 1.2 > slots, "{told} of {slots}");
+    assert!(f64::from(reported) * 1.2 > slots, "{reported} of {slots}");
 }

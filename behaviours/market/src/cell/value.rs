@@ -1,4 +1,4 @@
-//! What slots are worth to the applications of our region: tables for the market.
+//! Valuation: turns the demand of this region into marginal values for the exchange.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -8,77 +8,79 @@ use opus_model::terms::Part;
 use super::{Trader, terms::Costs};
 use crate::{Cell, Money, Pair, Region, exchange::Command};
 
-/// A change of demand by this share is worth a new table; one by a slot is too.
+/// Relative change of demand that triggers new marginal values. A change of one slot does too.
 const CHANGE: f64 = 0.05;
-/// Demand that falls counts for so long as it was: it may come back, and a slot that moves costs.
+/// Time for which falling demand keeps its peak. It may return, and moving a slot has a cost.
 const MEMORY: Duration = Duration::from_secs(10);
-/// A part of a floor that falls is kept for so long: by then the regions whose part rises have
-/// heard of it, and have slots.
+/// Time for which a falling floor share keeps its peak. By then the regions with a larger share
+/// have bought their slots.
 const FLOOR_MEMORY: Duration = Duration::from_secs(30);
-/// The same if a part of the users has left with their nodes, which trade for them already, ...
-const PARTED_MEMORY: Duration = Duration::from_secs(10);
-/// ... and it is this share at least.
-const PARTED: f64 = 0.2;
+/// Replaces [`FLOOR_MEMORY`] after a split, because the departed nodes already buy for their users.
+const SPLIT_MEMORY: Duration = Duration::from_secs(10);
+/// Fraction of the demand that must depart to count as a split.
+const SPLIT_FRACTION: f64 = 0.2;
 
-/// A cell without a node that serves an application is not asked again for so long.
+/// Time for which a cell that does not serve an application gets no bids for it.
 const UNSERVED: Duration = Duration::from_secs(600);
-/// Such cells, over all applications. Overflow: further ones are asked in vain.
+/// Remembered combinations of application and cell. Overflow: further cells keep receiving useless
+/// bids.
 const UNSERVED_MAX: usize = 4_096;
 
-/// Other cells, rising, and the round trip to each, microseconds, if it is known.
+/// The round-trip time to each other cell in microseconds, if known. Sorted by cell.
 type Delays = Vec<(Cell, Option<u32>)>;
 
-/// An application for which we bid.
+/// The demand of one application in this region.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Sold {
-    /// Slots that it could use: the most within [`MEMORY`].
+pub(super) struct AppDemand {
+    /// Peak demand within [`MEMORY`], in slots.
     demand: f64,
-    /// When that was last so.
+    /// Time of that peak.
     at: Time,
-    /// The part of its floor: the most within [`FLOOR_MEMORY`], and when it was last so.
+    /// Peak floor share within [`FLOOR_MEMORY`], and the time of that peak.
     floor: (u64, Time),
-    /// When many users left last.
-    parted: Option<Time>,
-    /// For which demand the market has a table, and for which part of floor and ceiling.
+    /// Time of the last split.
+    split_at: Option<Time>,
+    /// The demand and the share of floor and ceiling that the exchange's marginal values are based
+    /// on.
     valued: Option<(f64, Part)>,
     costs: Costs,
 }
 
-impl Sold {
+impl AppDemand {
     pub(super) const fn demand(&self) -> f64 {
         self.demand
     }
 
-    /// For which demand the market has a table.
+    /// The demand that the exchange's marginal values are based on.
     #[cfg(test)]
     pub(super) fn valued(&self) -> Option<f64> {
         self.valued.map(|(demand, _)| demand)
     }
 
-    /// The market is to have another table.
+    /// Forces new marginal values.
     pub(super) const fn revalue(&mut self) {
         self.valued = None;
     }
 
-    /// Users have gone elsewhere, and want it there.
-    fn part_with(&mut self, demand: f64, now: Time) {
-        if demand > PARTED * self.demand {
-            self.parted = Some(now);
+    /// Subtracts demand that moved to another cell.
+    fn subtract(&mut self, demand: f64, now: Time) {
+        if demand > SPLIT_FRACTION * self.demand {
+            self.split_at = Some(now);
         }
         self.demand = (self.demand - demand).max(0.0);
     }
 
-    /// The part of its floor that holds now, if `floor` would be enough.
-    fn keep(&mut self, floor: u64, now: Time) -> u64 {
-        let parted = self.parted.filter(|&at| now.since(at) < FLOOR_MEMORY);
-        let lasts = parted.map_or(FLOOR_MEMORY, |_| PARTED_MEMORY);
+    /// Records the current floor share and returns its recent peak.
+    fn peak_floor(&mut self, floor: u64, now: Time) -> u64 {
+        let split_at = self.split_at.filter(|&at| now.since(at) < FLOOR_MEMORY);
+        let lasts = split_at.map_or(FLOOR_MEMORY, |_| SPLIT_MEMORY);
         if floor >= self.floor.0 || now.since(self.floor.1) >= lasts {
             self.floor = (floor, now);
         }
         self.floor.0
     }
 
-    fn note(&mut self, demand: f64, now: Time) {
+    fn record(&mut self, demand: f64, now: Time) {
         if demand >= self.demand || now.since(self.at) >= MEMORY {
             self.demand = demand;
             self.at = now;
@@ -86,7 +88,8 @@ impl Sold {
     }
 }
 
-/// Few slots are counted; of many it is enough to have nearly as many.
+/// Returns whether floor or ceiling changed by more than [`CHANGE`]. Small counts are thus tracked
+/// exactly.
 fn differs(before: Part, now: Part) -> bool {
     let far = |one: u64, other: u64| one.abs_diff(other) as f64 > CHANGE * one as f64;
     let ceiling = |part: Part| part.ceiling.unwrap_or(u64::MAX);
@@ -99,13 +102,13 @@ fn changed(before: f64, now: f64) -> bool {
 }
 
 impl Trader {
-    /// Looks at all demand, and tells the market what has changed.
+    /// Updates the demand and sends changed marginal values to the exchange.
     pub(super) fn value(&mut self) {
         self.remember();
         self.tell_tables();
     }
 
-    /// Tells the market of the tables that have changed.
+    /// Sends changed marginal values to the exchange.
     pub(super) fn tell_tables(&mut self) {
         if !self.leads {
             return;
@@ -126,18 +129,18 @@ impl Trader {
             .retain(|_, sold| sold.demand > 0.0 || sold.valued.is_some_and(|(of, _)| of > 0.0));
     }
 
-    /// Nodes have left with their users, and other cells buy for these: *if we remembered what they
-    /// wanted*, a cluster that parts would want all twice.
+    /// Subtracts the demand of departed nodes immediately. Their new cell buys for them, so keeping
+    /// the peak would double the demand after a split.
     pub(super) fn part_with_users(&mut self, wanted: &BTreeMap<u64, f64>) {
         let now = self.now;
         for (&app, &demand) in wanted {
             if let Some(sold) = self.sold.get_mut(&OverlayId(app)) {
-                sold.part_with(demand, now);
+                sold.subtract(demand, now);
             }
         }
     }
 
-    /// Adds up what our users want now.
+    /// Records the current demand of the members.
     pub(super) fn remember(&mut self) {
         let Some(desk) = self.desk.as_ref().filter(|_| self.leads) else {
             return;
@@ -146,7 +149,7 @@ impl Trader {
         let mut wanted = desk.demand();
         for (app, sold) in &mut self.sold {
             let before = sold.demand;
-            sold.note(wanted.remove(&app.0).unwrap_or(0.0), now);
+            sold.record(wanted.remove(&app.0).unwrap_or(0.0), now);
             if changed(before, sold.demand) {
                 self.looked = None;
             }
@@ -154,13 +157,14 @@ impl Trader {
         for (app, demand) in wanted {
             let app = OverlayId(app);
             if self.sold.len() < self.config.apps_max && self.apps.contains_key(&app) {
-                self.sold.entry(app).or_default().note(demand, now);
+                self.sold.entry(app).or_default().record(demand, now);
                 self.looked = None;
             }
         }
     }
 
-    /// What the users of our cell have was wanted a moment ago, whoever has not said so yet.
+    /// Treats the slots that this region holds locally as recent demand, because some members may
+    /// not have reported yet.
     pub(super) fn inherit(&mut self, cell: Cell) {
         let now = self.now;
         let ours = self.market.book().filter(|(pair, _)| pair.home() == cell);
@@ -168,11 +172,11 @@ impl Trader {
             self.sold
                 .entry(pair.app)
                 .or_default()
-                .note(slots.into(), now);
+                .record(slots.into(), now);
         }
     }
 
-    /// The terms of an application have changed.
+    /// Recomputes the marginal values of an application whose terms changed.
     pub(super) fn value_again(&mut self, app: OverlayId) {
         let now = self.now;
         if let Some(sold) = self.sold.get_mut(&app) {
@@ -182,7 +186,7 @@ impl Trader {
         self.value();
     }
 
-    /// To the cells that we hear of; the same for all applications.
+    /// Returns the delays to all listed cells. They are the same for all applications.
     fn delays(&self) -> Delays {
         let place = self.standing.place;
         let own = self.cell();
@@ -194,18 +198,20 @@ impl Trader {
         delays.collect()
     }
 
-    /// `held`: the cells where it has slots, or is about to.
+    /// `held` lists the cells where the application has or is about to get slots.
     fn value_app(&mut self, app: OverlayId, delays: &Delays, held: &[Cell]) {
         let Some((cell, _)) = self.cell else { return };
         let Some(sold) = self.sold.get(&app) else {
             return;
         };
-        // Without terms, retired or not heard of, it is worth nothing.
+        // A retired or unknown application has no terms and no value.
         let terms = self.apps.get(&app);
         let demand = terms.map_or(0.0, |_| sold.demand);
-        let among = self.among.get(&app.0).copied();
-        let fits = self.fits.get(&app.0).copied();
-        let mut part = terms.map_or_else(Part::default, |terms| terms.part(demand, among, fits));
+        let demand_range = self.demand_ranges.get(&app.0).copied();
+        let affordable = self.affordable.get(&app.0).copied();
+        let mut part = terms.map_or_else(Part::default, |terms| {
+            terms.part(demand, demand_range, affordable)
+        });
         let costs = terms.map_or_else(Vec::new, |terms| {
             let cost = |delay_us| terms.delay_cost(delay_us);
             let mut costs = self.costs((cell, delays), cost, held, &sold.costs);
@@ -216,9 +222,10 @@ impl Trader {
         let Some(sold) = self.sold.get_mut(&app) else {
             return;
         };
-        // Who stands in no row has all of it, and others soon have their parts.
-        if among.is_some_and(|among| among.end > among.before) {
-            part.floor = sold.keep(part.floor, now);
+        // A region without a demand range has the whole floor only temporarily, so that peak is not
+        // kept.
+        if demand_range.is_some_and(|demand_range| demand_range.end > demand_range.before) {
+            part.floor = sold.peak_floor(part.floor, now);
         }
         let valued = sold.valued;
         let same = valued.is_some_and(|(of, its)| !changed(of, demand) && !differs(its, part));
@@ -246,7 +253,7 @@ impl Trader {
         self.order(command);
     }
 
-    /// No node of the cell serves the application: slots there are no use.
+    /// Records that no node of `cell` serves `app`.
     pub(super) fn on_unserved(&mut self, app: OverlayId, cell: Cell) {
         let now = self.now;
         self.unserved.retain(|_, at| now.since(*at) < UNSERVED);
@@ -256,7 +263,7 @@ impl Trader {
         self.looked = None;
     }
 
-    /// Whether no node of the cell serves the application, as we heard a while ago.
+    /// Returns whether `cell` recently reported that none of its nodes serves `app`.
     fn is_unserved(&self, app: OverlayId, cell: Cell) -> bool {
         let heard = self.unserved.get(&(app, cell));
         heard.is_some_and(|&at| self.now.since(at) < UNSERVED)
@@ -271,10 +278,10 @@ impl Trader {
             .map(|listed| listed.price.quote.reserve)
     }
 
-    /// What a slot loses by delay here and in each cell that we hear of, rising by cell.
+    /// Returns the delay cost of a slot in this cell and in each listed cell, sorted by cell.
     ///
-    /// *Who has slots in a cell keeps them when we hear of it no more*: the hub may be new, or
-    /// others cheaper. If the cell is gone, the market finds out. `before`: what was so.
+    /// A cell with held slots keeps its cost from `before` when it is no longer listed: the hub may
+    /// be new, or other cells cheaper. The exchange detects if the cell has failed.
     fn costs(
         &self,
         (own, delays): (Cell, &Delays),
@@ -293,14 +300,15 @@ impl Trader {
                 costs.extend(known.or_else(|| cost(None)).map(|cost| (cell, cost)));
             }
         }
-        // Nearly in order: two rising parts.
+        // The input is nearly sorted: it consists of two ascending runs.
         costs.sort_by_key(|&(cell, _)| cell);
         costs.dedup_by_key(|&mut (cell, _)| cell);
         costs
     }
 }
 
-/// To steps of an eighth: coordinates never rest, and each new cost is a new table.
+/// Rounds down to three significant bits. Coordinates drift constantly, and each new cost would
+/// trigger new marginal values.
 fn coarse(cost: Money) -> Money {
     let bits = i64::BITS - cost.0.leading_zeros();
     let step = 1_i64 << bits.saturating_sub(3);
@@ -312,20 +320,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_of_a_floor_falls_late_and_sooner_if_users_have_left() {
+    fn floor_share_falls_late_but_sooner_after_split() {
         let at = Time::from_secs;
-        let parts = |sold: &mut Sold| [105, 115, 135].map(|second| sold.keep(2, at(second)));
-        let mut sold = Sold::default();
-        sold.keep(6, at(100));
+        let parts =
+            |sold: &mut AppDemand| [105, 115, 135].map(|second| sold.peak_floor(2, at(second)));
+        let mut sold = AppDemand::default();
+        sold.peak_floor(6, at(100));
         assert_eq!(parts(&mut sold), [6, 6, 2]);
-        let mut sold = Sold::default();
-        sold.keep(6, at(100));
-        sold.note(10.0, at(100));
-        sold.part_with(1.0, at(101));
-        assert_eq!(parts(&mut sold), [6, 6, 2], "few have left");
-        sold.keep(6, at(200));
-        sold.part_with(3.0, at(201));
-        let parts = [205, 215].map(|second| sold.keep(2, at(second)));
+        let mut sold = AppDemand::default();
+        sold.peak_floor(6, at(100));
+        sold.record(10.0, at(100));
+        sold.subtract(1.0, at(101));
+        assert_eq!(
+            parts(&mut sold),
+            [6, 6, 2],
+            "too few users left for a split"
+        );
+        sold.peak_floor(6, at(200));
+        sold.subtract(3.0, at(201));
+        let parts = [205, 215].map(|second| sold.peak_floor(2, at(second)));
         assert_eq!(parts, [6, 2]);
     }
 }

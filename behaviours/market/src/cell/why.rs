@@ -1,7 +1,8 @@
-//! Why an application has what it has, and what more would take: from what its cell's agent told.
+//! Explains an application's allocation and the price of more slots, from the agent's reply to a
+//! price query.
 //!
-//! Source: Opus 3.2: marginal utilities in equilibrium; who has less than it wants is outbid, and
-//! can see by whom and by how much.
+//! Source: Opus 3.2, marginal utilities in equilibrium. An application with unmet demand was
+//! outbid, and can see by which application and by how much.
 
 use opus_model::{
     money::value,
@@ -15,32 +16,34 @@ use super::{
 };
 use crate::{Cell, Money, exchange::wire::Slots};
 
-/// Why an application has slots in one cell, or none.
+/// The reason why an application has slots in one cell, or has none.
 #[derive(Clone, Copy, Debug, PartialEq)]
+// RENAME-PUB Row CellExplanation
 pub struct Row {
-    /// Which.
+    /// The cell.
     pub at: Cell,
-    /// Slots that it has there.
+    /// Slots held in the cell.
     pub held: u32,
     /// The reason.
     pub reason: Reason,
-    /// It may have no more since its budget is not enough.
+    /// Whether the budget prevents further slots.
     pub budget: bool,
-    /// Its replicas have to agree, and better do so without one there.
+    /// Whether the application's replica set excludes the cell.
     pub barred: bool,
     /// The overlay of the application that would lose a slot.
     pub displaced: Option<u64>,
 }
 
 impl Row {
-    /// The word of the reason, as `app.why` has it.
+    /// The reason as a keyword of `app.why`.
+    // RENAME-PUB word keyword
     pub fn word(&self) -> String {
         if self.barred && self.held == 0 {
             return "consistency".to_owned();
         }
         let pays = self.reason.why == Why::BelowPrice && self.reason.short_by() == Some(0);
         if pays {
-            // It is being bought, or would be if nobody else were faster.
+            // A purchase is in progress, or other bidders were faster.
             "settling".to_owned()
         } else if self.budget {
             "budget".to_owned()
@@ -50,28 +53,28 @@ impl Row {
     }
 }
 
-/// What an application would get if it came now.
+/// The slots that an application would get if it were deployed now.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Quote {
-    /// Slots that are worth their price at what is asked at this moment.
+    /// Slots that are worth their current price.
     pub slots: u32,
-    /// What the next one would cost, delay included; 0 if nothing is for sale.
+    /// The price of the next slot including delay cost; 0 if no slot is for sale.
     pub price: f64,
-    /// Share of the demand that these slots serve.
+    /// Fraction of the demand that these slots serve.
     pub served: f64,
 }
 
-/// Why an application with these terms has what it has in one region, cell by cell.
+/// Explains an application's allocation for one region, cell by cell.
 pub fn explain(terms: &AppTerms, offers: &Offers) -> Vec<Row> {
     let demand = f64::from(offers.demand);
-    let want = |fits| Want {
+    let want = |affordable| Want {
         worth: &terms.worth,
         terms: &terms.terms,
-        part: terms.part(demand, offers.among, fits),
+        part: terms.part(demand, offers.demand_range, affordable),
         demand,
         slots: offers.slots.0.into(),
     };
-    let (within, without) = (want(offers.fits), want(None));
+    let (within, without) = (want(offers.affordable), want(None));
     let row = |offered: &super::Offered| {
         let for_sale = offered.ask <= Money::MOST || offered.held > Slots(0);
         let delay = terms.delay_cost(offered.delay_us).filter(|_| for_sale);
@@ -94,8 +97,8 @@ pub fn explain(terms: &AppTerms, offers: &Offers) -> Vec<Row> {
     offers.cells.0.iter().map(row).collect()
 }
 
-/// What an application with these terms would get for `demand` slots in this region. As many as
-/// are worth it at what one slot costs now: a large buyer moves prices.
+/// Estimates the allocation for a demand of `demand` slots in this region. It assumes the current
+/// price for all slots, although a large buyer would raise it.
 pub fn quote(terms: &AppTerms, demand: f64, offers: &Offers) -> Quote {
     let cells = offers.cells.0.iter();
     let near = cells.filter(|it| it.ask <= Money::MOST && !it.barred);
@@ -103,10 +106,10 @@ pub fn quote(terms: &AppTerms, demand: f64, offers: &Offers) -> Quote {
     let Some((cost, ask)) = costs.min() else {
         return Quote::default();
     };
-    let fits = terms
+    let affordable = terms
         .budget
-        .and_then(|budget| budget::fits(budget, &Spent::of_one(0, ask), None));
-    let part = terms.part(demand, None, fits.map(Slots));
+        .and_then(|budget| budget::affordable_slots(budget, &Spent::of_one(0, ask), None));
+    let part = terms.part(demand, None, affordable.map(Slots));
     let table = terms.table(part, demand, Money::ZERO);
     let bids = table.bids().take_while(|&bid| bid > cost.0);
     let slots = u32::try_from(bids.count()).unwrap_or(u32::MAX);

@@ -1,4 +1,4 @@
-//! What traders of different nodes say to each other, and the limits of it.
+//! Messages between traders, and their limits.
 
 use opus_core::{
     Limits, Malformed, NodeId, Wire,
@@ -14,108 +14,108 @@ use crate::{
     ledger::{Head, Seal},
 };
 
-mod choice;
+mod filter;
 mod sums;
 
-pub(super) use self::sums::Sums;
-pub use self::{choice::Choice, sums::Verdict};
+pub(super) use self::sums::CertificateSums;
+pub use self::{filter::Choice, sums::Verdict};
 
-/// Pairs with slots of one node. Overflow: the agent puts a further one on another node.
+/// Tenants per node. Overflow: the agent places further tenants on other nodes.
 pub(super) const TENANTS_MAX: usize = 64;
-/// Applications whose demand is told of one node or cluster: the largest. Overflow: the others have
-/// none there.
+/// Applications in the demand report of a node or cluster. Overflow: the smallest demands are
+/// omitted.
 pub(super) const DEMANDS_MAX: usize = 64;
 /// Cells in one message.
 pub(super) const CELLS_MAX: usize = 32;
-/// Cells that are taken off a board at once.
+/// Cells removed by one board.
 pub(super) const GONE_MAX: usize = 64;
-/// Cells that an answer names. Overflow: the dearest are left out.
+/// Cells in the reply to a price query. Overflow: the most expensive are omitted.
 pub(super) const OFFERED_MAX: usize = 32;
-/// Pairs of a cell that is no more and what they hold, in one message.
+/// Holdings of a merged cell in one message.
 pub(super) const HELD_MAX: usize = 64;
-/// Cells in which replicas that agree may be, for one application.
+/// Cells in the replica set of one application.
 pub(super) const REPLICAS_MAX: usize = 5;
-/// Applications whose cells are told at once. Overflow: the others in a later epoch.
+/// Replica sets in one board. Overflow: the rest follow in a later epoch.
 pub(super) const SETS_MAX: usize = 16;
-/// More slots than any demand asks for.
+/// Upper bound of any demand, in slots.
 pub(super) const DEMAND_MAX: f32 = 16_777_216.0;
 
-/// More than any application pays a second.
+/// Upper bound of an application's cost per second.
 const COST_MAX: f32 = 1e12;
 
 /// One message between two traders.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Message {
-    /// Between the markets of two cells.
+    /// A message of the exchange, between two agents.
     Trade(crate::exchange::Message),
-    /// Before that, to an agent that no hub tells of our cell.
+    /// Agent to agent: the sender's price, before a first trade that no hub has prepared.
     Introduce(Price),
-    /// A node to the agent of its cell.
-    Offer(Box<Offer>),
-    /// The agent to a node of its cell.
+    /// Member to agent: supply and demand.
+    Offer(Box<MemberOffer>),
+    /// Agent to member: the assignment of the member's slots.
     Tenants(Box<Tenants>),
-    /// The agent to a node of its cell: what do you have? It begins, or has not heard.
+    /// Agent to member: requests an offer, because the agent is new or has received none.
     Gather,
-    /// To the hub above.
-    Report(Box<Report>),
-    /// From the hub above.
+    /// Child to hub.
+    Report(Box<ClusterReport>),
+    /// Hub to child.
     Board(Box<Board>),
-    /// A node to the agent of its cell: our ledger ends so after this epoch.
+    /// Member to agent: requests a seal for the member's ledger.
     Close {
-        /// Which.
+        /// The epoch that ended.
         epoch: u64,
         /// The end of the chain.
         head: Head,
     },
-    /// The agent signs that.
+    /// Agent to member: the requested seal.
     Sealed(Box<Seal>),
-    /// The agent of a cell that has become part of another, to those who traded with it.
-    Heir(Box<Heir>),
-    /// A node to the agent of its cell: what could this application buy?
+    /// The former agent of a merged cell to its trading partners.
+    Merge(Box<CellMerge>),
+    /// Member to agent: a price query for an application.
     Ask {
-        /// Chosen by who asks.
+        /// Chosen by the sender.
         id: u64,
         /// The overlay of the application.
         app: u64,
     },
-    /// The answer.
-    Told {
-        /// Of the question.
+    /// The reply to `Ask`.
+    AskReply {
+        /// The ID of the query.
         id: u64,
-        /// `None`: the agent does not trade yet.
+        /// `None` if the agent does not trade yet.
         offers: Option<Box<Offers>>,
     },
 }
 
-/// A cell has become part of another.
+/// Announces that a cell has merged into another.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Heir {
-    /// Which.
+pub struct CellMerge {
+    /// The cell that merged.
     pub cell: Cell,
-    /// Of which one.
+    /// Its successor.
     pub into: Cell,
-    /// To the heir: what pairs of `cell` hold where.
+    /// For the successor only: the slots that the bidders of `cell` hold in other cells.
     pub held: Few<(Pair, (Cell, Slots)), HELD_MAX>,
 }
 
-packed!(Heir { cell, into, held });
+packed!(CellMerge { cell, into, held });
 
-/// What an application has, and what one slot more would take.
+/// An application's slots in one region, and the price of one more.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Offers {
-    /// Of which region.
+    /// The cell of the region.
     pub cell: Cell,
     /// Slots in all cells.
     pub slots: Slots,
-    /// What the next one is worth a second; for a floor with its raise.
+    /// The value per second of the next slot, including the raise for a floor.
     pub next: Money,
-    /// Slots that its users here could use.
+    /// The region's demand, in slots.
     pub demand: f32,
-    /// Of those of all regions. `None`: not known yet.
-    pub among: Option<Among>,
-    /// Slots that fit into its budget, if it has one and its price is known.
-    pub fits: Option<Slots>,
-    /// Where it has some first, then the cheapest.
+    /// The region's range of the global demand; `None` if not known yet.
+    pub demand_range: Option<Among>,
+    /// Slots that the budget pays for, if there is a budget and the price is known.
+    pub affordable: Option<Slots>,
+    /// Cells with held slots first, then by ascending price.
     pub cells: Few<Offered, OFFERED_MAX>,
 }
 
@@ -124,25 +124,26 @@ packed!(Offers {
     slots,
     next,
     demand,
-    among,
-    fits,
+    demand_range,
+    affordable,
     cells
 });
 
-/// What a cell is to an application.
+/// One cell from the perspective of an application.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+// RENAME-PUB Offered CellQuote
 pub struct Offered {
-    /// Which.
+    /// The cell.
     pub cell: Cell,
-    /// Slots that it has there.
+    /// Slots held in the cell.
     pub held: Slots,
-    /// Round trip from its users; `None`: nobody knows.
+    /// Round-trip time from the users, if known.
     pub delay_us: Option<u32>,
-    /// What a slot costs.
+    /// The price of a slot.
     pub ask: Money,
     /// The overlay of the application that would make room at that price.
     pub displaced: Option<u64>,
-    /// Its replicas have to agree, and better do so without one here.
+    /// Whether the application's replica set excludes the cell.
     pub barred: bool,
 }
 
@@ -155,26 +156,26 @@ packed!(Offered {
     barred
 });
 
-/// What a node has, wants, and is used for.
+/// A member's supply, demand and current tenants.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Offer {
-    /// The cell in whose name we heard from an agent last, and of how many nodes it was then.
+pub struct MemberOffer {
+    /// The cell ID and size that the member last received from an agent.
     pub cell: Option<(Cell, u32)>,
-    /// All slots.
+    /// Total number of slots.
     pub slots: Slots,
-    /// Where it stands.
+    /// The member's network coordinate.
     pub place: Place,
-    /// Below this price they rather idle.
+    /// Minimum price; below it, slots stay idle.
     pub reserve: Money,
-    /// Which applications may have its slots.
+    /// The applications that may lease the slots.
     pub choice: Choice,
-    /// Slots that each application could use for the requests that come in here.
+    /// The demand of each application from requests that arrive at this node.
     pub demand: Few<Demand, DEMANDS_MAX>,
-    /// Whose its slots are.
+    /// The current tenants and their slots.
     pub tenants: Few<(Pair, Slots), TENANTS_MAX>,
 }
 
-packed!(Offer {
+packed!(MemberOffer {
     cell,
     slots,
     place,
@@ -184,12 +185,12 @@ packed!(Offer {
     tenants
 });
 
-/// Slots that an application could use. Clamped when it is read.
+/// The demand of one application. Clamped when decoded.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Demand {
     /// The overlay of the application.
     pub app: u64,
-    /// How many.
+    /// Demand in slots.
     pub slots: f32,
 }
 
@@ -206,19 +207,19 @@ impl Pack for Demand {
     }
 }
 
-/// What slots cost an application that has a budget. Clamped when it is read.
+/// The spending of an application with a budget. Clamped when decoded.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Spent {
-    /// Its overlay.
+    /// The overlay of the application.
     pub app: u64,
-    /// Slots that it has.
+    /// Slots held.
     pub slots: f32,
-    /// What they cost together, a second.
+    /// Their total cost per second.
     pub cost: f32,
 }
 
 impl Spent {
-    /// What one slot would cost.
+    /// The spending for a single slot at `price`.
     pub(super) fn of_one(app: u64, price: Money) -> Self {
         Self {
             app,
@@ -245,22 +246,22 @@ impl Pack for Spent {
     }
 }
 
-/// What the slots of a node are for from here on.
+/// The agent's assignment of a member's slots.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Tenants {
-    /// The name of the cell in the market.
+    /// The ID of the cell.
     pub cell: Cell,
-    /// Nodes in it.
+    /// Number of nodes in the cell.
     pub size: u32,
-    /// Its slots that nobody has.
+    /// Number of free slots in the cell.
     pub free: Slots,
-    /// What a slot of the cell costs.
+    /// The price of a slot in the cell.
     pub price: Money,
-    /// Who has how many; who is not named has none any more.
-    pub seats: Few<(Pair, Slots), TENANTS_MAX>,
-    /// The newest certificate that is known.
+    /// The slots of each tenant. Tenants that are not listed lose their slots.
+    pub assigned: Few<(Pair, Slots), TENANTS_MAX>,
+    /// The latest known optimality gap.
     pub verdict: Option<Verdict>,
-    /// What the clock of all shows, milliseconds: that of the hub at the top.
+    /// The shared clock, in milliseconds. It originates at the root hub.
     pub clock_ms: u64,
 }
 
@@ -270,22 +271,24 @@ packed!(Tenants {
     size,
     free,
     price,
-    seats,
+    assigned,
     verdict
 });
 
-/// A cell as others hear of it.
+/// An entry of a price list.
 #[derive(Clone, Debug, PartialEq)]
+// RENAME-PUB Listed ListedCell
 pub struct Listed {
-    /// What it asks, and who speaks for it.
+    /// The cell's price and agent.
     pub price: Price,
-    /// Where it stands.
+    /// The cell's network coordinate.
     pub place: Place,
-    /// Whether it hears of those who hear this: they need not introduce themselves.
+    /// Whether the cell also receives the recipient's price, which makes an introduction
+    /// unnecessary.
     pub near: bool,
-    /// All its slots.
+    /// Total number of slots in the cell.
     pub slots: Slots,
-    /// Thousandths of the time that the hub above it did not hear from it.
+    /// Thousandths of epochs in which the cell did not report to its hub.
     pub silent: u16,
 }
 
@@ -297,46 +300,48 @@ packed!(Listed {
     silent
 });
 
-/// An application whose replicas have to agree, and the cells in which it may have them.
+/// An application and its replica set.
 pub(super) type Replicas = (u64, Few<Cell, REPLICAS_MAX>);
 
-/// What a cluster tells the hub above: a cell of itself, a hub of its cheapest.
+/// A cluster's report to its hub. A cell reports itself, and a hub its cheapest cells.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Report {
-    /// Of the cluster that speaks.
+pub struct ClusterReport {
+    /// The level of the reporting cluster.
     pub level: u8,
-    /// Its agent has heard of no other cell yet.
-    pub begins: bool,
-    /// In place of those of the last report.
+    /// Whether the sender has received no prices yet.
+    pub is_new: bool,
+    /// Replaces the cells of the previous report.
     pub cells: Few<Listed, CELLS_MAX>,
-    /// Once an epoch.
-    pub sums: Option<Sums>,
-    /// With the sums: slots that applications could use in the whole cluster.
+    /// The certificate sums, once per epoch.
+    pub sums: Option<CertificateSums>,
+    /// With `sums`: the demand of the whole cluster.
     pub demand: Few<Demand, DEMANDS_MAX>,
-    /// With the sums: what applications with a budget have there. Overflow: the cheapest are left
-    /// out, and keep the ceiling that they had.
+    /// With `sums`: the spending of applications with a budget. Overflow: the cheapest are omitted
+    /// and keep their previous ceiling.
     pub spent: Few<Spent, DEMANDS_MAX>,
 }
 
-packed!(Report {
+packed!(ClusterReport {
     level,
-    begins,
+    is_new,
     cells,
     sums,
     demand,
     spent
 });
 
-/// Where a cluster stands among all who could use slots of an application. *All clusters stand in a
-/// row*: each cuts its part out of floors and ceilings, and the parts are whole slots and together
-/// all there are.
+/// A cluster's range of an application's global demand, in slots.
+///
+/// The ranges of all clusters are adjacent and do not overlap. Each cluster derives its share of a
+/// floor or ceiling from its range, so the shares are whole slots and add up exactly.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
+// RENAME-PUB Among DemandRange
 pub struct Among {
-    /// Slots that the application could use in the clusters before it.
+    /// Start of the range: the demand of all preceding clusters.
     pub before: f32,
-    /// The same with those in it: where the next one begins.
+    /// End of the range, and start of the next.
     pub end: f32,
-    /// The same in all clusters.
+    /// The demand of all clusters.
     pub total: f32,
 }
 
@@ -358,28 +363,26 @@ impl Pack for Among {
     }
 }
 
-/// What a hub tells those below: what changed of the cells that they may trade with.
+/// A hub's update of a child's price list.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Board {
-    /// Of the cluster whose agent speaks.
+    /// The level of the hub's cluster.
     pub level: u8,
-    /// Forget what was on it before.
+    /// Whether the update replaces the whole list.
     pub fresh: bool,
-    /// New, or changed.
+    /// New or changed cells.
     pub cells: Few<Listed, CELLS_MAX>,
-    /// Not there any more.
+    /// Removed cells.
     pub gone: Few<Cell, GONE_MAX>,
-    /// Agents of cells whose cluster has lost its seat: it may be dead, and all its nodes.
+    /// Agents whose cluster has left the hierarchy, possibly because all its nodes failed.
     pub ended: Few<NodeId, GONE_MAX>,
-    /// Of the last epoch.
+    /// The optimality gap of the last epoch.
     pub verdict: Option<Verdict>,
-    /// With the verdict: applications, and where the hearer stands among all who could use them.
+    /// With the gap: the recipient's range of each application's global demand.
     pub demand: Few<(u64, Among), DEMANDS_MAX>,
-    /// With the verdict: applications, and how many slots fit into their budgets. Who is left out
-    /// keeps what it had.
-    pub fits: Few<(u64, Slots), DEMANDS_MAX>,
-    /// With the verdict: applications that may have slots in some cells only. Who is left out keeps
-    /// what it had for a while.
+    /// With the gap: the slots that each budget pays for. Omitted applications keep their ceiling.
+    pub affordable: Few<(u64, Slots), DEMANDS_MAX>,
+    /// With the gap: replica sets. Omitted applications keep their set until it expires.
     pub replicas: Few<Replicas, SETS_MAX>,
     /// See [`Tenants`].
     pub clock_ms: u64,
@@ -394,30 +397,30 @@ packed!(Board {
     ended,
     verdict,
     demand,
-    fits,
+    affordable,
     replicas
 });
 
 impl Message {
-    /// Who pays how much of what a peer may say.
+    /// The cost of the message against the sender's rate limit.
     pub(super) const fn cost(&self) -> u32 {
         match self {
             Self::Trade(_)
             | Self::Introduce(_)
             | Self::Gather
             | Self::Sealed(_)
-            | Self::Told { .. } => 1,
+            | Self::AskReply { .. } => 1,
             Self::Offer(_)
             | Self::Tenants(_)
             | Self::Report(_)
             | Self::Board(_)
-            | Self::Heir(_) => 4,
+            | Self::Merge(_) => 4,
             Self::Ask { .. } | Self::Close { .. } => 16,
         }
     }
 
-    /// Whether an honest node of this name may say it.
-    pub(super) fn is_of(&self, from: NodeId) -> bool {
+    /// Returns whether an honest node `from` could have sent this message.
+    pub(super) fn is_plausible_from(&self, from: NodeId) -> bool {
         match self {
             Self::Introduce(price) => price.agent == from,
             Self::Trade(_)
@@ -428,9 +431,9 @@ impl Message {
             | Self::Board(_)
             | Self::Close { .. }
             | Self::Sealed(_)
-            | Self::Heir(_)
+            | Self::Merge(_)
             | Self::Ask { .. }
-            | Self::Told { .. } => true,
+            | Self::AskReply { .. } => true,
         }
     }
 }
@@ -453,7 +456,7 @@ macro_rules! messages {
                         to.raw(&[9]);
                         (*epoch, *head).pack(to);
                     }
-                    Self::Told { id, offers } => {
+                    Self::AskReply { id, offers } => {
                         to.raw(&[7]);
                         id.pack(to);
                         offers.pack(to);
@@ -465,17 +468,17 @@ macro_rules! messages {
                 match from.byte()? {
                     $($kind => Pack::unpack(from).map(Self::$name),)*
                     6 => Pack::unpack(from).map(|(id, app)| Self::Ask { id, app }),
-                    7 => Pack::unpack(from).map(|(id, offers)| Self::Told { id, offers }),
+                    7 => Pack::unpack(from).map(|(id, offers)| Self::AskReply { id, offers }),
                     9 => Pack::unpack(from).map(|(epoch, head)| Self::Close { epoch, head }),
                     10 => Ok(Self::Gather),
-                    _ => Err(Malformed::Invalid("no kind of message")),
+                    _ => Err(Malformed::Invalid("unknown message kind")),
                 }
             }
         }
     };
 }
 
-messages!(0 Trade, 1 Introduce, 2 Offer, 3 Tenants, 4 Report, 5 Board, 8 Sealed, 11 Heir);
+messages!(0 Trade, 1 Introduce, 2 Offer, 3 Tenants, 4 Report, 5 Board, 8 Sealed, 11 Merge);
 
 impl Serialize for Message {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -490,31 +493,31 @@ impl<'de> Deserialize<'de> for Message {
 }
 
 impl Wire for Message {
-    /// A hub tells of all its cells at once.
+    /// Large enough for a full board.
     const LIMITS: Limits = Limits {
         bytes: 16 << 10,
         ..Limits::STRICT
     };
 
-    /// What no clamp can mend: pairs out of order, which no honest node sends.
+    /// Rejects unsorted tenants, which clamping cannot repair and no honest node sends.
     fn check(&mut self) -> Result<(), Malformed> {
-        let rises =
+        let is_sorted =
             |tenants: &[(Pair, Slots)]| tenants.is_sorted_by(|(one, _), (other, _)| one < other);
-        let lawful = match self {
+        let valid = match self {
             Self::Trade(message) => return message.check(),
-            Self::Offer(offer) => rises(&offer.tenants.0),
-            Self::Tenants(tenants) => rises(&tenants.seats.0),
+            Self::Offer(offer) => is_sorted(&offer.tenants.0),
+            Self::Tenants(tenants) => is_sorted(&tenants.assigned.0),
             Self::Introduce(_)
             | Self::Gather
             | Self::Report(_)
             | Self::Board(_)
             | Self::Close { .. }
             | Self::Sealed(_)
-            | Self::Heir(_)
+            | Self::Merge(_)
             | Self::Ask { .. }
-            | Self::Told { .. } => true,
+            | Self::AskReply { .. } => true,
         };
-        if lawful {
+        if valid {
             Ok(())
         } else {
             Err(Malformed::Invalid("tenants out of order"))

@@ -1,4 +1,4 @@
-//! The book of a cell: whose its slots are, which a trade has reserved, what they cost.
+//! The book of a cell: the holders of its slots, reservations for trades, and prices.
 
 use std::collections::BTreeMap;
 
@@ -12,47 +12,48 @@ use crate::{
     },
 };
 
-/// The slots of one cell. *No slot is sold twice*: held and promised ones never exceed all.
+/// The slots of one cell. No slot is sold twice: trades only reserve slots that are free.
 #[derive(Debug, Default)]
 pub(crate) struct Book {
     slots: u32,
     pub(crate) reserve: Money,
-    /// Of applications that some nodes do not serve.
+    /// Limits for applications that some nodes do not serve.
     pub(crate) limits: BTreeMap<OverlayId, Limit>,
-    /// The present one, from 1.
+    /// The current round, counted from 1.
     pub(crate) round: u64,
-    /// At most one a slot.
+    /// At most one holder per slot.
     holders: BTreeMap<Pair, Holder>,
     /// Sum over all holders.
     held: u32,
-    /// Free slots that are promised to trades.
-    promised: u32,
-    /// Slots that orders give away as soon as they can be carried out, by who gives them. *No trade
-    /// asks for them*: one after the other could, and the order would never be carried out.
+    /// Free slots that are reserved for trades.
+    reserved: u32,
+    /// Slots that pending transfers will give away, by holder. Trades may not request them, or a
+    /// sequence of trades could starve the transfer.
     leaving: BTreeMap<Pair, u32>,
-    /// Whether slots came or were set free, for which an order may wait.
-    loosened: bool,
-    /// Where holders would rather be, until one goes or says something else.
+    /// Whether slots were added or unlocked, which may unblock a pending transfer.
+    unblocked: bool,
+    /// Cache of the cells that holders prefer. Cleared when a holder leaves or changes its
+    /// preferences.
     liked: Option<Savings>,
-    /// No slot is offered for less: see [`Self::fade`].
+    /// Lower bound of the ask. See [`Self::fade`].
     fading: Money,
-    /// Nobody gave a slot for so much lately, by [`HOPS`]: see [`Self::on_refused`].
+    /// The price at which recent bids failed, by hop count. See [`Self::on_refused`].
     refused: [Money; HOPS],
-    /// Rises whenever a slot changes hands.
+    /// Incremented whenever a slot changes its holder.
     changes: u64,
 }
 
-/// A pair with slots in this cell.
+/// A bidder with slots in this cell.
 #[derive(Debug)]
 struct Holder {
     slots: u32,
-    /// Those of them that a trade asks for.
-    asked: u32,
-    /// In which round the count changed last.
+    /// Slots that a trade has requested and locked.
+    locked: u32,
+    /// The round in which the count last changed.
     touched: u64,
-    exits: Prices,
-    /// The request by which the exits were told: an older one tells nothing new.
-    told: u64,
+    release_prices: Prices,
+    /// The number of the request that carried the release prices. Older requests are ignored.
+    serial: u64,
     liked: Vec<(Cell, Money)>,
 }
 
@@ -60,17 +61,17 @@ impl Default for Holder {
     fn default() -> Self {
         Self {
             slots: 0,
-            asked: 0,
+            locked: 0,
             touched: 0,
-            exits: Prices::NEVER,
-            told: 0,
+            release_prices: Prices::NEVER,
+            serial: 0,
             liked: Vec::new(),
         }
     }
 }
 
 impl Book {
-    /// How many slots there are. If fewer than are held, none is sold until they are fewer too.
+    /// Sets the number of slots. If more are held, the cell sells none until the excess is gone.
     pub(crate) const fn resize(&mut self, slots: u32) {
         self.slots = slots;
     }
@@ -80,37 +81,38 @@ impl Book {
     }
 
     pub(crate) const fn free(&self) -> u32 {
-        self.slots.saturating_sub(self.held + self.promised)
+        self.slots.saturating_sub(self.held + self.reserved)
     }
 
-    /// Slots of an application, whatever its regions.
+    /// Slots held by `app`, over all regions.
     pub(crate) fn held_by(&self, app: OverlayId) -> u32 {
         let ours = self.holders.iter().filter(|(pair, _)| pair.app == app);
         ours.map(|(_, holder)| holder.slots).sum()
     }
 
-    pub(crate) fn promise(&mut self, slots: u32) {
-        assert!(slots <= self.free(), "only free slots are promised");
-        self.promised += slots;
+    pub(crate) fn reserve_free(&mut self, slots: u32) {
+        assert!(slots <= self.free(), "only free slots can be reserved");
+        self.reserved += slots;
     }
 
-    pub(crate) const fn recall(&mut self, slots: u32) {
-        self.promised -= slots;
+    pub(crate) const fn unreserve(&mut self, slots: u32) {
+        self.reserved -= slots;
     }
 
-    /// A number that is another whenever a slot has changed hands.
+    /// A counter that changes whenever a slot changes its holder.
     pub(crate) const fn changes(&self) -> u64 {
         self.changes
     }
 
-    /// Whose the slots are, rising.
+    /// The holders and their slots, in ascending order.
     pub(crate) fn holders(&self) -> impl Iterator<Item = (Pair, u32)> {
         self.holders
             .iter()
             .map(|(&pair, holder)| (pair, holder.slots))
     }
 
-    /// What pairs of `home` hold, rising; `None` if that changed after round `quiet`, or may.
+    /// The slots of each bidder of `home`, in ascending order. A count is `None` if it changed
+    /// after round `quiet` or a trade may change it.
     pub(crate) fn counts(
         &self,
         home: Cell,
@@ -121,7 +123,7 @@ impl Book {
             .iter()
             .filter(move |(pair, _)| pair.home() == home);
         ours.map(move |(&pair, holder)| {
-            let still = holder.asked == 0 && holder.touched <= quiet;
+            let still = holder.locked == 0 && holder.touched <= quiet;
             (pair, still.then_some(Slots(holder.slots)))
         })
     }
@@ -130,14 +132,14 @@ impl Book {
         self.holders.contains_key(&pair)
     }
 
-    /// Slots of `pair` that no trade asks for.
+    /// Slots of `pair` that no trade has locked.
     pub(crate) fn open_of(&self, pair: Pair) -> u32 {
         self.holders
             .get(&pair)
-            .map_or(0, |holder| holder.slots - holder.asked)
+            .map_or(0, |holder| holder.slots - holder.locked)
     }
 
-    /// Slots of `pair` that a trade may ask for.
+    /// Slots of `pair` that a trade may request.
     pub(crate) fn askable_of(&self, pair: Pair) -> u32 {
         let holder = self.holders.get(&pair);
         holder.map_or(0, |holder| self.askable(&pair, holder))
@@ -145,39 +147,42 @@ impl Book {
 
     fn askable(&self, pair: &Pair, holder: &Holder) -> u32 {
         let leaving = self.leaving.get(pair).copied().unwrap_or(0);
-        (holder.slots - holder.asked).saturating_sub(leaving)
+        (holder.slots - holder.locked).saturating_sub(leaving)
     }
 
-    /// These orders wait, and no others.
-    pub(crate) fn wait(&mut self, orders: impl Iterator<Item = Give>) {
+    /// Replaces the set of pending transfers.
+    pub(crate) fn set_pending(&mut self, transfers: impl Iterator<Item = Give>) {
         self.leaving.clear();
-        for Give { pair, slots, .. } in orders {
+        for Give { pair, slots, .. } in transfers {
             let leaving = self.leaving.entry(pair).or_default();
             *leaving = leaving.saturating_add(slots.0);
         }
     }
 
-    /// Whether slots came or were set free since this was asked last.
-    pub(crate) const fn take_loosened(&mut self) -> bool {
-        std::mem::replace(&mut self.loosened, false)
+    /// Returns whether slots were added or unlocked since the last call.
+    pub(crate) const fn take_unblocked(&mut self) -> bool {
+        std::mem::replace(&mut self.unblocked, false)
     }
 
-    /// A trade asks `pair` for slots: no other one does meanwhile.
-    pub(crate) fn ask(&mut self, pair: Pair, slots: u32) {
-        assert!(slots <= self.open_of(pair), "only open slots are asked for");
+    /// Locks slots of `pair` for one trade.
+    pub(crate) fn lock(&mut self, pair: Pair, slots: u32) {
+        assert!(
+            slots <= self.open_of(pair),
+            "only unlocked slots can be locked"
+        );
         if let Some(holder) = self.holders.get_mut(&pair) {
-            holder.asked += slots;
+            holder.locked += slots;
         }
     }
 
-    pub(crate) fn unask(&mut self, pair: Pair, slots: u32) {
+    pub(crate) fn unlock(&mut self, pair: Pair, slots: u32) {
         if let Some(holder) = self.holders.get_mut(&pair) {
-            holder.asked = holder.asked.saturating_sub(slots);
-            self.loosened |= slots > 0;
+            holder.locked = holder.locked.saturating_sub(slots);
+            self.unblocked |= slots > 0;
         }
     }
 
-    /// `pair` has more slots here.
+    /// Adds slots to `pair`.
     pub(crate) fn add(&mut self, pair: Pair, slots: u32) {
         if slots > 0 {
             let holder = self.holders.entry(pair).or_default();
@@ -185,13 +190,16 @@ impl Book {
             holder.touched = self.round;
             self.changes += 1;
             self.held += slots;
-            self.loosened = true;
+            self.unblocked = true;
         }
     }
 
-    /// `pair` has fewer slots here; those that trades ask for stay.
+    /// Removes unlocked slots from `pair`.
     pub(crate) fn take(&mut self, pair: Pair, slots: u32) {
-        assert!(slots <= self.open_of(pair), "only open slots are taken");
+        assert!(
+            slots <= self.open_of(pair),
+            "only unlocked slots can be removed"
+        );
         let Some(holder) = self.holders.get_mut(&pair) else {
             return;
         };
@@ -205,9 +213,8 @@ impl Book {
         self.held -= slots;
     }
 
-    /// Slots change their owners, or are free, by word of the old ones; all at once, since one may
-    /// give on what another gives him. `false`: somebody would give what he has not. Nothing is
-    /// changed then.
+    /// Applies transfers and releases atomically, since one may pass on slots that another
+    /// provides. Returns `false` and changes nothing if a holder lacks the slots.
     pub(crate) fn give(&mut self, gives: &[Give]) -> bool {
         let mut changes: BTreeMap<Pair, i64> = BTreeMap::new();
         for &Give { pair, to, slots } in gives {
@@ -231,14 +238,14 @@ impl Book {
         true
     }
 
-    /// For how much `pair` leaves, and where to. `told` is the number of the request that says so;
-    /// an answer is always news.
-    pub(crate) fn on_exit(&mut self, exit: &Exit, told: u64) {
+    /// Updates a holder's release prices and preferred cells, unless a request newer than `serial`
+    /// already did.
+    pub(crate) fn on_release_prices(&mut self, exit: &Exit, serial: u64) {
         if let Some(holder) = self.holders.get_mut(&exit.pair)
-            && told >= holder.told
+            && serial >= holder.serial
         {
-            holder.told = told;
-            holder.exits = exit.exits;
+            holder.serial = serial;
+            holder.release_prices = exit.release_prices;
             if holder.liked != exit.liked.0 {
                 holder.liked.clone_from(&exit.liked.0);
                 self.liked = None;
@@ -246,17 +253,17 @@ impl Book {
         }
     }
 
-    pub(crate) fn set_exits(&mut self, pair: Pair, exits: Prices) {
+    pub(crate) fn set_release_prices(&mut self, pair: Pair, release_prices: Prices) {
         if let Some(holder) = self.holders.get_mut(&pair) {
-            holder.exits = exits;
+            holder.release_prices = release_prices;
         }
     }
 
-    /// A round begins. *What a slot costs falls as in a Dutch auction*: to a quarter in a round at
-    /// most, down to what would do. If it fell at once, all that want a slot anywhere would run for
-    /// the one that has become free, or that its holder needs no more.
+    /// Lowers the ask at the start of a round, as in a Dutch auction: to no less than a quarter per
+    /// round, down to the lowest release price. After a sudden drop, all bidders would rush for the
+    /// same slot.
     pub(crate) fn fade(&mut self) {
-        let least = self.least().last();
+        let least = self.lowest_prices().last();
         if least < self.fading {
             self.fading = least.max(Money(self.fading.0 / 4));
         } else if least < Money::FLOORS {
@@ -267,11 +274,12 @@ impl Book {
         }
     }
 
-    /// Nobody here gave a slot for `worth`. *If the price was lower it rises by an eighth*, up to
-    /// twice what a holder would leave for, and sinks again: who hears of it late would run in vain
-    /// too.
+    /// Records that no holder released a slot for `worth`.
+    ///
+    /// A lower ask rises by an eighth, up to twice the lowest release price, and then decays. This
+    /// deters bidders that receive the price late and would be refused too.
     pub(crate) fn on_refused(&mut self, hops: usize, worth: Money) {
-        let (asks, least) = (self.asks().0, self.least().0);
+        let (asks, least) = (self.asks().0, self.lowest_prices().0);
         let prices = asks.into_iter().zip(least).take(1 + hops);
         for (refused, (ask, least)) in self.refused.iter_mut().zip(prices) {
             if ask < worth && worth < Money::FLOORS {
@@ -281,9 +289,9 @@ impl Book {
         }
     }
 
-    /// What a slot costs, as others hear it.
+    /// The published prices of a slot.
     pub(crate) fn asks(&self) -> Prices {
-        let mut asks = self.least().0.map(|least| least.max(self.fading));
+        let mut asks = self.lowest_prices().0.map(|least| least.max(self.fading));
         if self.free() == 0 {
             for (ask, refused) in asks.iter_mut().zip(self.refused) {
                 *ask = refused.max(*ask);
@@ -292,9 +300,9 @@ impl Book {
         Prices(asks)
     }
 
-    /// For how much one could be had: the reserve if it is free, else what the cheapest holder
-    /// leaves for.
-    pub(crate) fn least(&self) -> Prices {
+    /// The lowest possible prices: the reserve if a slot is free, otherwise the lowest release
+    /// price.
+    pub(crate) fn lowest_prices(&self) -> Prices {
         if self.slots == 0 {
             return Prices::NEVER;
         }
@@ -304,7 +312,7 @@ impl Book {
         let mut asks = [Money::NEVER; PRICES];
         for (pair, holder) in &self.holders {
             if self.askable(pair, holder) > 0 {
-                for (ask, exit) in asks.iter_mut().zip(holder.exits.0) {
+                for (ask, exit) in asks.iter_mut().zip(holder.release_prices.0) {
                     *ask = exit.min(*ask);
                 }
             }
@@ -312,26 +320,28 @@ impl Book {
         Prices(asks.map(|ask| ask.max(self.reserve)))
     }
 
-    /// Who would leave for what the cell asks; nobody while a slot is free.
+    /// The holder with the lowest release price, or `None` while a slot is free.
     pub(crate) fn cheapest(&self) -> Option<Pair> {
         if self.free() > 0 {
             return None;
         }
         let open = self.holders.iter();
         let open = open.filter(|(pair, holder)| self.askable(pair, holder) > 0);
-        let exits = open.map(|(&pair, holder)| (holder.exits.last(), pair));
-        let least = exits.min().filter(|&(exit, _)| exit <= Money::MOST);
+        let release_prices = open.map(|(&pair, holder)| (holder.release_prices.last(), pair));
+        let least = release_prices
+            .min()
+            .filter(|&(exit, _)| exit <= Money::MOST);
         least.map(|(_, pair)| pair)
     }
 
-    /// The cells that holders would rather be in.
+    /// The cells that holders would prefer.
     pub(crate) fn liked(&mut self) -> Savings {
         let all = self.holders.values().flat_map(|holder| &holder.liked);
         *self.liked.get_or_insert_with(|| all.copied().collect())
     }
 
-    /// Whom to ask for slots below `worth`: who would like the origin of a move first, then the
-    /// cheapest; at most `many` of these.
+    /// Returns the holders to ask for slots below `worth`: first holders that prefer the origin of
+    /// a move, then the `many` cheapest.
     pub(crate) fn candidates(
         &self,
         hops: usize,
@@ -357,8 +367,8 @@ impl Book {
             swaps.sort_unstable();
             swaps.truncate(LIKED_MAX);
         }
-        let exits = open().map(|(pair, holder)| (holder.exits.0[hops], pair));
-        let mut cheap: Vec<_> = exits.filter(|&(cost, _)| cost < worth).collect();
+        let release_prices = open().map(|(pair, holder)| (holder.release_prices.0[hops], pair));
+        let mut cheap: Vec<_> = release_prices.filter(|&(cost, _)| cost < worth).collect();
         cheap.sort_unstable();
         cheap.truncate(many);
         cheap.retain(|(_, pair)| swaps.iter().all(|(_, other)| other != pair));

@@ -1,9 +1,9 @@
-//! Requests: each is sent until it is answered, and carried out at most once.
+//! Requests are repeated until answered and executed at most once.
 //!
-//! A request has a number that rises. Whoever asks sends it again until the answer is there, or
-//! until its time is over. Each message tells below which number all of the sender's requests are
-//! over (the *floor*). So whoever answers remembers few of them, and a copy that comes late is
-//! known as such, however late it is.
+//! Requests have increasing numbers. The sender repeats a request until the reply arrives or the
+//! deadline passes. Each message carries the sender's *floor*: all its requests below that number
+//! are finished. The receiver therefore stores few requests and still recognises arbitrarily late
+//! duplicates.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,61 +22,61 @@ use crate::{
     },
 };
 
-/// A request of another agent: who asks, and by which number.
+/// Identifies an incoming request by its sender and number.
 pub(crate) type Key = (NodeId, u64);
 
-/// Requests of this agent that are not over.
+/// The pending outgoing requests.
 #[derive(Debug, Default)]
 pub(crate) struct Calls {
-    /// The number of the next one.
+    /// The number of the next request.
     next: u64,
     /// At most `Config::calls_max`. Overflow: the request is not made.
     open: BTreeMap<u64, Call>,
 }
 
-/// A request under way.
+/// A pending outgoing request.
 #[derive(Debug)]
 pub(crate) struct Call {
     pub(crate) to: Cell,
-    /// What is sent until it is answered.
+    /// The message to repeat until a reply arrives.
     pub(crate) body: Body,
-    pub(crate) stage: Stage,
-    pub(crate) asker: Asker,
+    pub(crate) stage: CallStage,
+    pub(crate) caller: Caller,
     pub(crate) since: Time,
-    /// When it is given up.
+    /// The deadline.
     pub(crate) until: Time,
 }
 
-/// How far a request is.
+/// The progress of an outgoing request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stage {
-    /// No answer so far.
+pub(crate) enum CallStage {
+    /// No reply yet.
     Asked,
-    /// A yes, and we have not decided.
+    /// The peer voted yes, and this agent has not decided yet.
     Voted,
-    /// The trade stands, and only `Done` ends it.
+    /// The trade is committed; only `Done` ends the request.
     Committed,
 }
 
-/// Who of us waits for the answer.
+/// The local consumer of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Asker {
-    /// A trade that we began; its number is that of the request.
-    Deal,
-    /// A cell that sells; the place of the holder in its list.
+pub(crate) enum Caller {
+    /// A purchase that this agent coordinates. The trade has the number of the request.
+    Purchase,
+    /// A sale, and the index of the holder in it.
     Sale(Key, usize),
-    /// A pair that is asked for slots, and would move.
+    /// A local bidder that was asked to release slots and tries to move.
     Concession(Key),
-    /// Nobody: it must only arrive.
-    Order,
-    /// Nobody: if it does not arrive soon, the next one will.
+    /// No consumer; the message only has to arrive.
+    Notification,
+    /// No consumer; if the message does not arrive soon, a later one replaces it.
     Hint,
 }
 
 impl Call {
-    /// Slots that it asks for, if it is a bid without an answer.
+    /// The number of slots requested, if this is an unanswered bid.
     pub(crate) fn bids_for(&self) -> i32 {
-        if let (Body::Bid(bid), Stage::Asked) = (&self.body, self.stage) {
+        if let (Body::Bid(bid), CallStage::Asked) = (&self.body, self.stage) {
             i32::try_from(bid.values.0.len()).unwrap_or(0)
         } else {
             0
@@ -85,21 +85,24 @@ impl Call {
 }
 
 impl Calls {
-    /// Numbers rise over all terms of an agent, also if it began anew.
+    /// Keeps request numbers increasing across an agent's terms and restarts.
     pub(crate) fn begin(&mut self, first: u64) {
         self.next = self.next.max(first);
     }
 
-    /// Orders find room where others do not: a book would be wrong until the next `Renew`.
-    pub(crate) fn has_room(&self, config: &Config, asker: Asker) -> bool {
-        let max = match asker {
-            Asker::Order => 2 * config.calls_max,
-            Asker::Deal | Asker::Sale(..) | Asker::Concession(_) | Asker::Hint => config.calls_max,
+    /// Returns whether another request fits. Notifications have twice the limit, because dropping
+    /// one leaves a book wrong until the next reconciliation.
+    pub(crate) fn has_room(&self, config: &Config, caller: Caller) -> bool {
+        let max = match caller {
+            Caller::Notification => 2 * config.calls_max,
+            Caller::Purchase | Caller::Sale(..) | Caller::Concession(_) | Caller::Hint => {
+                config.calls_max
+            }
         };
         self.open.len() < max
     }
 
-    /// The number that the next request will have.
+    /// The number of the next request.
     pub(crate) const fn next(&self) -> u64 {
         self.next
     }
@@ -111,7 +114,7 @@ impl Calls {
         serial
     }
 
-    /// All requests below are over.
+    /// All requests below this number are finished.
     pub(crate) fn floor(&self) -> u64 {
         self.open
             .first_key_value()
@@ -136,7 +139,7 @@ impl Calls {
         to.map(|(&serial, _)| serial).collect()
     }
 
-    /// Cells that were asked for something.
+    /// The cells with pending requests.
     pub(crate) fn cells(&self) -> BTreeSet<Cell> {
         self.open.values().map(|call| call.to).collect()
     }
@@ -150,33 +153,33 @@ impl Calls {
     }
 }
 
-/// Requests of others that are under way here, or that might come again.
+/// Incoming requests that are in progress or may be repeated.
 #[derive(Debug, Default)]
 pub(crate) struct Tasks {
-    /// At most `Config::tasks_max`, and of one peer `Config::tasks_of_peer_max`.
+    /// At most `Config::tasks_max` in total and `Config::tasks_of_peer_max` per peer.
     by: BTreeMap<Key, Task>,
-    /// Below which number the requests of a peer are over; of agents that we know.
+    /// The floor of each known agent.
     floors: BTreeMap<NodeId, u64>,
 }
 
-/// A request of another agent.
+/// The state of an incoming request.
 #[derive(Debug)]
 pub(crate) enum Task {
-    /// A cell sells.
+    /// This cell sells slots.
     Sale(Box<Sale>),
-    /// A pair is asked for slots.
+    /// A local bidder is asked to release slots.
     Concession(Box<Concession>),
-    /// Carried out; this is the answer.
-    Over(Body),
+    /// The request is finished; duplicates get this reply.
+    Finished(Body),
 }
 
 impl Tasks {
-    /// Whether the request is news; a copy of one that is over is not.
+    /// Returns `false` for a late duplicate of a request below the sender's floor.
     pub(crate) fn is_new(&self, key: Key) -> bool {
         self.floors.get(&key.0).is_none_or(|&floor| key.1 >= floor)
     }
 
-    /// The peer says that all below `floor` is over. Gives what was still under way here.
+    /// Raises the floor of `peer`. Returns the requests below it that are still in progress.
     pub(crate) fn raise(&mut self, peer: NodeId, floor: u64) -> Vec<Key> {
         let known = self.floors.entry(peer).or_default();
         if floor <= *known {
@@ -187,7 +190,7 @@ impl Tasks {
         let keys: Vec<_> = below.map(|(&key, _)| key).collect();
         let mut left = Vec::new();
         for key in keys {
-            if matches!(self.by.get(&key), Some(Task::Over(_))) {
+            if matches!(self.by.get(&key), Some(Task::Finished(_))) {
                 self.by.remove(&key);
             } else {
                 left.push(key);
@@ -196,7 +199,7 @@ impl Tasks {
         left
     }
 
-    /// Whether another request of `peer` can be taken in.
+    /// Returns whether another request of `peer` fits.
     pub(crate) fn has_room(&self, config: &Config, peer: NodeId) -> bool {
         self.by.len() < config.tasks_max
             && self.by.range((peer, 0)..=(peer, u64::MAX)).count() < config.tasks_of_peer_max
@@ -217,14 +220,14 @@ impl Tasks {
     pub(crate) fn sale(&mut self, key: Key) -> Option<&mut Sale> {
         match self.by.get_mut(&key)? {
             Task::Sale(sale) => Some(sale),
-            Task::Concession(_) | Task::Over(_) => None,
+            Task::Concession(_) | Task::Finished(_) => None,
         }
     }
 
     pub(crate) fn concession(&mut self, key: Key) -> Option<&mut Concession> {
         match self.by.get_mut(&key)? {
             Task::Concession(concession) => Some(concession),
-            Task::Sale(_) | Task::Over(_) => None,
+            Task::Sale(_) | Task::Finished(_) => None,
         }
     }
 
@@ -232,59 +235,59 @@ impl Tasks {
         self.by.iter().map(|(&key, task)| (key, task))
     }
 
-    /// Forgets peers that are the agent of no cell any more, and what was done for them.
+    /// Removes the floors and finished requests of peers that are no longer agents.
     pub(crate) fn forget(&mut self, known: impl Fn(NodeId) -> bool) {
         self.floors.retain(|&peer, _| known(peer));
         self.by
-            .retain(|&(peer, _), task| known(peer) || !matches!(task, Task::Over(_)));
+            .retain(|&(peer, _), task| known(peer) || !matches!(task, Task::Finished(_)));
     }
 
-    /// Nothing of what was under way is ours any more; floors stay.
+    /// Drops all requests but keeps the floors.
     pub(crate) fn clear(&mut self) {
         self.by.clear();
     }
 }
 
 impl Task {
-    /// Slots of `pair` that it may take away for good.
+    /// The number of slots that this request may make `pair` give up.
     pub(crate) fn drops(&self, pair: Pair) -> Option<u32> {
         match self {
             Self::Concession(of) => of.drops(pair),
-            Self::Sale(_) | Self::Over(_) => None,
+            Self::Sale(_) | Self::Finished(_) => None,
         }
     }
 }
 
-/// How long each step of a trade waits for the next: whoever asks waits longer than who is asked.
+/// The timeout of each step of a trade. A caller always waits longer than its callee.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Patience {
-    /// The buyer for the cell: a round.
-    Deal,
-    /// The cell for its holders.
+pub(crate) enum Timeout {
+    /// The buyer waits one round for the cell.
+    Purchase,
+    /// The cell waits for its holders.
     Sale {
-        /// How many more may be moved.
+        /// Number of further moves allowed.
         hops: u8,
     },
-    /// A holder for the cell that it would move to.
+    /// A holder waits for the cell that it would move to.
     Concession,
-    /// What must arrive: until the cell counts as silent.
-    Order,
+    /// A message that must arrive is repeated until the cell counts as silent.
+    Delivery,
 }
 
-impl Patience {
-    pub(crate) fn lasts(self, config: &Config) -> Duration {
+impl Timeout {
+    pub(crate) fn duration(self, config: &Config) -> Duration {
         let tenths = match self {
-            Self::Deal => 10,
+            Self::Purchase => 10,
             Self::Sale { hops: 0 } => 4,
             Self::Sale { .. } => 8,
             Self::Concession => 6,
-            Self::Order => 10 * config.silent_rounds,
+            Self::Delivery => 10 * config.silent_rounds,
         };
         config.round * tenths / 10
     }
 }
 
-/// A message of a request or of an answer.
+/// Builds a request or reply.
 pub(crate) const fn message(cell: Cell, serial: u64, floor: u64, body: Body) -> Message {
     Message {
         cell,
@@ -294,7 +297,7 @@ pub(crate) const fn message(cell: Cell, serial: u64, floor: u64, body: Body) -> 
     }
 }
 
-/// The trade that begins with this request.
+/// The ID of the trade that starts with this request.
 pub(crate) const fn trade(cell: Cell, serial: u64) -> Trade {
     Trade { cell, serial }
 }

@@ -1,9 +1,9 @@
-//! The certificate of an epoch: how far from the best allotment this one can be at most.
+//! The certificate of an epoch: a bound on the distance between the allotment and the optimum.
 //!
-//! Whatever prices are taken, no allotment is worth more than what all pairs would gain if they
-//! bought freely at these prices, and all cells earned. So each cell names one price for a whole
-//! epoch, everybody hears it, and at the epoch's end each agent adds up its part from one table.
-//! A price that was not heard counts as the cell's reserve: the bound is looser then, and holds.
+//! At any prices, no allotment is worth more than the surplus of all bidders buying freely, plus
+//! the revenue of all cells. Each cell therefore fixes prices for a whole epoch and publishes them.
+//! At the end of the epoch, each agent computes its part of the bound from the same prices. A price
+//! that did not arrive counts as the cell's reserve, which gives a looser but valid bound.
 //!
 //! Source: weak duality of the transportation problem.
 
@@ -19,31 +19,32 @@ use crate::{
     },
 };
 
-/// In which round of an epoch its prices are named. Who hears prices late knows the first in time;
-/// where they are heard at once, the last is of the allotment as it is in the end.
-pub(crate) const NAMED: [u64; RATES] = [0, 4, 7];
+/// The rounds of an epoch in which a cell fixes its certificate prices. The first price arrives in
+/// time even with long delays. With short delays, the last one reflects the final allotment.
+pub(crate) const FIXING_ROUNDS: [u64; RATES] = [0, 4, 7];
 
-/// What a cell tells for the certificate.
+/// This cell's certificate prices.
 #[derive(Debug)]
-pub(crate) struct Rate {
+pub(crate) struct EpochPrices {
     pub(crate) epoch: u64,
     pub(crate) fixed: Rates,
-    /// The most that somebody would pay who has no slot, as told since the last price was named.
-    pub(crate) wish: Money,
+    /// The highest unserved bid reported since the last price was fixed.
+    pub(crate) unserved_bid: Money,
 }
 
-impl Default for Rate {
+impl Default for EpochPrices {
     fn default() -> Self {
         Self {
             epoch: 0,
             fixed: [Money::NEVER; RATES],
-            wish: Money::ZERO,
+            unserved_bid: Money::ZERO,
         }
     }
 }
 
 impl Market {
-    /// The last price of the epoch before is the first of this one: by its end all have heard it.
+    /// Starts an epoch. Its first price is the last one of the previous epoch, which reaches all
+    /// agents in time.
     pub(crate) fn begin_epoch(&mut self) {
         let last = self
             .rate
@@ -57,22 +58,25 @@ impl Market {
         self.local.timers.set(Timer::Epoch, end);
     }
 
-    /// Names the next price of the epoch if it is time: where neither a holder would rather leave,
-    /// nor anybody without a slot rather come.
+    /// Fixes the next certificate price if it is due. The ideal price makes no holder leave and
+    /// attracts no new bidder.
     pub(crate) fn name_rate(&mut self) {
         let at = self.local.round() % self.local.config.epoch_rounds.max(1);
-        let due = NAMED.iter().rposition(|&named| named <= at).unwrap_or(0);
+        let due = FIXING_ROUNDS
+            .iter()
+            .rposition(|&named| named <= at)
+            .unwrap_or(0);
         if self.rate.fixed[due] <= Money::MOST {
             return;
         }
         self.refresh_own_exits();
-        // A slot is worth no more than this, whatever is asked for it at first.
-        let asks = self.book.least().0;
-        // The first that is named anew is the one that trades go by; the next may be nearer.
+        // Use the lowest possible prices, since the published ask may still be falling.
+        let asks = self.book.lowest_prices().0;
+        // The first new price is the trading price. The next allows one more hop and may be tighter.
         let ask = asks[HOPS - 1 + usize::from(due > 1)];
-        let wish = std::mem::take(&mut self.rate.wish);
+        let unserved_bid = std::mem::take(&mut self.rate.unserved_bid);
         if ask <= Money::MOST {
-            self.rate.fixed[due] = if due > 1 { ask.max(wish) } else { ask };
+            self.rate.fixed[due] = if due > 1 { ask.max(unserved_bid) } else { ask };
         }
     }
 
@@ -107,7 +111,7 @@ impl Market {
         }
     }
 
-    /// Our part of the bound at the prices that all cells named as their `at`th in this epoch.
+    /// This agent's part of the bound, using the certificate price with index `at` of each cell.
     fn bound_at(&self, at: usize) -> i128 {
         let own = self.rate_or_reserve(self.rate.fixed[at]);
         let price = |(cell, view): (Cell, &View)| {
@@ -124,8 +128,8 @@ impl Market {
     }
 }
 
-/// The least sum of what a cell costs in both lists, which rise by cell. One without a price is
-/// free.
+/// Returns the minimum of delay cost plus price. Both lists are sorted by cell, and a missing price
+/// counts as zero.
 fn least(costs: &[(Cell, Money)], prices: &[(Cell, Money)]) -> Option<Money> {
     let mut prices = prices.iter().peekable();
     let sums = costs.iter().map(|&(cell, cost)| {

@@ -1,8 +1,8 @@
-//! The cheapest cells for a pair, kept until a price or a delay changes.
+//! A cache of the cheapest cells for a bidder, valid until a price or delay changes.
 //!
-//! In a calm market a pair looks each round for what it could gain, and a cell asks it again and
-//! again for how much it would leave: all that needs no more than the two cheapest cells. In a
-//! crowd prices change with each answer; mostly that of a cell which is neither.
+//! In a stable market, a bidder checks for possible gains each round and reports its release prices
+//! repeatedly. Both need only the two cheapest cells. During a flash crowd each reply changes a
+//! price, but rarely in one of these two cells.
 
 use std::cell;
 
@@ -14,27 +14,26 @@ use crate::{
     },
 };
 
-/// The two cheapest cells, and what a slot costs there, delay and price together. Of equal ones the
-/// first.
+/// The two cheapest cells with their cost per slot, delay included. Ties go to the lower cell.
 type Two = [(Money, Cell); 2];
 
 const NOTHING: Two = [(Money(i64::MAX), Cell(u64::MAX)); 2];
 
-/// The cheapest cells at present, and those that have been so for a while.
+/// The cheapest cells at current prices and at steady prices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Cheapest {
-    /// At the asks that trades go by.
+    /// At the asks that trades use.
     now: Two,
-    /// At [`View::steady`] ones, of cells that displace nobody.
+    /// At the [`View::steady`] asks, which involve no further move.
     steady: Two,
 }
 
-/// The last [`Cheapest`] of a pair, and for which [`Views::changes`] it holds.
+/// A bidder's last [`Cheapest`] and the [`Views::changes`] value that it reflects.
 #[derive(Debug, Default)]
 pub(crate) struct Memo(cell::Cell<Option<(u64, Cheapest)>>);
 
 impl Memo {
-    /// What is known, or else what `costs` and `views` say.
+    /// Returns the cached result, updated from `costs` and `views` if necessary.
     pub(crate) fn get(&self, costs: &[(Cell, Money)], views: &Views) -> Cheapest {
         let known = self.0.get().and_then(|(of, mut cheapest)| {
             let mut changed = views.changed_since(of)?;
@@ -46,7 +45,7 @@ impl Memo {
         cheapest
     }
 
-    /// The costs are others from now on.
+    /// Clears the cache after the delay costs changed.
     pub(crate) fn forget(&self) {
         self.0.set(None);
     }
@@ -60,13 +59,13 @@ impl Cheapest {
         };
         for (cell, cost, view) in views.along(costs) {
             for (two, ask) in cheapest.both(view) {
-                meet(two, (cost + ask, cell));
+                insert(two, (cost + ask, cell));
             }
         }
         cheapest
     }
 
-    /// Both prices of a cell, beside the cheapest of their kind.
+    /// Pairs each of the two rankings with the cell's price for that ranking.
     fn both(&mut self, view: &View) -> [(&mut Two, Money); 2] {
         [
             (&mut self.now, view.quote.asks.last()),
@@ -74,7 +73,8 @@ impl Cheapest {
         ]
     }
 
-    /// A cell asks something else. `false`: it was one of the cheapest, and others may be now.
+    /// Applies a price change of `cell`. Returns `false` if one of the cheapest cells became more
+    /// expensive, which requires a full scan.
     fn follow(&mut self, cell: Cell, costs: &[(Cell, Money)], views: &Views) -> bool {
         let cost = costs.binary_search_by_key(&cell, |&(cell, _)| cell);
         let (Ok(at), Some(view)) = (cost, views.get(cell)) else {
@@ -90,39 +90,39 @@ impl Cheapest {
                     known.0 = price;
                     two.sort_unstable();
                 }
-                None => meet(two, (price, cell)),
+                None => insert(two, (price, cell)),
             }
             true
         })
     }
 
-    /// The least that a slot costs, at the asks that trades go by.
-    pub(crate) const fn least(&self) -> Money {
+    /// The lowest cost of a slot at the asks that trades use.
+    pub(crate) const fn lowest(&self) -> Money {
         self.now[0].0
     }
 
-    /// The least that it costs in another cell than `cell`.
-    pub(crate) fn beside(&self, cell: Cell) -> Money {
-        beside(self.now, cell)
+    /// The lowest cost of a slot outside `cell`.
+    pub(crate) fn outside(&self, cell: Cell) -> Money {
+        lowest_outside(self.now, cell)
     }
 
-    /// The least that it has cost there for a while, if nobody else is displaced.
-    pub(crate) fn steadily_beside(&self, cell: Cell) -> Money {
-        beside(self.steady, cell)
+    /// The lowest steady cost of a slot outside `cell`, without a further move.
+    pub(crate) fn steady_outside(&self, cell: Cell) -> Money {
+        lowest_outside(self.steady, cell)
     }
 }
 
-/// The two cheapest at the asks of most hops, which only certificates use.
+/// The two cheapest cells at the asks with the most hops, which only certificates use.
 pub(crate) fn two(costs: &[(Cell, Money)], views: &Views) -> [(Money, Cell); 2] {
     let mut two = NOTHING;
     for (cell, cost, view) in views.along(costs) {
-        meet(&mut two, (cost + view.quote.asks.0[PRICES - 1], cell));
+        insert(&mut two, (cost + view.quote.asks.0[PRICES - 1], cell));
     }
     two
 }
 
-/// A cell that is none of the two.
-fn meet(two: &mut Two, new: (Money, Cell)) {
+/// Inserts a cell that is not in `two` yet.
+fn insert(two: &mut Two, new: (Money, Cell)) {
     if new < two[0] {
         *two = [new, two[0]];
     } else if new < two[1] {
@@ -130,7 +130,7 @@ fn meet(two: &mut Two, new: (Money, Cell)) {
     }
 }
 
-fn beside([first, second]: Two, cell: Cell) -> Money {
+fn lowest_outside([first, second]: Two, cell: Cell) -> Money {
     if first.1 == cell { second.0 } else { first.0 }
 }
 
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
     use crate::exchange::wire::{Price, Prices, Quote, RATES, Savings};
 
-    fn hear(views: &mut Views, cell: u64, version: u64, ask: i64) {
+    fn receive(views: &mut Views, cell: u64, version: u64, ask: i64) {
         let quote = Quote {
             version,
             reserve: Money(1),
@@ -162,17 +162,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_known_yields_to_each_change_of_prices_and_delays() {
+    fn cache_follows_price_and_delay_changes() {
         let mut views = Views::new(9);
         for (cell, ask) in [(1, 30), (2, 20), (3, 10)] {
-            hear(&mut views, cell, 1, ask);
+            receive(&mut views, cell, 1, ask);
         }
         let costs = [1, 2, 3].map(|cell| (Cell(cell), Money(5)));
         let memo = Memo::default();
-        let least = |views: &Views| memo.get(&costs, views).least();
+        let least = |views: &Views| memo.get(&costs, views).lowest();
         assert_eq!(least(&views), Money(15));
-        assert_eq!(memo.get(&costs, &views).beside(Cell(3)), Money(25));
-        hear(&mut views, 1, 2, 3);
+        assert_eq!(memo.get(&costs, &views).outside(Cell(3)), Money(25));
+        receive(&mut views, 1, 2, 3);
         assert_eq!(least(&views), Money(8));
         views.close(Cell(1));
         assert_eq!(least(&views), Money(15));
@@ -181,12 +181,12 @@ mod tests {
         });
         assert_eq!(least(&views), Money(25));
         memo.forget();
-        assert_eq!(memo.get(&[], &views).least(), Money(i64::MAX));
+        assert_eq!(memo.get(&[], &views).lowest(), Money(i64::MAX));
     }
 
     proptest! {
         #[test]
-        fn whoever_follows_each_change_knows_what_a_new_look_says(
+        fn incremental_updates_match_a_full_scan(
             changes in prop::collection::vec((0..6_u64, 0..5_i64, 0..12_u8), 1..80)
         ) {
             let mut views = Views::new(9);
@@ -200,9 +200,9 @@ mod tests {
                         let lasts = std::time::Duration::ZERO;
                         views.forget(Time(version), lasts, |of| of != Cell(cell));
                     }
-                    _ => hear(&mut views, cell, version, ask),
+                    _ => receive(&mut views, cell, version, ask),
                 }
-                // Now and then several changes are followed at once.
+                // Sometimes let several changes accumulate.
                 if what != 3 {
                     prop_assert_eq!(memo.get(&costs, &views), Cheapest::new(&costs, &views));
                 }

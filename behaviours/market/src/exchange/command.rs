@@ -1,4 +1,4 @@
-//! What goes into the market machine from its own node, and what comes out.
+//! Commands and events of the exchange.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,205 +12,212 @@ use crate::{
     exchange::wire::{Price, RATES, Rates, Trade},
 };
 
-/// A wish of our own node. A refusal is [`Event::Refused`] with the same `id`.
+/// A request from the local node. A rejection is reported as [`Event::Refused`] with the same `id`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// This node is the agent of a cell from here on.
+    /// Makes this node the agent of a cell.
     Lead(Lead),
-    /// It is not any more: its successor trades on.
+    /// Ends the agent role. A successor continues trading.
     Resign,
-    /// How many slots the nodes of the cell offer, and below which price they rather idle.
+    /// Sets the cell's supply and reserve price.
     Slots {
-        /// All slots, at most [`crate::exchange::wire::COUNT_MAX`].
+        /// Total number of slots, at most [`crate::exchange::wire::COUNT_MAX`].
         slots: u32,
-        /// Per slot.
+        /// Minimum price per slot.
         reserve: Money,
     },
-    /// Some nodes of the cell do not serve these applications; they serve all others.
+    /// Sets the limits of applications that some nodes of the cell do not serve.
     Limits(BTreeMap<OverlayId, Limit>),
-    /// What slots are worth to a pair of this cell.
+    /// Sets the marginal values of a local bidder.
     Table {
         /// Chosen by the caller.
         id: u64,
-        /// Which pair; its region is of this cell.
+        /// The bidder. Its region must belong to this cell.
         pair: Pair,
-        /// What each further slot is worth per second, millionths, falling; at most 65,536.
+        /// The value of each further slot in millionths per second, in descending order. At most
+        /// 65,536 entries.
         marginals: Arc<[i64]>,
-        /// How many of the first slots the application's floor asks for.
+        /// Number of slots in the application's floor.
         floor: u32,
-        /// What is bid for each of these above its worth.
+        /// Amount added to the bid for each slot of the floor.
         raise: Money,
-        /// What a slot loses by delay in each cell that the pair may use, rising by cell.
+        /// The delay cost of a slot in each cell that the bidder may use, sorted by cell.
         costs: Vec<(Cell, Money)>,
     },
-    /// What a pair pays for calm.
+    /// Sets a bidder's cost of moving a slot.
     Terms {
         /// Chosen by the caller.
         id: u64,
-        /// Which pair.
+        /// The bidder.
         pair: Pair,
-        /// What a trade must gain more for each running slot that it moves: the cost of a move,
-        /// spread over the time that it should last.
+        /// Extra gain that a trade needs for each running slot that it moves: the cost of a move,
+        /// spread over its expected lifetime.
         toll: Money,
     },
-    /// Slots of our cell are gone with the node that had them: a pair holds so many fewer.
+    /// Removes slots that left this cell together with their node.
     Lost {
-        /// Whose they were.
+        /// The holder of the slots.
         pair: Pair,
-        /// How many; more than it has here count as all.
+        /// Number of slots, capped at the holder's slots in this cell.
         slots: u32,
     },
-    /// A node has come with slots that a pair has already.
+    /// Adds slots that a joining node has already leased.
     Found {
-        /// Whose they are.
+        /// The holder of the slots.
         pair: Pair,
-        /// How many; more than are free count as those.
+        /// Number of slots, capped at the free slots.
         slots: u32,
     },
-    /// A cell may be no more, and nobody speaks for it.
+    /// Reports that a cell has left the hierarchy and may have failed.
     Missing {
-        /// Which.
+        /// The suspected cell.
         cell: Cell,
     },
-    /// A cell has become part of another: so have its region, its slots, and who has these.
+    /// Reports that a cell has merged into another, together with its region, slots and holders.
+    // RENAME-PUB Heir Merged
     Heir {
-        /// Which is no more.
+        /// The cell that merged.
         cell: Cell,
-        /// Which has its nodes and users.
+        /// The successor, which has its nodes and users.
         heir: Cell,
     },
-    /// What a pair of such a cell holds elsewhere is our pair's.
+    /// Assigns remote slots of a merged cell's bidder to a local bidder.
     Inherited {
-        /// Whose it is from here on.
+        /// The new holder.
         pair: Pair,
-        /// Where.
+        /// The cell that has the slots.
         cell: Cell,
-        /// How many.
+        /// Number of slots.
         slots: u32,
     },
-    /// The price of another cell, as dicast brought it.
+    /// Delivers the price of another cell.
     Heard(Price),
-    /// Begin no trade until told otherwise, and go on with those that were begun: before a
-    /// hand-over.
+    /// Stops or resumes starting trades, for example before a handover. Trades in progress
+    /// complete.
     Pause(bool),
 }
 
-/// What an application can have of a cell some of whose nodes do not serve it.
+/// The slots available to an application that some nodes of the cell do not serve.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Limit {
-    /// Slots at most, as long as others keep theirs.
+    /// Maximum number of slots without displacing other applications.
     pub slots: u32,
-    /// Applications that have slots where it could.
+    /// Applications with slots on the nodes that serve it.
     pub rivals: BTreeSet<OverlayId>,
     /// Whether any node serves it.
     pub served: bool,
 }
 
-/// What a new agent knows of its cell.
+/// The initial state of a new agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lead {
-    /// Which cell.
+    /// The agent's cell.
     pub cell: Cell,
-    /// Milliseconds of the clock that all agents share: rounds and epochs are counted by it, and
-    /// whoever speaks for the cell later is known by higher numbers.
+    /// The shared clock, in milliseconds. It defines rounds and epochs, and gives later agents
+    /// higher request and version numbers.
     pub clock_ms: u64,
-    /// Whose slots are whose, by the leases of the cell's nodes.
+    /// The holders of the cell's slots, according to the leases of its nodes.
     pub book: Vec<(Pair, u32)>,
-    /// What the cell's pairs hold elsewhere, if its last agent told; else the cells will say.
+    /// The holdings of the cell's bidders, if known. With `None`, the agent recovers them from the
+    /// other cells.
     pub held: Option<Vec<(Pair, Cell, u32)>>,
 }
 
-/// What the market tells our own node.
+/// An event for the local node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// Our price: to be heard by all agents.
+    /// This cell's price, for distribution to all agents.
     Priced(Price),
-    /// A trade that this agent coordinates stands.
+    /// A trade that this agent coordinates was committed.
     Traded {
-        /// Which.
+        /// The ID of the trade.
         trade: Trade,
-        /// What it gains per second, as verified: the real gain is not less.
+        /// The verified gain per second. The actual gain is at least this amount.
         gain: Money,
     },
-    /// Slots of one of our pairs moved.
+    /// Slots of a local bidder moved.
     Moved(Moved),
-    /// An epoch ended: our part of its certificate.
+    /// This agent's part of the certificate of the epoch that ended.
     Certified(Certificate),
-    /// A pair holds another number of slots in a cell than we knew: after a crash or a partition.
+    /// A bidder's slot count in a cell was corrected, for example after a crash or partition.
+    // RENAME-PUB Mended Corrected
     Mended {
-        /// Whose.
+        /// The bidder.
         pair: Pair,
-        /// Where.
+        /// The cell that has the slots.
         cell: Cell,
-        /// How many we knew of.
+        /// The previous count.
         from: u32,
-        /// How many there are.
+        /// The corrected count.
         to: u32,
     },
-    /// A pair wanted slots in a cell, of which no node serves its application.
+    /// A bid failed because no node of the cell serves the application.
     Unserved {
-        /// Which pair.
+        /// The bidder.
         pair: Pair,
-        /// Where.
+        /// The cell that refused.
         cell: Cell,
     },
-    /// A cell does not answer: what our pairs held there counts as lost.
+    /// A cell stopped responding. The slots that local bidders held there are lost.
     Silent(Cell),
     /// A command was refused; state is unchanged.
     Refused {
         /// The command's id.
         id: u64,
-        /// Why.
+        /// The cause.
         reason: Refusal,
     },
 }
 
-/// What one agent knows of an epoch. *The sum of all bounds is at least what any allotment is
-/// worth*; it means something only if all agents are in it.
+/// One agent's part of an epoch's certificate. The sum of the bounds over all agents is an upper
+/// bound on the utility of any allotment. A partial sum has no meaning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Certificate {
-    /// Which epoch.
+    /// The epoch that ended.
     pub epoch: u64,
-    /// The prices of our cell in it; the reserve where it named none.
+    /// This cell's certificate prices, or the reserve where it fixed none.
     pub prices: Rates,
-    /// What our pairs' slots are worth, less delay and reserves, millionths per second.
+    /// The value of the local bidders' slots minus delay costs and reserves, in millionths per
+    /// second.
     pub utility: i128,
-    /// What our pairs could gain at each of the epoch's prices, and our cell earn; millionths per
-    /// second. The least of the three sums counts.
+    /// The surplus of the local bidders plus the cell's revenue at each of the epoch's prices, in
+    /// millionths per second. The lowest of the three global sums applies.
     pub bounds: [i128; RATES],
 }
 
-/// Slots of one pair that a trade moved.
+/// Slots of one bidder that a trade moved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moved {
-    /// As a part of this trade.
+    /// The ID of the trade.
     pub trade: Trade,
-    /// Whose.
+    /// The holder of the slots.
     pub pair: Pair,
-    /// Where from; `None`: bought.
+    /// The source cell; `None` for a purchase.
     pub from: Option<Cell>,
-    /// Where to; `None`: given up.
+    /// The target cell; `None` if the slots were given up.
     pub to: Option<Cell>,
-    /// How many.
+    /// Number of slots.
     pub slots: u32,
 }
 
-/// Why a command was refused.
+/// The reason why a command was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// Its region is of another cell, or this node leads none.
-    #[error("the pair belongs to the agent of another cell")]
+    /// The bidder's region belongs to another cell, or this node is not an agent.
+    #[error("the bidder belongs to the agent of another cell")]
+    // RENAME-PUB NotOurs NotLocal
     NotOurs,
-    /// No table for it so far.
-    #[error("the pair is not known")]
+    /// The bidder has no marginal values yet.
+    #[error("unknown bidder")]
     Unknown,
     /// Later slots are worth more than earlier ones.
-    #[error("the value of further slots rises")]
+    #[error("marginal values must not increase")]
+    // RENAME-PUB Rising Increasing
     Rising,
-    /// Too long, or cells out of order.
-    #[error("the table is too long, or its cells are out of order")]
+    /// A list is too long, a value is out of range, or the cells are not sorted.
+    #[error("marginal values or delay costs are too many, out of range or unsorted")]
     Table,
-    /// Too many pairs.
-    #[error("too many pairs at this agent")]
+    /// The agent has reached its limit of bidders.
+    #[error("too many bidders at this agent")]
     TooMany,
 }

@@ -1,11 +1,12 @@
-//! A pair is asked for slots: it moves to another cell if that is cheaper, else it gives them up.
+//! The holder's side of a trade: a bidder is asked to release slots. It moves them to another cell
+//! if that is cheaper, and otherwise gives them up.
 
 use opus_core::pack::Few;
 
 use crate::{
     Cell, Money, Pair,
     exchange::{
-        calls::{Asker, Key, Patience, Task},
+        calls::{Caller, Key, Task, Timeout},
         command::{Event, Moved},
         holding::Holding,
         machine::Market,
@@ -15,38 +16,43 @@ use crate::{
     },
 };
 
-/// Slots of one of our pairs that another trade asks for.
+/// A request to release slots of a local bidder.
 #[derive(Debug)]
 pub(crate) struct Concession {
     bid: Bid,
     holder: Pair,
-    /// The cell that asks.
+    /// The requesting cell.
     cell: Cell,
-    /// Slots that are kept for this trade.
+    /// Slots reserved for this trade.
     bound: u32,
-    way: Way,
-    stage: Stage,
+    method: ReleaseMethod,
+    stage: ConcessionStage,
 }
 
-/// How the pair makes room.
+/// The way in which a holder releases slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Way {
-    /// It has fewer slots from then on.
+enum ReleaseMethod {
+    /// It gives them up.
     Drop,
     /// It takes the slots that the trade itself frees.
     Swap { to: Cell },
-    /// It buys elsewhere, by this request; a slot there costs so much more delay.
-    Move { to: Cell, call: u64, dearer: Money },
+    /// It buys slots in cell `to` with request `call`. Each costs `extra_cost` more than staying,
+    /// excluding the price.
+    Move {
+        to: Cell,
+        call: u64,
+        extra_cost: Money,
+    },
 }
 
-/// How far a concession is.
+/// The progress of a concession.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
-    /// The cell that it would move to has not answered.
+enum ConcessionStage {
+    /// The target cell of the move has not replied yet.
     Asking,
-    /// We said yes in this round.
+    /// The holder voted yes in this round.
     Offered { round: u64 },
-    /// The trade stands, with so many slots; the new ones are not there yet.
+    /// The trade is committed for `slots` slots, but their replacements have not arrived.
     Leaving { slots: u32 },
 }
 
@@ -68,8 +74,8 @@ impl Market {
             holder,
             cell,
             bound,
-            way: Way::Drop,
-            stage: Stage::Asking,
+            method: ReleaseMethod::Drop,
+            stage: ConcessionStage::Asking,
             bid,
         };
         let lost = drops.first().copied().unwrap_or(Money::NEVER);
@@ -84,7 +90,7 @@ impl Market {
         };
         holding.bind(cell, bound);
         if target.swaps {
-            concession.way = Way::Swap { to: target.cell };
+            concession.method = ReleaseMethod::Swap { to: target.cell };
             self.tasks
                 .insert(key, Task::Concession(Box::new(concession)));
             let costs = vec![target.cost; bound as usize];
@@ -95,60 +101,65 @@ impl Market {
         self.ask_elsewhere(key, target);
     }
 
-    /// Bids at the cell that the pair would rather be in; what its way there costs is taken off.
-    fn ask_elsewhere(&mut self, key: Key, target: Target) {
+    /// Bids in the target cell, with the values reduced by the cost of moving there.
+    fn ask_elsewhere(&mut self, key: Key, target: MoveTarget) {
         let Some(concession) = self.tasks.concession(key) else {
             return;
         };
-        let (pair, dearer) = (concession.holder, target.dearer);
+        let (pair, extra_cost) = (concession.holder, target.extra_cost);
         let gain = self.local.config.gain_min;
         let mut bid = concession.bid.clone();
         bid.pair = pair;
         bid.hops -= 1;
-        bid.stop = bid.stop - dearer;
-        let values = bid.values.0.iter().map(|&value| value - dearer);
+        bid.stop = bid.stop - extra_cost;
+        let values = bid.values.0.iter().map(|&value| value - extra_cost);
         bid.values = Few(values
             .take_while(|&value| value > target.reserve + gain)
             .collect());
         let nothing = bid.values.0.is_empty();
-        let asker = Asker::Concession(key);
+        let asker = Caller::Concession(key);
         let body = Body::Bid(Box::new(bid));
         let call = (!nothing)
-            .then(|| self.call(target.cell, body, asker, Patience::Concession))
+            .then(|| self.call(target.cell, body, asker, Timeout::Concession))
             .flatten();
         let Some(call) = call else {
             return self.give_up(key, true);
         };
         if let Some(concession) = self.tasks.concession(key) {
             let to = target.cell;
-            concession.way = Way::Move { to, call, dearer };
+            concession.method = ReleaseMethod::Move {
+                to,
+                call,
+                extra_cost,
+            };
         }
     }
 
-    /// The cell that the pair would move to answered; without `vote` it is silent.
+    /// Handles the vote of the target cell. `None` means that it timed out.
     pub(crate) fn on_move_vote(&mut self, key: Key, vote: Option<&Vote>) {
         let costs = vote.map(|vote| vote.costs.0.as_slice()).unwrap_or_default();
         let Some(concession) = self.tasks.concession(key) else {
             return;
         };
-        let Way::Move { dearer, .. } = concession.way else {
+        let ReleaseMethod::Move { extra_cost, .. } = concession.method else {
             return;
         };
         if costs.is_empty() {
             return self.give_up(key, true);
         }
         let costs = costs.iter().take(concession.bound as usize);
-        let costs = costs.map(|&cost| cost + dearer).collect();
+        let costs = costs.map(|&cost| cost + extra_cost).collect();
         self.concede(key, costs);
     }
 
-    /// No other cell: what would it lose by having fewer? One trade at a time may take slots.
+    /// Offers to give up slots, because no move is possible. Only one trade at a time may reduce a
+    /// bidder's slots.
     fn give_up(&mut self, key: Key, bound: bool) {
         let gain = self.local.config.gain_min;
         let Some(concession) = self.tasks.concession(key) else {
             return;
         };
-        concession.way = Way::Drop;
+        concession.method = ReleaseMethod::Drop;
         let (pair, cell) = (concession.holder, concession.cell);
         let Some(buyer) = self.buyers.get_mut(&pair) else {
             self.tasks.remove(key);
@@ -174,7 +185,7 @@ impl Market {
         self.concede(key, costs);
     }
 
-    /// Says yes: these slots are kept until the cell commits or aborts.
+    /// Votes yes and keeps the slots reserved until the cell commits or aborts.
     fn concede(&mut self, key: Key, costs: Vec<Money>) {
         let round = self.local.round();
         let Some(concession) = self.tasks.concession(key) else {
@@ -184,7 +195,7 @@ impl Market {
         let (pair, cell) = (concession.holder, concession.cell);
         let spare = concession.bound - slots;
         concession.bound = slots;
-        concession.stage = Stage::Offered { round };
+        concession.stage = ConcessionStage::Offered { round };
         if let Some(buyer) = self.buyers.get_mut(&pair) {
             buyer.holding.unbind(cell, spare);
         }
@@ -196,17 +207,17 @@ impl Market {
     }
 
     fn vote_of_pair(&mut self, key: Key, of: Option<(Pair, Cell)>, costs: Vec<Money>, why: Why) {
-        let exits = of.and_then(|(pair, cell)| {
+        let release_prices = of.and_then(|(pair, cell)| {
             let holding = &mut self.buyers.get_mut(&pair)?.holding;
-            let exits = holding.exits(cell, &self.views);
-            holding.has_told(cell, exits);
-            Some(exits)
+            let release_prices = holding.release_prices(cell, &self.views);
+            holding.mark_sent(cell, release_prices);
+            Some(release_prices)
         });
         let vote = Vote {
             costs: Few(costs),
             why,
             quote: None,
-            exits: Some(exits.unwrap_or(Prices::NEVER)),
+            release_prices: Some(release_prices.unwrap_or(Prices::NEVER)),
         };
         self.answer(key, Body::Vote(Box::new(vote)));
     }
@@ -215,30 +226,30 @@ impl Market {
         let Some(concession) = self.tasks.concession(key) else {
             return;
         };
-        if !matches!(concession.stage, Stage::Offered { .. }) {
+        if !matches!(concession.stage, ConcessionStage::Offered { .. }) {
             return;
         }
         let slots = commit.slots.0.min(concession.bound);
         if slots == 0 {
             return self.abort_concession(key);
         }
-        concession.stage = Stage::Leaving { slots };
-        match concession.way {
-            Way::Drop | Way::Swap { .. } => self.leave(key, true),
-            Way::Move { to, call, .. } => {
+        concession.stage = ConcessionStage::Leaving { slots };
+        match concession.method {
+            ReleaseMethod::Drop | ReleaseMethod::Swap { .. } => self.leave(key, true),
+            ReleaseMethod::Move { to, call, .. } => {
                 let pair = concession.holder;
-                let exits = self.exits_of(pair, to);
-                self.commit_call(call, slots, exits);
+                let release_prices = self.exits_of(pair, to);
+                self.commit_call(call, slots, release_prices);
             }
         }
     }
 
-    /// The slots elsewhere are there, or will never be: the old ones go.
+    /// Releases the old slots once their replacements have arrived or are known to be lost.
     pub(crate) fn leave(&mut self, key: Key, arrived: bool) {
         let Some(Task::Concession(concession)) = self.tasks.remove(key) else {
             return;
         };
-        let Stage::Leaving { slots } = concession.stage else {
+        let ConcessionStage::Leaving { slots } = concession.stage else {
             return;
         };
         let (pair, cell) = (concession.holder, concession.cell);
@@ -248,23 +259,23 @@ impl Market {
             let holding = &mut buyer.holding;
             holding.unbind(cell, concession.bound);
             let slots = slots.min(holding.held_in(cell));
-            match concession.way {
-                Way::Drop => {
+            match concession.method {
+                ReleaseMethod::Drop => {
                     holding.dropping = 0;
                     holding.drop_from(cell, slots);
                 }
-                Way::Swap { to: other } => {
+                ReleaseMethod::Swap { to: other } => {
                     holding.leave(cell, slots);
                     holding.arrive_by_promise((other, concession.bid.pair.home()), slots);
                     to = Some(other);
                     swapped.push((pair, Slots(slots)));
                 }
-                Way::Move { to: other, .. } if arrived => {
+                ReleaseMethod::Move { to: other, .. } if arrived => {
                     holding.leave(cell, slots);
                     holding.arrive(other, slots);
                     to = Some(other);
                 }
-                Way::Move { .. } => holding.drop_from(cell, slots),
+                ReleaseMethod::Move { .. } => holding.drop_from(cell, slots),
             }
             self.local.event(Event::Moved(Moved {
                 trade: concession.bid.trade,
@@ -275,70 +286,71 @@ impl Market {
             }));
         }
         let done = Body::Done(Few(swapped));
-        self.tasks.insert(key, Task::Over(done.clone()));
+        self.tasks.insert(key, Task::Finished(done.clone()));
         self.answer(key, done);
     }
 
-    /// The cell does not want the slots after all, or is gone.
+    /// Cancels the concession, because the cell aborted or failed.
     pub(crate) fn abort_concession(&mut self, key: Key) {
         let Some(concession) = self.tasks.concession(key) else {
             return;
         };
-        if matches!(concession.stage, Stage::Leaving { .. }) {
+        if matches!(concession.stage, ConcessionStage::Leaving { .. }) {
             return;
         }
-        let (pair, cell, way) = (concession.holder, concession.cell, concession.way);
+        let (pair, cell, way) = (concession.holder, concession.cell, concession.method);
         if let Some(buyer) = self.buyers.get_mut(&pair) {
             buyer.holding.unbind(cell, concession.bound);
-            if way == Way::Drop {
+            if way == ReleaseMethod::Drop {
                 buyer.holding.dropping = 0;
             }
-            // It may have waited for our answer in vain, and ask nobody of whom it heard nothing.
-            buyer.holding.tell_again(cell);
+            // The cell may have timed out on this vote, and then skips the holder until it receives
+            // new release prices.
+            buyer.holding.mark_unsent(cell);
         }
         self.tasks.remove(key);
-        if let Way::Move { call, .. } = way {
+        if let ReleaseMethod::Move { call, .. } = way {
             self.abort_call(call);
         }
     }
 }
 
 impl Concession {
-    /// The cell whose agent asks.
-    pub(crate) const fn asker(&self) -> Cell {
+    /// The requesting cell.
+    pub(crate) const fn requester(&self) -> Cell {
         self.cell
     }
 
-    /// Slots of `pair` that it may take away for good.
+    /// The number of slots that this concession may make `pair` give up.
     pub(crate) fn drops(&self, pair: Pair) -> Option<u32> {
-        let stands = self.way == Way::Drop && self.stage != Stage::Asking;
+        let stands = self.method == ReleaseMethod::Drop && self.stage != ConcessionStage::Asking;
         (stands && self.holder == pair).then_some(self.bound)
     }
 
-    /// Who would have slots elsewhere by it, and where.
+    /// The holder and the cell in which it would get replacement slots.
     pub(crate) fn leads_to(&self) -> Option<(Pair, Cell)> {
-        match self.way {
-            Way::Swap { to } | Way::Move { to, .. } => Some((self.holder, to)),
-            Way::Drop => None,
+        match self.method {
+            ReleaseMethod::Swap { to } | ReleaseMethod::Move { to, .. } => Some((self.holder, to)),
+            ReleaseMethod::Drop => None,
         }
     }
 
-    /// Whether the cell owes an answer since an earlier round than `round`.
+    /// Returns whether the vote has been waiting for a decision since before `round`.
     pub(crate) const fn waits_since(&self, round: u64) -> bool {
-        matches!(self.stage, Stage::Offered { round: since } if since < round)
+        matches!(self.stage, ConcessionStage::Offered { round: since } if since < round)
     }
 }
 
-/// What the pair loses with each slot that it gives up, rising: as long as the buyer would pay it,
-/// and beyond the first only up to the bid's stop.
+/// Returns the loss for each slot given up, in ascending order. The list ends where the buyer would
+/// no longer pay or, after the first slot, at the bid's `stop`.
 fn drops(holding: &Holding, cell: Cell, bid: &Bid, gain: Money) -> Vec<Money> {
     if holding.dropping > 0 {
         return Vec::new();
     }
     let wanted = u32::try_from(bid.values.0.len()).unwrap_or(0);
-    // Fewer than were asked for may be left, if the cell was silent meanwhile.
+    // Fewer slots than requested may remain if the cell was silent in the meantime.
     let mut costs: Vec<_> = (0..wanted.min(holding.free_in(cell)))
-        .map(|nth| holding.loss(cell, nth) + holding.toll)
+        .map(|nth| holding.loss(cell, nth) + holding.move_cost)
         .collect();
     let within = costs.iter().skip(1).take_while(|&&cost| cost <= bid.stop);
     let within = 1 + within.count();
@@ -348,35 +360,35 @@ fn drops(holding: &Holding, cell: Cell, bid: &Bid, gain: Money) -> Vec<Money> {
     costs
 }
 
-/// Where a pair would rather be if it must leave.
+/// The best alternative cell for a holder that must leave.
 #[derive(Clone, Copy, Debug)]
-struct Target {
+struct MoveTarget {
     cell: Cell,
-    /// By how much it is dearer for a slot than to stay: delay, toll, what is asked there.
+    /// Extra cost per slot compared with staying: delay, move cost and the price there.
     cost: Money,
-    /// The same without what is asked there.
-    dearer: Money,
+    /// The same without the price.
+    extra_cost: Money,
     reserve: Money,
-    /// The trade itself frees slots there.
+    /// Whether the trade itself frees slots in that cell.
     swaps: bool,
 }
 
-fn target(holding: &Holding, cell: Cell, bid: &Bid, views: &Views) -> Option<Target> {
+fn target(holding: &Holding, cell: Cell, bid: &Bid, views: &Views) -> Option<MoveTarget> {
     let hops = usize::from(bid.hops).checked_sub(1)?;
-    let here = holding.cost(cell) - holding.toll;
-    let ways = views
+    let here = holding.cost(cell) - holding.move_cost;
+    let targets = views
         .along(holding.costs())
         .filter_map(|(other, cost, view)| {
             let origin = bid.origin.filter(|origin| origin.cell == other);
             let ask = origin.map_or(view.quote.asks.0[hops], |origin| origin.reserve);
             let idle = origin.is_some() || !view.is_bid_for();
-            (other != cell && idle).then(|| Target {
+            (other != cell && idle).then(|| MoveTarget {
                 cell: other,
                 cost: cost - here + ask,
-                dearer: cost - here,
+                extra_cost: cost - here,
                 reserve: view.quote.reserve,
                 swaps: origin.is_some(),
             })
         });
-    ways.min_by_key(|way| (way.cost, way.cell))
+    targets.min_by_key(|way| (way.cost, way.cell))
 }

@@ -1,53 +1,56 @@
-//! The constants of the protocol. Defaults are those that docs/market.md gives figures for.
+//! Configuration of the exchange. The figures in `docs/market.md` use the defaults.
 
 use std::time::Duration;
 
 use crate::Money;
 
-/// What the market machine of one agent may use.
+/// Timing, thresholds and limits of one agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// How often an agent tells its price and looks at all its pairs.
+    /// Interval at which an agent publishes its price and reviews its bidders.
     pub round: Duration,
-    /// Rounds of different agents begin at most this much apart.
+    /// Maximum offset between the rounds of different agents.
     pub jitter: Duration,
-    /// From a round's beginning on, no trade is begun any more.
+    /// Time from the start of a round during which new trades may begin.
     pub window: Duration,
     /// Rounds between two certificates.
     pub epoch_rounds: u64,
-    /// What a trade must gain per slot: below this the market is calm. 0.001: it loses 0.04 % of
-    /// the optimum, and 0.03 with drifting demand saves half of the moves.
+    /// Minimum gain per slot for a trade. The default of 0.001 loses 0.04% of the optimum; 0.03
+    /// saves half of the moves under drifting demand.
     pub gain_min: Money,
-    /// Slots that one bid asks for at most. Who wants many asks for up to
+    /// Slots per bid. A bidder with a large demand requests up to
     /// [`crate::exchange::wire::SLOTS_MAX`].
     pub batch: usize,
-    /// Bids of one pair under way, to different cells.
+    /// Concurrent bids per bidder, each to a different cell.
     pub bids_open_max: usize,
-    /// Bids of one pair in one round.
+    /// Bids per bidder and round.
     pub bids_max: u32,
-    /// Holders that one bid asks in all.
+    /// Holders that a cell asks for one bid.
     pub candidates_max: usize,
-    /// A refused cell is asked again when its price moved 2 %, or after so many rounds; in the
-    /// long run after twice as many each time.
+    /// Rounds before a refused bid is retried, unless the price moves by 2%. Doubles after repeated
+    /// refusals.
     pub rest_rounds: u64,
-    /// The longest such rest.
+    /// Upper limit of that backoff, in rounds.
     pub rest_rounds_max: u64,
-    /// What was not answered is sent again after this.
+    /// Retransmission interval. It should exceed the round-trip time on reliable connections: at
+    /// 100 ms instead of 400 ms, a flash crowd among 3,000 nodes takes 3.4 million events instead
+    /// of 2.6.
     pub resend: Duration,
-    /// Nothing heard of a cell for so many rounds: its slots are lost.
+    /// Rounds without a message from a cell after which the slots held there count as lost.
     pub silent_rounds: u32,
-    /// Slots of a region that nobody spoke for in so many rounds are free again: by then a cell
-    /// that lives has another agent.
+    /// Rounds without a message from a region after which its slots are freed. A live cell has a
+    /// new agent by then.
     pub lapse_rounds: u32,
-    /// Cells that an agent knows. Overflow: not traded with.
+    /// Maximum number of known cells. Overflow: further cells are not traded with.
     pub cells_max: usize,
-    /// Pairs that an agent owns. Overflow: `Table` is refused.
+    /// Maximum number of local bidders. Overflow: `Table` is refused.
     pub pairs_max: usize,
-    /// Requests under way. Overflow: not made in this round.
+    /// Pending outgoing requests. Overflow: the request is not made in this round.
     pub calls_max: usize,
-    /// Requests of others under way or remembered. Overflow: answered with busy.
+    /// Incoming requests in progress or remembered. Overflow: the request is ignored, and its
+    /// sender repeats it.
     pub tasks_max: usize,
-    /// The same of one peer.
+    /// The same limit per peer.
     pub tasks_of_peer_max: usize,
 }
 

@@ -1,8 +1,8 @@
-//! A pair buys, or moves to a cheaper cell. Its agent coordinates the trade.
+//! The buyer's side of a trade: a bidder buys slots or moves them to a cheaper cell. Its agent
+//! coordinates the trade.
 //!
-//! *Order-free*: a buyer takes no lock. Its agent owns the pair, values it again when the answer is
-//! there, and may take fewer slots. So in whatever order trades commit, each gains what was
-//! verified or more.
+//! A buyer takes no lock. Its agent values the slots again when the vote arrives, and may take
+//! fewer. Each trade therefore gains at least the verified amount in any commit order.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -12,10 +12,10 @@ use crate::{
     Cell, Money, Pair,
     exchange::{
         Config,
-        calls::{self, Asker, Patience},
+        backoff::Backoff,
+        calls::{self, Caller, Timeout},
         command::{Event, Moved},
         holding::Holding,
-        luck::Luck,
         machine::Market,
         sale::worthwhile,
         view::Views,
@@ -23,52 +23,52 @@ use crate::{
     },
 };
 
-/// A pair and what it tries at present.
+/// A local bidder with its holdings and pending bids.
 #[derive(Debug)]
 pub(crate) struct Buyer {
     pub(crate) holding: Holding,
-    /// Bids under way, by the number of their request; at most `Config::bids_open_max`, and a move.
-    deals: BTreeMap<u64, Deal>,
-    /// Where it was refused: moving from the first, if any, to the second.
+    /// Pending bids by request number: at most `Config::bids_open_max`, plus one move.
+    purchases: BTreeMap<u64, Purchase>,
+    /// Recent refusals, by source cell (for a move) and target cell.
     refused: BTreeMap<(Option<Cell>, Cell), Refused>,
     /// Bids in this round so far.
     tries: u32,
     round: u64,
-    luck: Luck,
+    backoff: Backoff,
 }
 
-/// After so many refusals at one price the rest grows: what is still on the move has settled.
-const REST_TIMES: u32 = 3;
+/// Refusals at one price after which the backoff starts to double. By then the trades in progress
+/// have settled.
+const REFUSALS_BEFORE_DOUBLING: u32 = 3;
 
-/// A refusal: at which price, and in which round to ask again.
+/// A refusal: the price at that time, and the round of the next attempt.
 #[derive(Clone, Copy, Debug)]
 struct Refused {
     price: Money,
     until: u64,
-    /// How often it was refused at this price.
+    /// Number of refusals at this price.
     times: u32,
 }
 
-/// A bid under way.
+/// A pending bid.
 #[derive(Clone, Copy, Debug)]
-struct Deal {
+struct Purchase {
     cell: Cell,
-    /// Where the slots are now, if it is a move.
+    /// For a move: the source cell.
     from: Option<Cell>,
-    /// Slots that the bid asks for; from the commit on those that it gets.
+    /// Slots requested, or after the commit, slots bought.
     slots: u32,
-    /// What each is worth there, if it is a move.
+    /// For a move: the value of each slot in the target cell.
     worth: Money,
-    /// What a slot was to gain when it was bid for, if it is no move.
-    hope: Money,
-    /// For how much the pair would leave again, as the cell hears with the commit; `None` until
-    /// then.
-    exits: Option<Prices>,
+    /// For a purchase: the expected gain per slot at the time of the bid.
+    expected_gain: Money,
+    /// The release prices sent with the commit; `None` before the commit.
+    release_prices: Option<Prices>,
 }
 
-impl Deal {
+impl Purchase {
     const fn is_committed(&self) -> bool {
-        self.exits.is_some()
+        self.release_prices.is_some()
     }
 }
 
@@ -76,60 +76,66 @@ impl Buyer {
     pub(crate) fn new(holding: Holding) -> Self {
         Self {
             holding,
-            deals: BTreeMap::new(),
+            purchases: BTreeMap::new(),
             refused: BTreeMap::new(),
             tries: 0,
             round: 0,
-            luck: Luck::default(),
+            backoff: Backoff::default(),
         }
     }
 
-    /// Whether it has nothing, wants nothing, and nothing is under way.
+    /// Returns whether the bidder has no slots, no demand and no pending bids.
     pub(crate) fn is_idle(&self) -> bool {
-        self.deals.is_empty() && self.holding.is_idle()
+        self.purchases.is_empty() && self.holding.is_idle()
     }
 
-    /// Whether a trade that stands is about to change what the pair has in `cell`.
+    /// Returns whether a committed trade is about to change the holdings in `cell`.
     pub(crate) fn trades_in(&self, cell: Cell) -> bool {
-        let mut deals = self.deals.values().filter(|deal| deal.is_committed());
-        deals.any(|deal| deal.cell == cell || deal.from == Some(cell))
+        let mut purchases = self
+            .purchases
+            .values()
+            .filter(|purchase| purchase.is_committed());
+        purchases.any(|purchase| purchase.cell == cell || purchase.from == Some(cell))
     }
 
-    /// Where slots arrive by deals that stand, or come back to if these fail.
+    /// The cells where committed trades will add slots, or return them on failure.
     pub(crate) fn coming(&self) -> impl Iterator<Item = Cell> {
-        let deals = self.deals.values().filter(|deal| deal.is_committed());
-        deals.flat_map(|deal| [Some(deal.cell), deal.from].into_iter().flatten())
+        let purchases = self
+            .purchases
+            .values()
+            .filter(|purchase| purchase.is_committed());
+        purchases.flat_map(|purchase| [Some(purchase.cell), purchase.from].into_iter().flatten())
     }
 
-    /// Whether the way is worth no try in this round.
-    fn rests(&self, from: Option<Cell>, to: Cell) -> bool {
+    /// Returns whether this route is in backoff.
+    fn is_backing_off(&self, from: Option<Cell>, to: Cell) -> bool {
         let refused = self.refused.get(&(from, to));
         refused.is_some_and(|refused| self.round < refused.until)
     }
 
-    fn on_refused(&mut self, way: (Option<Cell>, Cell), price: Money, config: &Config) {
-        let times = self.refused.get(&way).map_or(0, |refused| refused.times);
-        let doubled = times.saturating_sub(REST_TIMES).min(16);
+    fn on_refused(&mut self, route: (Option<Cell>, Cell), price: Money, config: &Config) {
+        let times = self.refused.get(&route).map_or(0, |refused| refused.times);
+        let doubled = times.saturating_sub(REFUSALS_BEFORE_DOUBLING).min(16);
         let rest = (config.rest_rounds << doubled).min(config.rest_rounds_max);
         let refused = Refused {
             price,
             until: self.round + rest,
             times: times + 1,
         };
-        self.refused.insert(way, refused);
+        self.refused.insert(route, refused);
     }
 
-    /// Bids for further slots that have no answer yet.
-    fn bids(&self) -> impl Iterator<Item = &Deal> {
-        let open = |deal: &&Deal| deal.from.is_none() && !deal.is_committed();
-        self.deals.values().filter(open)
+    /// Unanswered bids for additional slots.
+    fn bids(&self) -> impl Iterator<Item = &Purchase> {
+        let open = |purchase: &&Purchase| purchase.from.is_none() && !purchase.is_committed();
+        self.purchases.values().filter(open)
     }
 
-    /// A new round: refusals whose price moved count no more. Those of moves do until their time is
-    /// over: mostly they wait for a swap, and no price tells of one.
+    /// Starts a round and forgets refusals whose price has moved. Refused moves wait for their full
+    /// backoff: most of them need a swap, which prices do not reveal.
     pub(crate) fn begin_round(&mut self, round: u64, config: &Config, views: &Views) {
         self.tries = 0;
-        self.luck.begin_round(round);
+        self.backoff.begin_round(round);
         self.round = round;
         self.refused.retain(|&(from, cell), refused| {
             if from.is_some() {
@@ -141,20 +147,20 @@ impl Buyer {
         });
     }
 
-    /// The cell where the next slot is worth most after its price, and the price of the second
-    /// best; prices include delay.
+    /// Returns the cheapest available cell, its price, and the second-best price. Prices include
+    /// delay costs.
     fn best(&self, views: &Views) -> Option<(Cell, Money, Money)> {
         let (mut best, mut second) = (None, Money::NEVER);
         for (cell, cost, view) in views.along(self.holding.costs()) {
             let price = cost + view.quote.asks.last();
-            let taken = || view.is_bid_for() || self.bids().any(|deal| deal.cell == cell);
+            let taken = || view.is_bid_for() || self.bids().any(|purchase| purchase.cell == cell);
             match best {
                 Some((_, least)) if price >= least => {
-                    if price < second && !self.rests(None, cell) && !taken() {
+                    if price < second && !self.is_backing_off(None, cell) && !taken() {
                         second = price;
                     }
                 }
-                _ if self.rests(None, cell) || taken() => {}
+                _ if self.is_backing_off(None, cell) || taken() => {}
                 _ => {
                     second = best.map_or(second, |(_, least)| least);
                     best = Some((cell, price));
@@ -164,9 +170,11 @@ impl Buyer {
         best.map(|(cell, price)| (cell, price, second))
     }
 
-    /// The move of one slot that gains most at present prices, and more than twice `least`: from
-    /// where, to where. *Who is asked can say yes*: the cell that is left counts with its reserve,
-    /// or somebody would rather be there.
+    /// Returns the source and target of the best move of one slot, if it gains more than twice
+    /// `least` at current prices.
+    ///
+    /// The target must be able to accept: either the move pays with the freed slot valued at its
+    /// reserve, or a holder in the target prefers the source.
     fn best_move(&self, views: &Views, least: Money) -> Option<(Cell, Cell)> {
         let holding = &self.holding;
         let cheapest = holding.cheapest(views);
@@ -175,18 +183,22 @@ impl Buyer {
             let Some(view) = views.get(from) else {
                 continue;
             };
-            let here = holding.cost(from) + view.quote.asks.last() - holding.toll;
-            if here - cheapest.beside(from) <= most {
+            let here = holding.cost(from) + view.quote.asks.last() - holding.move_cost;
+            if here - cheapest.outside(from) <= most {
                 continue;
             }
-            let idle = holding.cost(from) + view.quote.reserve - holding.toll;
+            let idle = holding.cost(from) + view.quote.reserve - holding.move_cost;
             for (to, cost, view) in views.along(holding.costs()) {
                 let price = cost + view.quote.asks.last();
                 let gain = here - price;
-                if gain <= most || to == from || view.is_bid_for() || self.rests(Some(from), to) {
+                if gain <= most
+                    || to == from
+                    || view.is_bid_for()
+                    || self.is_backing_off(Some(from), to)
+                {
                     continue;
                 }
-                let nearer = holding.cost(from) - holding.toll - cost;
+                let nearer = holding.cost(from) - holding.move_cost - cost;
                 let swapped = || view.quote.liked.most(from).map(|saved| nearer + saved);
                 let pays = |gain: Money| gain > least;
                 if pays(idle - price) || swapped().is_some_and(pays) {
@@ -199,7 +211,7 @@ impl Buyer {
 }
 
 impl Market {
-    /// Whatever `pair` can gain by another trade in this round.
+    /// Starts all profitable trades for `pair` that this round still allows.
     pub(crate) fn turn(&mut self, pair: Pair) {
         if self.local.since_round() >= self.local.config.window || !self.may_buy() {
             return;
@@ -208,20 +220,20 @@ impl Market {
         self.relocate(pair);
     }
 
-    /// Bids for further slots where they are cheapest; `false` if that gains nothing.
+    /// Bids for more slots in the cheapest cell. Returns `false` if no bid is worthwhile.
     fn buy(&mut self, pair: Pair) -> bool {
         let config = &self.local.config;
         let (gain, batch) = (config.gain_min, config.batch.min(SLOTS_MAX));
         let Some(buyer) = self.buyers.get(&pair) else {
             return false;
         };
-        let under_way = buyer.bids().count();
-        if under_way >= config.bids_open_max || buyer.tries >= config.bids_max {
+        let pending = buyer.bids().count();
+        if pending >= config.bids_open_max || buyer.tries >= config.bids_max {
             return false;
         }
-        let coming: u32 = buyer.bids().map(|deal| deal.slots).sum();
+        let coming: u32 = buyer.bids().map(|purchase| purchase.slots).sum();
         let next = buyer.holding.slots() + coming + 1;
-        let least = buyer.holding.cheapest(&self.views).least();
+        let least = buyer.holding.cheapest(&self.views).lowest();
         if buyer.holding.marginal(next) - least <= gain {
             return false;
         }
@@ -229,9 +241,11 @@ impl Market {
             return false;
         };
         let worth = buyer.holding.marginal(next);
-        let hope = worth - price;
-        // Floors are not a question of luck.
-        if hope <= gain || (worth < Money::FLOORS && buyer.luck.rests(hope)) {
+        let expected_gain = worth - price;
+        // Bids for a floor ignore the backoff.
+        if expected_gain <= gain
+            || (worth < Money::FLOORS && buyer.backoff.suppresses(expected_gain))
+        {
             return false;
         }
         let Some(view) = self.views.get(cell) else {
@@ -241,7 +255,7 @@ impl Market {
         let ask = price - cost;
         let values = (next..).map(|nth| buyer.holding.marginal(nth) - cost);
         let least = ask.max(view.quote.reserve) + gain;
-        // Who wants many more asks for more at once, or a crowd would wait for its turns.
+        // Larger demand uses larger bids, or a flash crowd would need many turns.
         let most = config.bids_open_max.saturating_mul(SLOTS_MAX);
         let mut values: Vec<_> = values.take_while(|&v| v > least).take(most).collect();
         let part = values.len() / config.bids_open_max.max(1);
@@ -250,26 +264,26 @@ impl Market {
             return false;
         };
         let stop = (second - cost + second.percent(2).max(gain)).max(half_way(ask, best));
-        let deal = Deal {
+        let purchase = Purchase {
             cell,
             from: None,
             slots: u32::try_from(values.len()).unwrap_or(0),
             worth: Money::ZERO,
-            hope,
-            exits: None,
+            expected_gain,
+            release_prices: None,
         };
-        self.bid(pair, deal, values, stop, None)
+        self.bid(pair, purchase, values, stop, None)
     }
 
-    /// Moves slots to where they cost less, delay and price together.
+    /// Moves slots to a cell with a lower sum of delay cost and price.
     fn relocate(&mut self, pair: Pair) {
         let config = &self.local.config;
         let (gain, batch) = (config.gain_min, config.batch.min(SLOTS_MAX));
         let Some(buyer) = self.buyers.get(&pair) else {
             return;
         };
-        let moving = |deal: &Deal| deal.from.is_some() && !deal.is_committed();
-        let moves = buyer.deals.values().any(moving);
+        let moving = |purchase: &Purchase| purchase.from.is_some() && !purchase.is_committed();
+        let moves = buyer.purchases.values().any(moving);
         if moves || buyer.tries >= config.bids_max {
             return;
         }
@@ -281,23 +295,23 @@ impl Market {
         };
         let holding = &buyer.holding;
         let reserve = view.quote.reserve;
-        // The slot that becomes free is worth its reserve, unless somebody is moved into it.
-        let worth = holding.cost(from) + reserve - holding.cost(to) - holding.toll;
+        // The freed slot is worth its reserve, unless another holder moves into it.
+        let worth = holding.cost(from) + reserve - holding.cost(to) - holding.move_cost;
         let slots = holding.free_in(from).min(u32::try_from(batch).unwrap_or(0));
         let origin = Some(Origin {
             cell: from,
             reserve,
         });
-        let deal = Deal {
+        let purchase = Purchase {
             cell: to,
             from: Some(from),
             slots,
             worth,
-            hope: Money::ZERO,
-            exits: None,
+            expected_gain: Money::ZERO,
+            release_prices: None,
         };
         let values = vec![worth; slots as usize];
-        if self.bid(pair, deal, values, Money::NEVER, origin)
+        if self.bid(pair, purchase, values, Money::NEVER, origin)
             && let Some(buyer) = self.buyers.get_mut(&pair)
         {
             buyer.holding.bind(from, slots);
@@ -307,7 +321,7 @@ impl Market {
     fn bid(
         &mut self,
         pair: Pair,
-        deal: Deal,
+        purchase: Purchase,
         values: Vec<Money>,
         stop: Money,
         origin: Option<Origin>,
@@ -322,18 +336,19 @@ impl Market {
             origin,
         };
         let body = Body::Bid(Box::new(bid));
-        let Some(serial) = self.call(deal.cell, body, Asker::Deal, Patience::Deal) else {
+        let Some(serial) = self.call(purchase.cell, body, Caller::Purchase, Timeout::Purchase)
+        else {
             return false;
         };
         self.traders.insert(serial, pair);
         if let Some(buyer) = self.buyers.get_mut(&pair) {
             buyer.tries += 1;
-            buyer.deals.insert(serial, deal);
+            buyer.purchases.insert(serial, purchase);
         }
         true
     }
 
-    /// The cell answered; without `vote` it is silent.
+    /// Handles the cell's vote on a bid. `None` means that it timed out.
     pub(crate) fn on_deal_vote(&mut self, serial: u64, vote: Option<&Vote>) {
         let gain = self.local.config.gain_min;
         let Some(&pair) = self.traders.get(&serial) else {
@@ -342,36 +357,36 @@ impl Market {
         let Some(buyer) = self.buyers.get_mut(&pair) else {
             return;
         };
-        let Some(deal) = buyer.deals.get_mut(&serial) else {
+        let Some(purchase) = buyer.purchases.get_mut(&serial) else {
             return;
         };
         let costs = vote.map(|vote| vote.costs.0.as_slice()).unwrap_or_default();
         let holding = &mut buyer.holding;
-        // The cell that it would leave may have fallen silent meanwhile, and its slots with it.
-        let most = deal
-            .from
-            .map_or(deal.slots, |from| deal.slots.min(holding.held_in(from)));
+        // The source cell may have fallen silent in the meantime, which loses its slots.
+        let most = purchase.from.map_or(purchase.slots, |from| {
+            purchase.slots.min(holding.held_in(from))
+        });
         let costs = &costs[..costs.len().min(most as usize)];
-        let values: Vec<_> = match deal.from {
-            Some(_) => vec![deal.worth; costs.len()],
+        let values: Vec<_> = match purchase.from {
+            Some(_) => vec![purchase.worth; costs.len()],
             None => (1..=u32::try_from(costs.len()).unwrap_or(0))
-                .map(|nth| holding.marginal(holding.slots() + nth) - holding.cost(deal.cell))
+                .map(|nth| holding.marginal(holding.slots() + nth) - holding.cost(purchase.cell))
                 .collect(),
         };
         let count = worthwhile(&values, costs.iter().copied(), gain);
-        let hope = deal.hope;
+        let expected_gain = purchase.expected_gain;
         let taken = u32::try_from(count).unwrap_or(0);
         if taken == 0 {
-            let price = self.views.asks(deal.cell).last();
-            let way = (deal.from, deal.cell);
+            let price = self.views.asks(purchase.cell).last();
+            let route = (purchase.from, purchase.cell);
             if vote.is_some_and(|vote| vote.why == Why::Unserved) {
-                let cell = deal.cell;
+                let cell = purchase.cell;
                 self.local.event(Event::Unserved { pair, cell });
             }
-            // Who is only busy may be free a moment later.
+            // A busy holder may be available again shortly, so there is no backoff.
             if vote.is_none_or(|vote| vote.why != Why::Busy) {
-                buyer.on_refused(way, price, &self.local.config);
-                buyer.luck.on_refused(hope);
+                buyer.on_refused(route, price, &self.local.config);
+                buyer.backoff.on_refused(expected_gain);
             }
             self.drop_deal(serial);
             self.abort_call(serial);
@@ -379,53 +394,53 @@ impl Market {
         }
         let gains = values.iter().zip(costs).take(count);
         let gains = gains.fold(Money::ZERO, |sum, (&value, &cost)| sum + value - cost);
-        if let Some(from) = deal.from {
-            // On their way: nobody else may have them, and they count in neither cell.
-            holding.unbind(from, deal.slots);
+        if let Some(from) = purchase.from {
+            // Slots in transit count in neither cell, so no other trade can take them.
+            holding.unbind(from, purchase.slots);
             holding.leave(from, taken);
         } else {
             holding.buy(taken);
         }
-        deal.slots = taken;
-        let cell = deal.cell;
+        purchase.slots = taken;
+        let cell = purchase.cell;
         let trade = calls::trade(self.local.cell, serial);
         self.local.event(Event::Traded { trade, gain: gains });
-        let exits = self.exits_of(pair, cell);
+        let release_prices = self.exits_of(pair, cell);
         if let Some(buyer) = self.buyers.get_mut(&pair)
-            && let Some(deal) = buyer.deals.get_mut(&serial)
+            && let Some(purchase) = buyer.purchases.get_mut(&serial)
         {
-            deal.exits = Some(exits);
-            buyer.luck.on_bought();
+            purchase.release_prices = Some(release_prices);
+            buyer.backoff.on_bought();
         }
-        self.commit_call(serial, taken, exits);
+        self.commit_call(serial, taken, release_prices);
         self.turn(pair);
     }
 
-    /// The slots are ours. Of a move, `swapped` says who has those that it freed.
+    /// Completes a purchase. For a move, `swapped` lists the bidders that take the freed slots.
     pub(crate) fn on_deal_done(&mut self, serial: u64, swapped: &[(Pair, Slots)]) {
-        let Some((pair, deal)) = self.end_deal(serial) else {
+        let Some((pair, purchase)) = self.end_deal(serial) else {
             return;
         };
         let Some(buyer) = self.buyers.get_mut(&pair) else {
             return;
         };
         let trade = calls::trade(self.local.cell, serial);
-        buyer.holding.arrive(deal.cell, deal.slots);
-        if let Some(exits) = deal.exits {
-            buyer.holding.has_told(deal.cell, exits);
+        buyer.holding.arrive(purchase.cell, purchase.slots);
+        if let Some(release_prices) = purchase.release_prices {
+            buyer.holding.mark_sent(purchase.cell, release_prices);
         }
         self.local.event(Event::Moved(Moved {
             trade,
             pair,
-            from: deal.from,
-            to: Some(deal.cell),
-            slots: deal.slots,
+            from: purchase.from,
+            to: Some(purchase.cell),
+            slots: purchase.slots,
         }));
         self.turn(pair);
-        let Some(from) = deal.from else {
+        let Some(from) = purchase.from else {
             return;
         };
-        let mut left = deal.slots;
+        let mut left = purchase.slots;
         for &(to, Slots(slots)) in swapped {
             let slots = slots.min(left);
             left -= slots;
@@ -434,24 +449,25 @@ impl Market {
         self.give(from, pair, None, left);
     }
 
-    /// The cell fell silent in the middle: what was bought there never came.
+    /// Reverts a committed purchase whose cell fell silent before the handover.
     pub(crate) fn on_deal_lost(&mut self, serial: u64) {
-        let Some((pair, deal)) = self.end_deal(serial) else {
+        let Some((pair, purchase)) = self.end_deal(serial) else {
             return;
         };
         if let Some(buyer) = self.buyers.get_mut(&pair) {
-            match deal.from {
-                Some(from) => buyer.holding.arrive(from, deal.slots),
-                None => buyer.holding.miss(deal.slots),
+            match purchase.from {
+                Some(from) => buyer.holding.arrive(from, purchase.slots),
+                None => buyer.holding.miss(purchase.slots),
             }
         }
     }
 
-    /// Calls off what would move slots away from `cell`, unless it stands.
+    /// Aborts uncommitted moves out of `cell`.
     pub(crate) fn stay(&mut self, pair: Pair, cell: Cell) {
-        let deals = self.buyers.get(&pair).into_iter();
-        let deals = deals.flat_map(|buyer| &buyer.deals);
-        let moves = deals.filter(|(_, deal)| deal.from == Some(cell) && !deal.is_committed());
+        let purchases = self.buyers.get(&pair).into_iter();
+        let purchases = purchases.flat_map(|buyer| &buyer.purchases);
+        let moves = purchases
+            .filter(|(_, purchase)| purchase.from == Some(cell) && !purchase.is_committed());
         let moves: Vec<_> = moves.map(|(&serial, _)| serial).collect();
         for serial in moves {
             self.drop_deal(serial);
@@ -459,29 +475,29 @@ impl Market {
         }
     }
 
-    /// A bid came to nothing.
+    /// Removes a failed bid.
     fn drop_deal(&mut self, serial: u64) {
-        if let Some((pair, deal)) = self.end_deal(serial)
-            && let (Some(from), Some(buyer)) = (deal.from, self.buyers.get_mut(&pair))
+        if let Some((pair, purchase)) = self.end_deal(serial)
+            && let (Some(from), Some(buyer)) = (purchase.from, self.buyers.get_mut(&pair))
         {
-            buyer.holding.unbind(from, deal.slots);
+            buyer.holding.unbind(from, purchase.slots);
         }
     }
 
-    fn end_deal(&mut self, serial: u64) -> Option<(Pair, Deal)> {
+    fn end_deal(&mut self, serial: u64) -> Option<(Pair, Purchase)> {
         let pair = self.traders.remove(&serial)?;
-        let deal = self.buyers.get_mut(&pair)?.deals.remove(&serial)?;
-        Some((pair, deal))
+        let purchase = self.buyers.get_mut(&pair)?.purchases.remove(&serial)?;
+        Some((pair, purchase))
     }
 
     pub(crate) fn exits_of(&self, pair: Pair, cell: Cell) -> Prices {
         let Some(buyer) = self.buyers.get(&pair) else {
             return Prices::NEVER;
         };
-        buyer.holding.exits_if_held(cell, &self.views)
+        buyer.holding.release_prices_if_held(cell, &self.views)
     }
 
-    /// Slots that are worth less than their cell wants for idle ones are given back.
+    /// Releases slots that are worth less than their cell's reserve.
     pub(crate) fn release(&mut self, pair: Pair) {
         let Some(buyer) = self.buyers.get_mut(&pair) else {
             return;
@@ -497,8 +513,12 @@ impl Market {
             let Some(view) = self.views.get(cell) else {
                 continue;
             };
-            // Beyond its table all slots are alike: others say how many there are.
-            let (mut slots, mut gain) = (holding.beyond().min(holding.free_in(cell)), Money::ZERO);
+            // Slots beyond the marginal values are all equal. Their number comes from peers, so
+            // release them in one step.
+            let (mut slots, mut gain) = (
+                holding.unvalued_slots().min(holding.free_in(cell)),
+                Money::ZERO,
+            );
             let loss = holding.loss(cell, 0);
             if loss < view.quote.reserve {
                 let each = view.quote.reserve - loss;

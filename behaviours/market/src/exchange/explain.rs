@@ -1,40 +1,42 @@
-//! Why a pair has what it has, and what one slot more would take: plain data for who asks.
+//! Explains a bidder's allocation and the price of one more slot.
 
 use crate::{Cell, Money, Pair, exchange::Market};
 
-/// A pair beside all cells in its reach, as its agent knows them.
+/// A bidder's position in all cells that it can use.
 #[derive(Clone, Debug, PartialEq, Eq)]
+// RENAME-PUB Standing Explanation
 pub struct Standing {
-    /// Slots in all; those that were bought and are not handed over yet count.
+    /// Total slots, including purchases that are not handed over yet.
     pub slots: u32,
-    /// What the next slot is worth per second, delay not taken off; for a floor with its raise.
+    /// The value per second of the next slot before delay costs, including the raise for a floor.
     pub next: Money,
-    /// Every cell that the pair may use and that is known, rising by cell.
+    /// All known cells that the bidder may use, sorted by cell.
     pub offers: Vec<Offer>,
 }
 
-/// What a cell is to a pair. The pair buys there if `value` is above `ask`.
+/// One cell from the perspective of a bidder, which buys there if `value` exceeds `ask`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME-PUB Offer CellOption
 pub struct Offer {
-    /// Which.
+    /// The cell.
     pub cell: Cell,
-    /// Slots that the pair holds there.
+    /// Slots held in the cell.
     pub held: u32,
-    /// What a slot there loses by delay, per second.
+    /// The delay cost per slot and second.
     pub delay: Money,
-    /// What a slot costs there by the last word of the cell; [`Money::NEVER`]: none is for sale.
+    /// The last known price, or [`Money::NEVER`] if no slot is for sale.
     pub ask: Money,
-    /// What the pair's next slot would bring there, less delay.
+    /// The value of the next slot in this cell, after the delay cost.
     pub value: Money,
-    /// Who would make room, at that price: by moving, or by giving a slot up. `None`: a slot is
-    /// free, or none is for sale. It may be the pair itself.
+    /// The holder that would move or give up a slot at that price, possibly the bidder itself.
+    /// `None` if a slot is free or the cell is closed.
     pub displaced: Option<Pair>,
-    /// Whether nothing was heard of the cell for [`crate::exchange::Config::silent_rounds`].
+    /// Whether the cell has been silent for [`crate::exchange::Config::silent_rounds`].
     pub silent: bool,
 }
 
 impl Market {
-    /// Why `pair` has what it has. `None`: it is not known here. Nothing is changed.
+    /// Explains the allocation of `pair`. Returns `None` if it is not a local bidder.
     pub fn explain(&self, pair: Pair) -> Option<Standing> {
         let holding = &self.buyers.get(&pair)?.holding;
         let next = holding.marginal(holding.slots().saturating_add(1));

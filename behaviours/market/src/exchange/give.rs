@@ -1,104 +1,111 @@
-//! Regions give slots back, or to other pairs; the cell writes it down.
+//! Transfers: a region releases slots or passes them to another bidder, and the cell updates its
+//! book.
 //!
-//! Orders may overtake each other: who was given a slot in one trade may give it on in the next
-//! before the cell has heard of the first. So an order waits until its slots are there. Its region
-//! says it again for two rounds; if that never comes, both sides learn from `Renew` what is so.
+//! Transfers may arrive out of order: a bidder may pass on a slot before the cell knows that it
+//! received it. A transfer therefore waits until its slots are available. The region repeats it for
+//! two rounds. If the slots never arrive, reconciliation corrects both sides.
 
 use opus_core::{Time, pack::Few};
 
 use crate::{
     Cell, Pair,
     exchange::{
-        calls::{Asker, Key, Patience, Task},
+        calls::{Caller, Key, Task, Timeout},
         machine::Market,
         wire::{Body, Give, Gone, Slots},
     },
 };
 
-/// Orders that wait. Overflow: the newest comes again.
-const WAITING_MAX: usize = 1_024;
+/// Pending transfers. Overflow: the newest is dropped, and its sender repeats it.
+const PENDING_MAX: usize = 1_024;
 
-/// Of orders that end in one round, those whose receivers hear it at once. Overflow: the others
-/// compare counts later.
-const TOLD_MAX: u32 = 64;
+/// Failed transfers per round whose recipients are notified immediately. Overflow: the others find
+/// out by reconciliation.
+const NOTICES_MAX: u32 = 64;
 
-/// An order whose slots are not there yet.
+/// A transfer whose slots are not available yet.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Waiting {
+pub(crate) struct PendingTransfer {
     pub(crate) key: Key,
     pub(crate) give: Give,
-    /// When it was said last. Who says it no more has given it up.
+    /// Time of the last repetition. A transfer that is no longer repeated was abandoned.
     heard: Time,
 }
 
 impl Market {
-    /// Slots of ours in `cell` go to another pair, or are free.
+    /// Asks `cell` to pass slots of a local bidder to `to`, or to free them.
     pub(crate) fn give(&mut self, cell: Cell, pair: Pair, to: Option<Pair>, slots: u32) {
         if slots == 0 {
             return;
         }
         let slots = Slots(slots);
         let body = Body::Give(Give { pair, to, slots });
-        self.call(cell, body, Asker::Order, Patience::Order);
+        self.call(cell, body, Caller::Notification, Timeout::Delivery);
     }
 
     pub(crate) fn on_give(&mut self, key: Key, give: Give) {
         let heard = self.local.now;
-        if let Some(waits) = self.gives.iter_mut().find(|waits| waits.key == key) {
-            waits.heard = heard;
-        } else if self.gives.len() < WAITING_MAX {
-            self.gives.push(Waiting { key, give, heard });
+        if let Some(pending) = self.gives.iter_mut().find(|pending| pending.key == key) {
+            pending.heard = heard;
+        } else if self.gives.len() < PENDING_MAX {
+            self.gives.push(PendingTransfer { key, give, heard });
             self.carry_out();
         }
     }
 
-    /// Carries out all orders that can be: one by one, and those that lean on each other at once.
+    /// Applies all possible transfers: one by one, then mutually dependent ones together.
     pub(crate) fn carry_out(&mut self) {
         self.forget_given_up();
         loop {
             let single = self
                 .gives
                 .iter()
-                .position(|waits| self.book.give(&[waits.give]));
+                .position(|pending| self.book.give(&[pending.give]));
             let Some(at) = single else {
                 break;
             };
-            let Waiting { key, .. } = self.gives.remove(at);
+            let PendingTransfer { key, .. } = self.gives.remove(at);
             self.confirm(key);
         }
-        let all: Vec<_> = self.gives.iter().map(|waits| waits.give).collect();
+        let all: Vec<_> = self.gives.iter().map(|pending| pending.give).collect();
         if !all.is_empty() && self.book.give(&all) {
-            for waits in std::mem::take(&mut self.gives) {
-                self.confirm(waits.key);
+            for pending in std::mem::take(&mut self.gives) {
+                self.confirm(pending.key);
             }
         }
-        self.book.wait(self.gives.iter().map(|waits| waits.give));
+        self.book
+            .set_pending(self.gives.iter().map(|pending| pending.give));
     }
 
-    /// Orders that nobody says any more.
+    /// Cancels transfers that their senders no longer repeat.
     fn forget_given_up(&mut self) {
         let (now, round) = (self.local.now, self.local.config.round);
-        let stands =
-            |waits: &mut Waiting| self.tasks.is_new(waits.key) && now - waits.heard <= round;
-        let given_up = self.gives.extract_if(.., |waits| !stands(waits)).collect();
+        let is_repeated = |pending: &mut PendingTransfer| {
+            self.tasks.is_new(pending.key) && now - pending.heard <= round
+        };
+        let given_up = self
+            .gives
+            .extract_if(.., |pending| !is_repeated(pending))
+            .collect();
         self.end_orders(given_up);
     }
 
-    /// These orders will never be carried out, though a copy may come yet. Their region counts
-    /// otherwise than our book, and hears what stands there. Who was to have the slots has counted
-    /// on them since the trade stood, and hears that they never come.
-    pub(crate) fn end_orders(&mut self, orders: Vec<Waiting>) {
-        for Waiting { key, give, .. } in orders {
+    /// Cancels transfers for good, even if a duplicate still arrives.
+    ///
+    /// The sending region disagrees with the book and is scheduled for reconciliation. The
+    /// recipient has counted the slots since the commit and is notified of their loss.
+    pub(crate) fn end_orders(&mut self, transfers: Vec<PendingTransfer>) {
+        for PendingTransfer { key, give, .. } in transfers {
             let (from, slots) = (give.pair.home(), give.slots);
             if self.tasks.is_new(key) {
                 self.tasks
-                    .insert(key, Task::Over(Body::Done(Few::default())));
+                    .insert(key, Task::Finished(Body::Done(Few::default())));
             }
             self.doubts.insert(from);
             let own = self.local.cell;
-            let hears = |to: &Pair| to.home() == own || !self.is_silent(to.home());
-            if let Some(pair) = give.to.filter(hears)
-                && self.ended < TOLD_MAX
+            let is_reachable = |to: &Pair| to.home() == own || !self.is_silent(to.home());
+            if let Some(pair) = give.to.filter(is_reachable)
+                && self.ended < NOTICES_MAX
             {
                 self.ended += 1;
                 let given = Some(from);
@@ -107,10 +114,10 @@ impl Market {
         }
     }
 
-    /// An order is carried out: a copy of it is not.
+    /// Confirms a request and stores the reply for duplicates.
     pub(crate) fn confirm(&mut self, key: Key) {
         let done = Body::Done(Few::default());
-        self.tasks.insert(key, Task::Over(done.clone()));
+        self.tasks.insert(key, Task::Finished(done.clone()));
         self.answer(key, done);
     }
 }

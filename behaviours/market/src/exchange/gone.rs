@@ -1,23 +1,22 @@
-//! Slots that are gone with the node that had them.
+//! Slots that are lost together with their node.
 //!
-//! The cell takes them off its book, and tells their region in the same moment. *Who trades on what
-//! he has not spreads the error*: he gives it to others, who count on it too. Comparing counts
-//! would find that out as well, but only once nothing had changed hands for some rounds, and in a
-//! crisis something always does.
+//! The cell removes them from its book and notifies their region immediately. Otherwise the region
+//! would pass the missing slots to other bidders and spread the error. Reconciliation would also
+//! find the loss, but only after some rounds without trades, which are rare in a crisis.
 
 use crate::{
     Cell, Pair,
     exchange::{
         Event,
-        calls::{Asker, Key, Patience},
+        calls::{Caller, Key, Timeout},
         machine::Market,
         wire::{Body, Gone, Slots},
     },
 };
 
 impl Market {
-    /// Slots went with their node. Those that a trade asks for stay in the book until it is over:
-    /// the cell has sold more than it has then, and sells none.
+    /// Removes slots whose node left. Locked slots stay in the book until their trade ends; the
+    /// cell is then oversold and sells no more.
     pub(crate) fn on_lost(&mut self, pair: Pair, slots: u32) {
         let slots = slots.min(self.book.open_of(pair));
         if !self.local.leads || slots == 0 {
@@ -28,25 +27,32 @@ impl Market {
         self.tell_gone(Gone { pair, slots, given });
     }
 
-    /// The region of a pair counts on slots here that are not there.
+    /// Notifies a bidder's region that some of its slots in this cell do not exist.
     pub(crate) fn tell_gone(&mut self, gone: Gone) {
         let home = gone.pair.home();
         if home == self.local.cell {
             return self.do_without(home, gone);
         }
-        self.call(home, Body::Gone(gone), Asker::Order, Patience::Order);
+        self.call(
+            home,
+            Body::Gone(gone),
+            Caller::Notification,
+            Timeout::Delivery,
+        );
         self.tell_later(home);
     }
 
-    /// The cell says that slots of one of our pairs are gone there.
+    /// Handles a cell's notice that slots of a local bidder are lost.
     pub(crate) fn on_gone(&mut self, key: Key, cell: Cell, gone: Gone) {
         self.do_without(cell, gone);
         self.confirm(key);
     }
 
-    /// A pair of ours has fewer slots in `cell`. What trades that stand are about to move is left
-    /// to the next comparison. *Anybody may order to give us what he does not have*: that takes
-    /// nothing away but what he has promised.
+    /// Removes lost slots from a local bidder. Slots in committed trades are left to the next
+    /// reconciliation.
+    ///
+    /// Any peer can order a transfer of slots that it does not have. A failed transfer therefore
+    /// removes at most the slots that this peer promised.
     fn do_without(&mut self, cell: Cell, gone: Gone) {
         let Gone { pair, slots, given } = gone;
         let Some(buyer) = self.buyers.get_mut(&pair) else {

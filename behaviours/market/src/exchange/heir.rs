@@ -1,48 +1,48 @@
-//! A cell has become part of another: what its region has is that of its heir.
+//! Cell merges: the successor cell takes over the slots and holdings of a merged cell.
 //!
-//! The books of all cells name the heir from then on. *Slots that a trade asks for wait until it is
-//! over*, or its end would find them under no name that it knows; so each round looks for what is
-//! left.
+//! All books replace the merged cell with its successor. Slots that a trade has locked keep the old
+//! ID until the trade ends, because the trade refers to them by that ID. Each round migrates the
+//! remainder.
 
 use crate::{
     Cell, Pair,
     exchange::{
-        calls::{Stage, Task},
+        calls::{CallStage, Task},
         machine::Market,
         wire::Prices,
     },
 };
 
-/// Cells that have ended of late. Overflow: what is left under the name of a further one lapses.
-const HEIRS_MAX: usize = 64;
+/// Recently merged cells. Overflow: the remaining slots of further cells expire.
+const MERGES_MAX: usize = 64;
 
 impl Market {
-    /// What pairs of `cell` have here is their heirs', and what ours have there is in its heir.
-    /// *The books are the truth*: whoever counts otherwise hears it by the next `Renew`.
+    /// Migrates the local slots of `cell`'s bidders, and the slots of local bidders in `cell`, to
+    /// the successor. The books are authoritative, and reconciliation repairs any difference.
     pub(crate) fn on_heir(&mut self, cell: Cell, heir: Cell) {
         let own = self.local.cell;
         let known = heir == own || self.views.get(heir).is_some();
-        // Two that say so of each other would have slots go to and fro.
+        // Two cells that name each other as successor would pass slots back and forth forever.
         let mutual = self.heirs.get(&heir).is_some_and(|&(back, _)| back == cell);
         if !self.local.leads || cell == own || cell == heir || !known || mutual {
             return;
         }
         self.views.close(cell);
         self.missing.remove(&cell);
-        if self.heirs.len() < HEIRS_MAX || self.heirs.contains_key(&cell) {
+        if self.heirs.len() < MERGES_MAX || self.heirs.contains_key(&cell) {
             let since = self.local.round();
             self.heirs.entry(cell).or_insert((heir, since)).0 = heir;
         }
         for pair in self.buyers.keys().copied().collect::<Vec<_>>() {
             self.stay(pair, cell);
         }
-        // *First*: who hears that the cell is silent trades at once.
+        // Migrate first, because a bidder whose request fails trades again immediately.
         self.pass_on(cell, heir);
         self.give_up_requests(cell);
     }
 
-    /// Each round: what trades have left of cells that ended. One that has told another price since
-    /// lives after all.
+    /// Migrates the slots that trades have unlocked since the last round. A merged cell that has
+    /// published a new price is still alive and is skipped.
     pub(crate) fn pass_on_rest(&mut self) {
         let (now, lasts) = (self.local.round(), self.local.config.epoch_rounds);
         let views = &self.views;
@@ -55,19 +55,19 @@ impl Market {
         }
     }
 
-    /// The agent of `cell` answers no more, and trades would wait for it. Those to which it has
-    /// said yes have their answer, until they commit.
+    /// Fails the requests to and from `cell`, whose agent no longer replies. Requests with a yes
+    /// vote remain until they are committed.
     fn give_up_requests(&mut self, cell: Cell) {
         for serial in self.calls.to(cell) {
             let request = self.calls.get(serial);
-            if request.is_some_and(|request| request.stage != Stage::Voted) {
+            if request.is_some_and(|request| request.stage != CallStage::Voted) {
                 self.lose_call(serial);
             }
         }
         let asked = self.tasks.iter().filter(|(_, task)| match task {
-            Task::Sale(sale) => sale.asker() == cell,
-            Task::Concession(concession) => concession.asker() == cell,
-            Task::Over(_) => false,
+            Task::Sale(sale) => sale.requester() == cell,
+            Task::Concession(concession) => concession.requester() == cell,
+            Task::Finished(_) => false,
         });
         for key in asked.map(|(key, _)| key).collect::<Vec<_>>() {
             self.abort_task(key);
@@ -83,7 +83,7 @@ impl Market {
                 continue;
             }
             self.book.take(pair, slots);
-            // As many as were taken, also where more are sold than there are.
+            // Add all removed slots, even if the cell is oversold.
             self.book.add(pair.moved(heir), slots);
             if heir == own {
                 self.gain(pair.moved(heir), own, slots);
@@ -97,7 +97,7 @@ impl Market {
                 continue;
             }
             if heir == own {
-                // They come with their nodes.
+                // The joining nodes report these slots.
                 buyer.holding.drop_from(cell, slots);
             } else {
                 buyer.holding.leave(cell, slots);
@@ -106,7 +106,7 @@ impl Market {
         }
     }
 
-    /// A pair of ours has slots in another cell that we did not buy.
+    /// Adds remote slots that a local bidder inherited.
     pub(crate) fn on_inherited(&mut self, pair: Pair, cell: Cell, slots: u32) {
         let ours = self.local.leads && pair.home() == self.local.cell;
         if ours && cell != self.local.cell && self.views.get(cell).is_some() {
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_that_a_trade_asks_for_are_the_heirs_once_it_is_over() {
+    fn locked_slots_pass_to_successor_after_the_trade() {
         let [own, gone, heir] = [1, 2, 3].map(Cell);
         let region = |cell| Region { cell, part: 0 };
         let pair = |cell| Pair {
@@ -169,12 +169,12 @@ mod tests {
             held: Some(Vec::new()),
         }));
         order(Command::Heard(price(heir)));
-        market.book.ask(pair(gone), 3);
+        market.book.lock(pair(gone), 3);
         let end = Command::Heir { cell: gone, heir };
         market.handle(Time::ZERO, Input::Command(end));
         let book = |market: &Market| market.book().collect::<Vec<_>>();
         assert_eq!(book(&market), [(pair(gone), 3), (pair(heir), 2)]);
-        market.book.unask(pair(gone), 3);
+        market.book.unlock(pair(gone), 3);
         market.handle_timeout(Time::ZERO + Duration::from_secs(2));
         assert_eq!(book(&market), [(pair(heir), 5)]);
     }

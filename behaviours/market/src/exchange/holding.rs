@@ -1,4 +1,4 @@
-//! What one pair holds and what it would pay: its marginal table, its slots by cell, its exits.
+//! The holdings of one bidder: its marginal values, its slots by cell, and its release prices.
 
 use std::sync::Arc;
 
@@ -8,70 +8,74 @@ use crate::{
     Cell, Money,
     exchange::{
         cheapest::{Cheapest, Memo},
-        tell::Change,
+        tell::PriceThreshold,
         view::Views,
         wire::{LIKED_MAX, Prices},
     },
 };
 
-/// A pair at the agent that owns it.
+/// The slots and values of a local bidder.
 ///
-/// `s` slots are worth the sum of the first `s` marginals, less delay cost and reserve of each.
+/// The utility of `s` slots is the sum of the first `s` marginal values, minus the delay cost and
+/// reserve of each slot.
 #[derive(Debug)]
 pub(crate) struct Holding {
-    table: Table,
-    /// What a slot loses by delay, by cell, rising. Other cells are out of reach.
+    table: MarginalValues,
+    /// The delay cost of a slot, sorted by cell. Unlisted cells are out of reach.
     costs: Vec<(Cell, Money)>,
-    /// Of `costs` and what cells ask.
+    /// Cache derived from `costs` and the asks of the cells.
     cheapest: Memo,
-    /// What it costs to move a running slot, spread over the time that a move should last.
-    pub(crate) toll: Money,
-    held: FlatMap<Cell, Held>,
-    /// Slots in all: those held, and those that were bought and are not handed over yet.
+    /// The cost of moving a running slot, spread over the expected lifetime of the move.
+    pub(crate) move_cost: Money,
+    held: FlatMap<Cell, CellHolding>,
+    /// Total slots, including purchases that are not handed over yet.
     slots: u32,
-    /// So many slots one trade may take away. *Beside it only buys commit, which lower its loss.*
+    /// Slots that one pending trade may take away. Only purchases commit concurrently, and they
+    /// lower the loss. Concurrent drops would meet floors more often in a crisis, but could gain
+    /// less than was verified.
     pub(crate) dropping: u32,
-    /// The present round.
+    /// The current round.
     round: u64,
-    /// In which round its slots in a cell changed last; of the last few rounds.
+    /// The round of the last change in each cell, for recent changes only.
     touched: FlatMap<Cell, u64>,
-    /// Slots in a cell that a region gave it, and in which round last. They count at once, and may
-    /// never come: until the cell has told its count, or for some rounds.
+    /// Unconfirmed transfers to this bidder, by cell and sending region: the slots and the round of
+    /// the latest transfer. They count immediately but may never arrive. An entry lasts until the
+    /// cell reports its count, or for [`PROMISE_ROUNDS`].
     promised: FlatMap<(Cell, Cell), (u32, u64)>,
 }
 
-/// A promise that was not kept is told within so many rounds.
+/// A failed transfer is reported within this number of rounds.
 const PROMISE_ROUNDS: u64 = 6;
 
 /// Slots in one cell.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Held {
+struct CellHolding {
     slots: u32,
-    /// Those of them that a trade under way may move or take.
+    /// Slots that a pending trade may move or take.
     bound: u32,
-    /// The exits that the cell was told last.
-    told: Option<Prices>,
-    /// Whether the cell has a new agent, which has not said so far that they are there.
-    doubted: bool,
+    /// The release prices last sent to the cell.
+    sent: Option<Prices>,
+    /// Whether the cell has a new agent that has not confirmed the slots yet.
+    unconfirmed: bool,
 }
 
-/// What slots are worth to a pair.
+/// The value of each further slot to a bidder.
 #[derive(Clone, Debug)]
-pub(crate) struct Table {
-    /// Each further slot, per second, falling, millionths.
+pub(crate) struct MarginalValues {
+    /// Millionths per second, in descending order.
     pub(crate) marginals: Arc<[i64]>,
-    /// So many of the first are bid for with `raise` above their worth.
+    /// Number of leading slots whose bids are increased by `raise`.
     pub(crate) floor: u32,
     pub(crate) raise: Money,
 }
 
 impl Holding {
-    pub(crate) fn new(table: Table, costs: Vec<(Cell, Money)>) -> Self {
+    pub(crate) fn new(table: MarginalValues, costs: Vec<(Cell, Money)>) -> Self {
         Self {
             table,
             costs,
             cheapest: Memo::default(),
-            toll: Money::ZERO,
+            move_cost: Money::ZERO,
             held: FlatMap::new(),
             slots: 0,
             dropping: 0,
@@ -81,14 +85,14 @@ impl Holding {
         }
     }
 
-    /// Another table, for example since demand changed; what is held stays.
-    pub(crate) fn revalue(&mut self, table: Table, costs: Vec<(Cell, Money)>) {
+    /// Replaces the values and delay costs but keeps the slots.
+    pub(crate) fn revalue(&mut self, table: MarginalValues, costs: Vec<(Cell, Money)>) {
         self.table = table;
         self.costs = costs;
         self.cheapest.forget();
     }
 
-    /// What the `nth` slot is worth, from 1.
+    /// The value of the `nth` slot, counted from 1.
     pub(crate) fn marginal(&self, nth: u32) -> Money {
         let Some(at) = (nth as usize).checked_sub(1) else {
             return Money::NEVER;
@@ -103,36 +107,36 @@ impl Holding {
         }
     }
 
-    /// Slots beyond those that its table values.
-    pub(crate) fn beyond(&self) -> u32 {
+    /// Number of slots that have no marginal value.
+    pub(crate) fn unvalued_slots(&self) -> u32 {
         let valued = u32::try_from(self.table.marginals.len()).unwrap_or(u32::MAX);
         self.slots.saturating_sub(valued)
     }
 
-    /// Whether it has no slot and wants none, no terms that would be lost, and no cell may count
-    /// otherwise since its slots there changed a moment ago.
+    /// Returns whether the bidder can be removed: it has no slots, demand or move cost, and no
+    /// recent change that a cell might count differently.
     pub(crate) fn is_idle(&self) -> bool {
         let holds = self.slots > 0 || self.held.values().any(|held| held.slots > 0);
         let settled = self.dropping == 0 && self.touched.is_empty();
-        !holds && settled && self.table.marginals.is_empty() && self.toll == Money::ZERO
+        !holds && settled && self.table.marginals.is_empty() && self.move_cost == Money::ZERO
     }
 
     pub(crate) fn costs(&self) -> &[(Cell, Money)] {
         &self.costs
     }
 
-    /// What a slot in `cell` loses by delay; never worth it if out of reach.
+    /// The delay cost of a slot in `cell`; prohibitive if the cell is out of reach.
     pub(crate) fn cost(&self, cell: Cell) -> Money {
         self.known_cost(cell).unwrap_or(Money::MOST)
     }
 
-    /// The same; `None` if out of reach.
+    /// The delay cost of a slot in `cell`, or `None` if the cell is out of reach.
     pub(crate) fn known_cost(&self, cell: Cell) -> Option<Money> {
         let at = self.costs.binary_search_by_key(&cell, |&(cell, _)| cell);
         at.ok().map(|at| self.costs[at].1)
     }
 
-    /// The cells that are cheapest for it.
+    /// The cheapest cells for this bidder.
     pub(crate) fn cheapest(&self, views: &Views) -> Cheapest {
         self.cheapest.get(&self.costs, views)
     }
@@ -141,7 +145,7 @@ impl Holding {
         self.slots
     }
 
-    /// A round begins; changes before `quiet` are forgotten.
+    /// Starts a round and forgets changes up to round `quiet`.
     pub(crate) fn begin_round(&mut self, round: u64, quiet: u64) {
         self.round = round;
         self.touched.retain(|_, &mut touched| touched > quiet);
@@ -149,12 +153,12 @@ impl Holding {
             .retain(|_, &mut (_, at)| round <= at + PROMISE_ROUNDS);
     }
 
-    /// Whether its slots in `cell` changed lately.
+    /// Returns whether the slots in `cell` changed recently.
     pub(crate) fn is_fresh(&self, cell: Cell) -> bool {
         self.touched.contains_key(&cell)
     }
 
-    /// Cells with slots, rising, and how many.
+    /// The slots held in each cell, sorted by cell.
     pub(crate) fn held(&self) -> impl DoubleEndedIterator<Item = (Cell, u32)> {
         self.held.iter().map(|(&cell, held)| (cell, held.slots))
     }
@@ -163,16 +167,16 @@ impl Holding {
         self.held.get(&cell).map_or(0, |held| held.slots)
     }
 
-    /// Slots in `cell` that no trade under way concerns, and that are there for sure.
+    /// Confirmed slots in `cell` that no pending trade has reserved.
     pub(crate) fn free_in(&self, cell: Cell) -> u32 {
-        let held = self.held.get(&cell).filter(|held| !held.doubted);
+        let held = self.held.get(&cell).filter(|held| !held.unconfirmed);
         held.map_or(0, |held| held.slots - held.bound)
     }
 
-    /// Cells where `free_in` is above 0, rising.
+    /// The cells where [`Self::free_in`] is positive, in ascending order.
     pub(crate) fn open(&self) -> impl Iterator<Item = Cell> {
         let open = self.held.iter();
-        let open = open.filter(|(_, held)| !held.doubted && held.slots > held.bound);
+        let open = open.filter(|(_, held)| !held.unconfirmed && held.slots > held.bound);
         open.map(|(&cell, _)| cell)
     }
 
@@ -180,19 +184,20 @@ impl Holding {
         self.held.get(&cell).map_or(0, |held| held.bound)
     }
 
-    /// What it holds in `cell` may not be there: *who trades on what he has not spreads the error*.
-    pub(crate) fn doubt(&mut self, cell: Cell, doubted: bool) {
+    /// Marks the slots in `cell` as unconfirmed or confirmed. Unconfirmed slots are not traded,
+    /// because trading slots that do not exist spreads the error.
+    pub(crate) fn set_unconfirmed(&mut self, cell: Cell, unconfirmed: bool) {
         if let Some(held) = self.held.get_mut(&cell) {
-            held.doubted = doubted;
+            held.unconfirmed = unconfirmed;
         }
     }
 
-    /// Keeps slots for a trade, at most those that are free.
+    /// Reserves free slots for a trade.
     pub(crate) fn bind(&mut self, cell: Cell, slots: u32) {
-        let held = self.held.get_or_insert_with(cell, Held::default);
+        let held = self.held.get_or_insert_with(cell, CellHolding::default);
         assert!(
             held.bound + slots <= held.slots,
-            "only free slots are bound"
+            "only free slots can be reserved"
         );
         held.bound += slots;
     }
@@ -203,28 +208,30 @@ impl Holding {
         }
     }
 
-    /// Bought, not handed over yet: it counts for what further ones are worth.
+    /// Counts bought slots before their handover, so that further slots are valued correctly.
     pub(crate) fn buy(&mut self, slots: u32) {
-        // Cells say how many there are: together they may lie beyond all numbers.
+        // The counts come from peers and could overflow.
         self.slots = self.slots.saturating_add(slots);
     }
 
-    /// What was bought is handed over.
+    /// Records the handover of bought slots.
     pub(crate) fn arrive(&mut self, cell: Cell, slots: u32) {
         self.touched.insert(cell, self.round);
         if slots > 0 {
-            self.held.get_or_insert_with(cell, Held::default).slots += slots;
+            self.held
+                .get_or_insert_with(cell, CellHolding::default)
+                .slots += slots;
         }
     }
 
-    /// The same for slots that the region `by` gives away, before their cell has confirmed it.
+    /// Like [`Self::arrive`], for a transfer from region `by` that the cell has not confirmed yet.
     pub(crate) fn arrive_by_promise(&mut self, (cell, by): (Cell, Cell), slots: u32) {
         self.arrive(cell, slots);
         let promised = self.promised.get_or_insert_with((cell, by), || (0, 0));
         *promised = (promised.0.saturating_add(slots), self.round);
     }
 
-    /// So many slots of the region `by` never come to a cell. Gives how many it had promised.
+    /// Cancels up to `slots` slots of an unconfirmed transfer. Returns the number cancelled.
     pub(crate) fn break_promise(&mut self, of: (Cell, Cell), slots: u32) -> u32 {
         let promised = self.promised.get_mut(&of);
         promised.map_or(0, |(promised, _)| {
@@ -234,17 +241,17 @@ impl Holding {
         })
     }
 
-    /// The cell has told how many slots there are: no promise counts any more.
+    /// Forgets unconfirmed transfers in `cell`, which has reported its count.
     pub(crate) fn end_promises(&mut self, cell: Cell) {
         self.promised.retain(|&(at, _), _| at != cell);
     }
 
-    /// Slots that were bought never came.
+    /// Removes bought slots that never arrived.
     pub(crate) fn miss(&mut self, slots: u32) {
         self.slots = self.slots.saturating_sub(slots);
     }
 
-    /// The cell is gone, and all slots there with it.
+    /// Removes all slots in a failed cell and returns their number.
     pub(crate) fn lose(&mut self, cell: Cell) -> u32 {
         self.end_promises(cell);
         let lost = self.held.remove(&cell).map_or(0, |held| held.slots);
@@ -252,20 +259,20 @@ impl Holding {
         lost
     }
 
-    /// Slots leave for good.
+    /// Gives up slots in `cell`.
     pub(crate) fn drop_from(&mut self, cell: Cell, slots: u32) {
         self.leave(cell, slots);
         self.miss(slots);
     }
 
-    /// Slots leave one cell; the pair has as many in another.
+    /// Removes slots from `cell` as part of a move; the total is unchanged.
     pub(crate) fn leave(&mut self, cell: Cell, slots: u32) {
         if slots == 0 {
             return;
         }
         self.touched.insert(cell, self.round);
-        let held = self.held.get_or_insert_with(cell, Held::default);
-        assert!(slots <= held.slots, "only held slots leave");
+        let held = self.held.get_or_insert_with(cell, CellHolding::default);
+        assert!(slots <= held.slots, "only held slots can leave");
         held.slots -= slots;
         held.bound = held.bound.min(held.slots);
         if held.slots == 0 {
@@ -273,67 +280,73 @@ impl Holding {
         }
     }
 
-    /// What the loss of the `nth` slot from the last costs, if it is one in `cell`; from 0.
+    /// The loss from giving up the `nth` slot from the end, counted from 0, if it is in `cell`.
     pub(crate) fn loss(&self, cell: Cell, nth: u32) -> Money {
         self.marginal(self.slots.saturating_sub(nth)) - self.cost(cell)
     }
 
-    /// For how much it would leave a slot in `cell`; never if trades concern all of them.
-    pub(crate) fn exits(&self, cell: Cell, views: &Views) -> Prices {
+    /// The release prices for a slot in `cell`; [`Prices::NEVER`] if no slot is free to trade.
+    pub(crate) fn release_prices(&self, cell: Cell, views: &Views) -> Prices {
         if self.free_in(cell) == 0 {
             return Prices::NEVER;
         }
-        self.exits_if_held(cell, views)
+        self.release_prices_if_held(cell, views)
     }
 
-    /// By giving a slot up, or by moving at what others ask. `exit^h` reads only asks of one hop
-    /// less.
-    pub(crate) fn exits_if_held(&self, cell: Cell, views: &Views) -> Prices {
-        // Beyond what another trade may take: that one will be over soon.
-        let lost = self.loss(cell, self.dropping) + self.toll;
-        let here = self.cost(cell) - self.toll;
+    /// The cost of giving up a slot or moving it at the asks of other cells. The price for `h` hops
+    /// uses only asks for `h - 1` hops.
+    pub(crate) fn release_prices_if_held(&self, cell: Cell, views: &Views) -> Prices {
+        // Skip the slots that a pending trade may take, since that trade ends soon.
+        let lost = self.loss(cell, self.dropping) + self.move_cost;
+        let here = self.cost(cell) - self.move_cost;
         let cheapest = self.cheapest(views);
-        // The last is for certificates, which need the truth of the moment.
-        let elsewhere = [cheapest.steadily_beside(cell), cheapest.beside(cell)];
+        // The last price is for certificates, which need current asks.
+        let elsewhere = [cheapest.steady_outside(cell), cheapest.outside(cell)];
         let [once, twice] = elsewhere.map(|price| (price - here).min(lost));
         Prices([lost, once, twice])
     }
 
-    /// The cell has heard these with something else, so only what changes from here on is news.
-    pub(crate) fn has_told(&mut self, cell: Cell, exits: Prices) {
+    /// Records release prices that reached the cell in another message.
+    pub(crate) fn mark_sent(&mut self, cell: Cell, release_prices: Prices) {
         if let Some(held) = self.held.get_mut(&cell) {
-            held.told = Some(exits);
+            held.sent = Some(release_prices);
         }
     }
 
-    /// The cell is to hear of the exits again, whatever they are: if it lives it answers.
-    pub(crate) fn tell_again(&mut self, cell: Cell) {
+    /// Forces the release prices to be sent again. The reply shows that the cell is alive.
+    pub(crate) fn mark_unsent(&mut self, cell: Cell) {
         if let Some(held) = self.held.get_mut(&cell) {
-            held.told = None;
+            held.sent = None;
         }
     }
 
-    /// The exits that their cells should hear of, by cell; from then on they count as told.
-    pub(crate) fn news(&mut self, views: &Views, least: Change) -> Vec<(Cell, Prices)> {
+    /// Returns the release prices that changed significantly, by cell, and marks them as sent.
+    pub(crate) fn take_price_changes(
+        &mut self,
+        views: &Views,
+        threshold: PriceThreshold,
+    ) -> Vec<(Cell, Prices)> {
         let cells: Vec<_> = self.held.keys().copied().collect();
-        let exits = cells
+        let release_prices = cells
             .into_iter()
-            .map(|cell| (cell, self.exits(cell, views)));
-        let mut exits: Vec<_> = exits.collect();
-        exits.retain(|&(cell, exits)| {
+            .map(|cell| (cell, self.release_prices(cell, views)));
+        let mut release_prices: Vec<_> = release_prices.collect();
+        release_prices.retain(|&(cell, release_prices)| {
             let held = self.held.get_mut(&cell);
             held.is_some_and(|held| {
-                let news = held.told.is_none_or(|told| least.is_news(told, exits));
-                if news {
-                    held.told = Some(exits);
+                let changed = held
+                    .sent
+                    .is_none_or(|sent| threshold.is_exceeded(sent, release_prices));
+                if changed {
+                    held.sent = Some(release_prices);
                 }
-                news
+                changed
             })
         });
-        exits
+        release_prices
     }
 
-    /// The cells nearer than `cell`, nearest first, with what a slot gains there by less delay.
+    /// The cells closer than `cell`, nearest first, with the delay cost saved per slot.
     pub(crate) fn liked(&self, cell: Cell) -> Vec<(Cell, Money)> {
         let here = self.cost(cell);
         let nearer = self.costs.iter().filter(|&&(_, cost)| cost < here);
@@ -343,19 +356,19 @@ impl Holding {
         liked
     }
 
-    /// What the pair could gain if a slot cost `least` wherever it is best for it: an upper bound
-    /// of its utility, together with what cells earn. The floor is bought at any price.
-    pub(crate) fn surplus(&self, least: Money) -> i128 {
+    /// The bidder's surplus if every slot cost `price`, delay included. Together with the revenue
+    /// of the cells, it bounds the utility. The floor is bought at any price.
+    pub(crate) fn surplus(&self, price: Money) -> i128 {
         let marginals = self.table.marginals.iter().enumerate();
         let bought =
-            marginals.take_while(|&(at, &worth)| at < self.table.floor as usize || worth > least.0);
+            marginals.take_while(|&(at, &worth)| at < self.table.floor as usize || worth > price.0);
         bought
-            .map(|(_, &worth)| i128::from(worth) - i128::from(least.0))
+            .map(|(_, &worth)| i128::from(worth) - i128::from(price.0))
             .sum()
     }
 
-    /// What the slots at hand are worth per second, less delay and what `reserve` says of idle
-    /// ones; without the raise of the floor.
+    /// The value per second of the held slots, minus delay costs and each cell's `reserve`.
+    /// Excludes the raise of the floor.
     pub(crate) fn utility(&self, reserve: impl Fn(Cell) -> Money) -> i128 {
         let slots: usize = self.held.values().map(|held| held.slots as usize).sum();
         let sold = self.table.marginals.iter().take(slots);

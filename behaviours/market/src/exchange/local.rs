@@ -1,4 +1,4 @@
-//! What all parts of the machine share: its clock, its outputs, whom it is connected to.
+//! State that all parts of the exchange share: clock, timers, outputs and connections.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -12,50 +12,50 @@ use crate::{
     exchange::{Config, Event, wire::Message},
 };
 
-/// A connection that was asked for is kept so long after the last message.
+/// Rounds for which a dialled connection is kept after the last message.
 const IDLE_ROUNDS: u32 = 30;
 
-/// The year 2109. Others say what the clock is, and numbers that begin with it must find no end.
+/// The year 2109. The clock comes from peers, and the numbers derived from it must not overflow.
 const CLOCK_MAX_MS: u64 = 1 << 42;
 
-/// Names of the timers.
+/// Timers of the exchange. The order of the variants breaks ties.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Timer {
     /// An epoch ends.
     Epoch,
     /// A round begins.
     Round,
-    /// An unanswered request is sent again, or given up.
+    /// An unanswered request is repeated or abandoned.
     Call(u64),
 }
 
-/// Shared by all parts; most methods get it.
+/// The shared state of the exchange.
 #[derive(Debug)]
 pub(crate) struct Local {
     pub(crate) config: Config,
     pub(crate) rng: Rng,
     pub(crate) timers: Timers<Timer>,
-    /// Drained after each mutation; holds what one mutation makes.
+    /// Drained after each input, so it holds the outputs of one input.
     pub(crate) outputs: VecDeque<Output<Message, Event>>,
-    /// Messages to this node itself; empty between two mutations.
+    /// Messages to this node itself. Empty between inputs.
     pub(crate) own: VecDeque<Message>,
-    /// Of the present input.
+    /// The time of the current input.
     pub(crate) now: Time,
     pub(crate) id: NodeId,
-    /// Which cell this node is the agent of.
+    /// The cell that this node is, or last was, the agent of.
     pub(crate) cell: Cell,
-    /// Whether it is.
+    /// Whether this node is the agent of `cell`.
     pub(crate) leads: bool,
-    /// The shared clock, less our own, at the last `Lead`.
+    /// Offset of the shared clock from the local one at the last `Lead`.
     clock_ahead: Duration,
-    /// Connected peers, and whether this machine keeps them so. As many as the driver allows.
-    links: BTreeMap<NodeId, Link>,
+    /// Connected and dialled peers. The driver bounds their number.
+    peers: BTreeMap<NodeId, PeerState>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Link {
+struct PeerState {
     up: bool,
-    /// We asked for it, and needed it last at this time.
+    /// If this machine dialled the peer: the time of last use.
     kept: Option<Time>,
 }
 
@@ -73,7 +73,7 @@ impl Local {
             cell: Cell::default(),
             leads: false,
             clock_ahead: Duration::ZERO,
-            links: BTreeMap::new(),
+            peers: BTreeMap::new(),
         }
     }
 
@@ -86,32 +86,32 @@ impl Local {
         (self.now - Time::ZERO) + self.clock_ahead
     }
 
-    /// Above the numbers of all that an earlier agent of the cell has said, and this node before it
-    /// began anew: unless they said a thousand things each millisecond.
+    /// The first request and version number of a term. It exceeds all numbers of earlier agents and
+    /// terms, unless they used more than 1,024 per millisecond.
     pub(crate) fn first_number(&self) -> u64 {
         let ms = u64::try_from(self.clock().as_millis()).unwrap_or(u64::MAX);
         ms.min(CLOCK_MAX_MS) << 10 | 1
     }
 
-    /// The number of the present round, equal at all agents but for its jitter.
+    /// The number of the current round. It is the same at all agents, apart from jitter.
     pub(crate) fn round(&self) -> u64 {
         let round = self.clock().as_micros() / self.config.round.as_micros().max(1);
         u64::try_from(round).unwrap_or(u64::MAX)
     }
 
-    /// How long ago the present round began.
+    /// Time since the start of the current round.
     pub(crate) fn since_round(&self) -> Duration {
         let round = self.config.round.as_micros().max(1);
         let micros = self.clock().as_micros() % round;
         Duration::from_micros(u64::try_from(micros).unwrap_or(0))
     }
 
-    /// The number of the present epoch, from 1.
+    /// The number of the current epoch, counted from 1.
     pub(crate) fn epoch(&self) -> u64 {
         self.round() / self.config.epoch_rounds.max(1) + 1
     }
 
-    /// When the present epoch ends: at the same moment everywhere.
+    /// The end of the current epoch, which is the same at all agents.
     pub(crate) fn epoch_end(&self) -> Time {
         let rounds = self.config.epoch_rounds.max(1);
         let left = rounds - self.round() % rounds - 1;
@@ -119,19 +119,20 @@ impl Local {
         self.next_round() + self.config.round * left
     }
 
-    /// When the next round begins, without jitter.
+    /// The start of the next round, without jitter.
     pub(crate) fn next_round(&self) -> Time {
         self.now + self.config.round.saturating_sub(self.since_round())
     }
 
-    /// Sends, or dials: then whoever asks sends again once the peer is there.
+    /// Sends a message, or drops it and dials the peer. Requests are repeated once the peer
+    /// connects.
     pub(crate) fn send(&mut self, to: NodeId, message: Message) {
         if to == self.id {
             self.own.push_back(message);
             return;
         }
         let now = self.now;
-        let link = self.links.entry(to).or_default();
+        let link = self.peers.entry(to).or_default();
         if link.up {
             link.kept = link.kept.map(|_| now);
             let lane = Lane::Control;
@@ -142,24 +143,24 @@ impl Local {
     }
 
     pub(crate) fn on_connected(&mut self, peer: NodeId) {
-        self.links.entry(peer).or_default().up = true;
+        self.peers.entry(peer).or_default().up = true;
     }
 
-    /// The interest ends with the connection, and begins anew with the next message.
-    pub(crate) fn on_gone(&mut self, peer: NodeId) {
-        if let Some(link) = self.links.remove(&peer)
+    /// Releases a disconnected peer. The next message dials it again.
+    pub(crate) fn on_disconnected(&mut self, peer: NodeId) {
+        if let Some(link) = self.peers.remove(&peer)
             && link.kept.is_some()
         {
             self.outputs.push_back(Output::Release(peer));
         }
     }
 
-    /// Releases peers that nothing was sent to for rounds.
+    /// Releases peers that have been idle for [`IDLE_ROUNDS`].
     pub(crate) fn release_idle(&mut self) {
         let idle = self.config.round * IDLE_ROUNDS;
         let now = self.now;
         let outputs = &mut self.outputs;
-        self.links.retain(|&peer, link| {
+        self.peers.retain(|&peer, link| {
             if link.kept.is_some_and(|kept| now - kept > idle) {
                 link.kept = None;
                 outputs.push_back(Output::Release(peer));

@@ -1,4 +1,4 @@
-//! The machine: inputs to the cell that sells and the pairs that buy. Dispatch only.
+//! The state machine of the exchange, which dispatches inputs to its parts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,21 +8,22 @@ use crate::{
     Cell, Pair,
     exchange::{
         Command, Config, Event, Message,
-        apart::Apart,
         book::Book,
-        calls::{Asker, Calls, Key, Stage, Task, Tasks},
-        certify::Rate,
+        calls::{CallStage, Caller, Calls, Key, Task, Tasks},
+        certify::EpochPrices,
         deal::Buyer,
-        give::Waiting,
-        holding::Table,
+        give::PendingTransfer,
+        holding::MarginalValues,
         local::{Local, Timer},
+        mismatch::Mismatches,
         renew::Learning,
         view::Views,
         wire::{Body, Vote, Why},
     },
 };
 
-/// The market as the agent of one cell runs it. See the crate for how, [`Machine`] for the calls.
+/// The exchange at the agent of one cell. See the [module documentation](super) for the protocol
+/// and [`Machine`] for the calling convention.
 #[derive(Debug)]
 pub struct Market {
     pub(crate) local: Local,
@@ -32,9 +33,9 @@ pub struct Market {
     /// The slots of this cell.
     pub(crate) book: Book,
     /// What our cell tells for the certificate.
-    pub(crate) rate: Rate,
+    pub(crate) rate: EpochPrices,
     /// Orders that wait for their slots.
-    pub(crate) gives: Vec<Waiting>,
+    pub(crate) gives: Vec<PendingTransfer>,
     /// Of the last quote of this cell.
     pub(crate) version: u64,
     /// The pairs of this cell; at most `Config::pairs_max`. Overflow: `Table` is refused.
@@ -51,7 +52,7 @@ pub struct Market {
     /// Regions that may count otherwise than our book; at most one a cell that we know.
     pub(crate) doubts: BTreeSet<Cell>,
     /// Where regions and cells count otherwise.
-    pub(crate) apart: Apart,
+    pub(crate) apart: Mismatches,
     /// Cells that are said to be no more, and since when; at most as many as are known.
     pub(crate) missing: BTreeMap<Cell, Time>,
     /// Regions with slots here of which we never heard, and since when. At most one a slot.
@@ -63,14 +64,14 @@ pub struct Market {
 }
 
 impl Market {
-    /// The machine of node `id`, the agent of no cell.
+    /// Creates the machine of node `id`, which is not an agent yet.
     pub fn new(id: NodeId, config: Config, rng: Rng) -> Self {
         Self {
             calls: Calls::default(),
             tasks: Tasks::default(),
             views: Views::new(config.cells_max),
             book: Book::default(),
-            rate: Rate::default(),
+            rate: EpochPrices::default(),
             gives: Vec::new(),
             version: 0,
             buyers: BTreeMap::new(),
@@ -79,7 +80,7 @@ impl Market {
             carried: BTreeMap::new(),
             ended: 0,
             doubts: BTreeSet::new(),
-            apart: Apart::default(),
+            apart: Mismatches::default(),
             missing: BTreeMap::new(),
             unheard: BTreeMap::new(),
             paused: false,
@@ -88,7 +89,7 @@ impl Market {
         }
     }
 
-    /// What our pairs hold, by cell; what is not handed over yet is left out.
+    /// The slots of the local bidders by cell, excluding purchases that are not handed over yet.
     pub fn held(&self) -> impl Iterator<Item = (Pair, Cell, u32)> {
         let buyers = self.buyers.iter();
         buyers.flat_map(|(&pair, buyer)| {
@@ -97,8 +98,10 @@ impl Market {
         })
     }
 
-    /// Where trades that are under way may give slots to our pairs. *A table that leaves such a
-    /// cell out* makes them worth nothing before they come: they would go at any price.
+    /// The cells in which pending trades may give slots to local bidders.
+    ///
+    /// The delay costs of [`Command::MarginalValues`] must include these cells. Otherwise the slots are
+    /// worthless on arrival and would be sold at any price.
     pub fn coming(&self) -> impl Iterator<Item = (Pair, Cell)> {
         let buyers = self.buyers.iter();
         let bought = buyers.flat_map(|(&pair, buyer)| {
@@ -107,17 +110,17 @@ impl Market {
         });
         let moved = self.tasks.iter().filter_map(|(_, task)| match task {
             Task::Concession(concession) => concession.leads_to(),
-            Task::Sale(_) | Task::Over(_) => None,
+            Task::Sale(_) | Task::Finished(_) => None,
         });
         bought.chain(moved)
     }
 
-    /// Whose the slots of our cell are.
+    /// The holders of this cell's slots.
     pub fn book(&self) -> impl Iterator<Item = (Pair, u32)> {
         self.book.holders()
     }
 
-    /// A number that is another whenever [`Self::book`] is.
+    /// A counter that changes whenever [`Self::book`] does.
     pub const fn book_changes(&self) -> u64 {
         self.book.changes()
     }
@@ -136,7 +139,7 @@ impl Market {
                 raise,
                 costs,
             } => {
-                let table = Table {
+                let table = MarginalValues {
                     marginals,
                     floor,
                     raise,
@@ -177,7 +180,7 @@ impl Market {
             floor,
             body,
         } = message;
-        // Who is not known to speak for its cell waits until dicast has told us of it.
+        // Ignore a sender until a price identifies it as the agent of its cell.
         if !self.local.leads || self.views.agent(cell) != Some(from) {
             return;
         }
@@ -198,7 +201,7 @@ impl Market {
             Body::Commit(commit) => match self.tasks.get(key) {
                 Some(Task::Sale(_)) => self.on_sale_commit(key, commit),
                 Some(Task::Concession(_)) => self.on_concession_commit(key, commit),
-                Some(Task::Over(done)) => {
+                Some(Task::Finished(done)) => {
                     let done = done.clone();
                     self.answer(key, done);
                 }
@@ -214,13 +217,13 @@ impl Market {
         }
     }
 
-    /// Carries a request out unless it was before; a copy gets the same answer.
+    /// Executes a request at most once. A duplicate gets the same reply.
     fn on_request(&mut self, key: Key, cell: Cell, request: Body) {
         if !self.tasks.is_new(key) {
             return;
         }
         if let Some(task) = self.tasks.get(key) {
-            if let Task::Over(done) = task {
+            if let Task::Finished(done) = task {
                 let done = done.clone();
                 self.answer(key, done);
             }
@@ -238,7 +241,7 @@ impl Market {
             Body::Gone(gone) if gone.pair.home() == self.local.cell => {
                 self.on_gone(key, cell, gone);
             }
-            Body::Exits(exits) => self.on_exits(key, cell, &exits),
+            Body::Exits(report) => self.on_exits(key, cell, &report),
             Body::Renew(counts) => self.on_renew(key, cell, &counts),
             Body::Bid(_) | Body::Prepare(_) | Body::Give(_) | Body::Gone(_) => {
                 let penalty = Output::Penalise(key.0, Offence::Protocol);
@@ -255,29 +258,29 @@ impl Market {
         let Some(call) = self.calls.get_mut(serial) else {
             return self.abort_late(of, serial, vote);
         };
-        if call.stage == Stage::Committed && vote.why == Why::Epoch {
+        if call.stage == CallStage::Committed && vote.why == Why::Epoch {
             return self.lose_call(serial);
         }
-        if call.stage != Stage::Asked {
+        if call.stage != CallStage::Asked {
             return;
         }
         self.views.bid_for(call.to, -call.bids_for());
-        call.stage = Stage::Voted;
-        let asker = call.asker;
+        call.stage = CallStage::Voted;
+        let caller = call.caller;
         self.local.timers.clear(Timer::Call(serial));
         if vote.costs.0.is_empty() {
             self.close_call(serial);
         }
-        self.tell(asker, serial, Some(vote));
+        self.tell(caller, serial, Some(vote));
     }
 
-    /// Hands an answer to whoever of us waits for it; `None`: there will be none.
-    pub(crate) fn tell(&mut self, asker: Asker, serial: u64, vote: Option<&Vote>) {
-        match asker {
-            Asker::Deal => self.on_deal_vote(serial, vote),
-            Asker::Sale(key, at) => self.on_share_vote(key, at, vote),
-            Asker::Concession(key) => self.on_move_vote(key, vote),
-            Asker::Order | Asker::Hint => {}
+    /// Passes a vote to the local caller. `None` means that no vote will arrive.
+    pub(crate) fn tell(&mut self, caller: Caller, serial: u64, vote: Option<&Vote>) {
+        match caller {
+            Caller::Purchase => self.on_deal_vote(serial, vote),
+            Caller::Sale(key, at) => self.on_share_vote(key, at, vote),
+            Caller::Concession(key) => self.on_move_vote(key, vote),
+            Caller::Notification | Caller::Hint => {}
         }
     }
 
@@ -285,17 +288,19 @@ impl Market {
         let Some(call) = self.calls.get(serial) else {
             return;
         };
-        let asker = call.asker;
-        if call.stage != Stage::Committed && !matches!(asker, Asker::Order | Asker::Hint) {
+        let caller = call.caller;
+        if call.stage != CallStage::Committed
+            && !matches!(caller, Caller::Notification | Caller::Hint)
+        {
             return;
         }
         let call = self.close_call(serial);
-        match asker {
-            Asker::Deal => self.on_deal_done(serial, swapped),
-            Asker::Sale(key, at) => self.on_share_done(key, at, swapped),
-            Asker::Concession(key) => self.leave(key, true),
-            Asker::Order => {}
-            Asker::Hint => {
+        match caller {
+            Caller::Purchase => self.on_deal_done(serial, swapped),
+            Caller::Sale(key, at) => self.on_share_done(key, at, swapped),
+            Caller::Concession(key) => self.leave(key, true),
+            Caller::Notification => {}
+            Caller::Hint => {
                 if let Some(call) = call {
                     self.on_renewed(&call, !swapped.is_empty());
                 }
@@ -307,18 +312,17 @@ impl Market {
         match self.tasks.get(key) {
             Some(Task::Sale(_)) => self.abort_sale(key),
             Some(Task::Concession(_)) => self.abort_concession(key),
-            Some(Task::Over(_)) | None => {}
+            Some(Task::Finished(_)) | None => {}
         }
     }
 
-    /// Ends the mutation: what this node says to itself is heard at once, and orders whose slots
-    /// are there now are carried out.
+    /// Finishes an input: delivers messages to this node itself and applies unblocked transfers.
     fn settle(&mut self) {
         loop {
             while let Some(message) = self.local.own.pop_front() {
                 self.on_message(self.local.id, message);
             }
-            if !self.book.take_loosened() || self.gives.is_empty() {
+            if !self.book.take_unblocked() || self.gives.is_empty() {
                 return;
             }
             self.carry_out();
@@ -340,7 +344,7 @@ impl Machine for Market {
                 self.local.on_connected(peer);
                 self.send_again(peer);
             }
-            Input::Disconnected(peer) | Input::DialFailed(peer) => self.local.on_gone(peer),
+            Input::Disconnected(peer) | Input::DialFailed(peer) => self.local.on_disconnected(peer),
             Input::Received { from, message } => self.on_message(from, message),
         }
         self.settle();

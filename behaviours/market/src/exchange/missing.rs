@@ -1,19 +1,19 @@
-//! Cells that may be no more, as the hierarchy says.
+//! Cells that have left the hierarchy and may have failed.
 //!
-//! Where a whole site dies nobody is left to say goodbye. The other cells hear that its cluster has
-//! lost its seat, and ask it once more. If it says nothing for three rounds they do without it:
-//! their slots there count as lost, and those that its region had here are free. The same holds for
-//! a cell whose agent speaks for another one now. Without such a word only silence tells, and has
-//! to last as long as a dead agent's successor may need.
+//! When a whole site fails, no node is left to announce it. The other cells learn that its cluster
+//! has left the hierarchy and contact it once more. After three silent rounds they write off their
+//! slots in that cell and free the slots of its region. The same applies to a cell whose agent now
+//! represents another cell. Without such a hint, the timeout must be long enough for a failed agent
+//! to be replaced.
 //!
-//! A cell that lives after all finds out by the next `Renew`, as after a partition.
+//! A cell that is still alive recovers by reconciliation, as after a partition.
 
 use opus_core::NodeId;
 
 use crate::{Cell, exchange::machine::Market};
 
-/// Rounds of silence after which a cell that is said to be gone is, and a new agent does not wait
-/// for it.
+/// Silent rounds after which a suspected cell counts as failed. A new agent also stops waiting for
+/// a cell after this time.
 pub(crate) const ROUNDS: u32 = 3;
 
 impl Market {
@@ -25,9 +25,9 @@ impl Market {
         }
     }
 
-    /// Who speaks for another cell answers what we asked `asked`. If that is its agent as we know
-    /// it, nobody speaks for the cell any more: *it would never fall silent*, and our slots there
-    /// would count for ever.
+    /// Handles a reply to a request for cell `asked` that names another cell. If it comes from the
+    /// known agent of `asked`, that cell has no agent any more. It would never time out, so its
+    /// slots would count forever.
     pub(crate) fn on_other_answer(&mut self, serial: u64, asked: Cell, from: NodeId) {
         if self.views.agent(asked) == Some(from) {
             self.missing.entry(asked).or_insert(self.local.now);
@@ -35,7 +35,7 @@ impl Market {
         }
     }
 
-    /// Each round: does without those that have not answered.
+    /// Writes off suspected cells that have not replied in time.
     pub(crate) fn end_missing(&mut self) {
         let (now, lasts) = (self.local.now, self.local.config.round * ROUNDS);
         let views = &self.views;

@@ -1,6 +1,6 @@
-//! Two pairs of one agent exchange cells if both lose less delay together.
+//! Swaps: two bidders of one agent exchange cells if that lowers their total delay cost.
 //!
-//! No price and no other agent is asked: each cell is only told whose slots are whose.
+//! A swap needs no price and no vote. Each cell only receives a transfer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,23 +13,23 @@ use crate::{
     },
 };
 
-/// Exchanges in one round and agent; what is left comes in the next.
-const EXCHANGES_MAX: usize = 64;
+/// Swaps per round and agent. The rest follow in the next round.
+const SWAPS_MAX: usize = 64;
 
-/// The most that one slot gains by less delay on a way between two cells, and whose it is.
-type Best = BTreeMap<(Cell, Cell), (Money, Pair)>;
+/// For each source and target cell: the highest delay cost that one slot saves, and its bidder.
+type BestMoves = BTreeMap<(Cell, Cell), (Money, Pair)>;
 
-/// Where from, where to, who.
-type Way = (Cell, Cell, Pair);
+/// Source cell, target cell and bidder.
+type SwapMove = (Cell, Cell, Pair);
 
 impl Market {
     pub(crate) fn redeal(&mut self) {
-        let least = self.local.config.gain_min + self.local.config.gain_min;
-        for _ in 0..EXCHANGES_MAX {
-            let Some((gain, [one, other])) = exchange(&self.ways(), least) else {
+        let gain_min = self.local.config.gain_min + self.local.config.gain_min;
+        for _ in 0..SWAPS_MAX {
+            let Some((gain, [one, other])) = best_swap(&self.ways(), gain_min) else {
                 return;
             };
-            let open = |(cell, _, pair): Way| {
+            let open = |(cell, _, pair): SwapMove| {
                 let buyer = self.buyers.get(&pair);
                 buyer.map_or(0, |buyer| buyer.holding.free_in(cell))
             };
@@ -57,9 +57,10 @@ impl Market {
         }
     }
 
-    /// Between cells that somebody could leave: the others are no part of an exchange.
-    fn ways(&self) -> Best {
-        let mut best = Best::new();
+    /// Finds the best moves between cells with tradable slots. Other cells cannot take part in a
+    /// swap.
+    fn ways(&self) -> BestMoves {
+        let mut best = BestMoves::new();
         let open = self.buyers.values().flat_map(|buyer| buyer.holding.open());
         let open: BTreeSet<Cell> = open.collect();
         if open.len() < 2 {
@@ -68,7 +69,7 @@ impl Market {
         for (&pair, buyer) in &self.buyers {
             let holding = &buyer.holding;
             for from in holding.open() {
-                let here = holding.cost(from) - holding.toll;
+                let here = holding.cost(from) - holding.move_cost;
                 for &to in open.iter().filter(|&&to| to != from) {
                     let Some(cost) = holding.known_cost(to) else {
                         continue;
@@ -85,12 +86,12 @@ impl Market {
     }
 }
 
-/// The best of all exchanges that gain more than `least`: what each slot gains, who moves where.
-fn exchange(ways: &Best, least: Money) -> Option<(Money, [Way; 2])> {
+/// Returns the gain per slot and both moves of the best swap that gains more than `gain_min`.
+fn best_swap(ways: &BestMoves, gain_min: Money) -> Option<(Money, [SwapMove; 2])> {
     let both = ways.iter().filter_map(|(&(from, to), &(gain, pair))| {
         let &(back, other) = ways.get(&(to, from)).filter(|_| from < to)?;
         let sum = gain + back;
-        (sum > least && pair != other).then_some((sum, [(from, to, pair), (to, from, other)]))
+        (sum > gain_min && pair != other).then_some((sum, [(from, to, pair), (to, from, other)]))
     });
     both.max_by_key(|&(gain, [(from, to, _), _])| (gain, std::cmp::Reverse((from, to))))
 }

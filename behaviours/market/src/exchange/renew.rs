@@ -1,13 +1,12 @@
-//! After crashes and partitions: cells tell regions what these hold, and regions believe them.
+//! Reconciliation after crashes and partitions: cells report holdings, and regions adopt them.
 //!
-//! Both sides count changes by messages, and agree while nobody dies. The cell's count is that of
-//! the leases which its nodes signed; so where the two differ and nothing is under way, or differ
-//! by as much for rounds (`apart.rs`), the region takes over what the cell says. A new agent begins
-//! with nothing and learns all in this way.
+//! Both sides track changes through messages and agree as long as no agent fails. The cell's count
+//! comes from signed leases and is authoritative. A region adopts it when the counts differ while
+//! no trade is pending, or when the difference persists (`mismatch.rs`). A new agent recovers all
+//! its holdings this way.
 //!
-//! *Doubt*: a cell tells a region each round until both agree, if one of them has a new agent, if
-//! the region could not take over what it was told, or if it gave up an order. Else once an epoch
-//! is enough.
+//! A cell normally reports once per epoch. It reports every round until both agree if either side
+//! has a new agent, the region could not adopt the last report, or the region abandoned a transfer.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,7 +19,7 @@ use crate::{
     Cell, Pair,
     exchange::{
         Event,
-        calls::{Asker, Call, Key, Patience},
+        calls::{Call, Caller, Key, Timeout},
         machine::Market,
         missing,
         round::unvalued,
@@ -28,26 +27,26 @@ use crate::{
     },
 };
 
-/// Rounds without a change after which a count is the same on both sides.
+/// Rounds without a change after which both sides must have the same count.
 const QUIET_ROUNDS: u64 = 3;
-/// A new agent has heard of most cells after so many rounds.
+/// Rounds after which a new agent has received the prices of most cells.
 const LEARNING_ROUNDS: u64 = 2;
 
-/// What a new agent does not know yet.
+/// The progress of a new agent in recovering its holdings.
 #[derive(Debug)]
 pub(crate) struct Learning {
-    /// The round in which it began.
+    /// The round in which recovery began.
     since: u64,
-    /// Cells that were told what their pairs hold here.
+    /// Cells that were sent the holdings of their bidders in this cell.
     told: BTreeSet<Cell>,
-    /// Cells that have told what its pairs hold there.
+    /// Cells that have reported the holdings of the local bidders.
     heard: BTreeSet<Cell>,
-    /// Cells that told a part, and could not say all of it.
+    /// Cells whose current report contains unsettled counts.
     unsure: BTreeSet<Cell>,
 }
 
 impl Market {
-    /// The cells will tell what our pairs hold.
+    /// Starts recovering the holdings of the local bidders from the other cells.
     pub(crate) fn learn(&mut self) {
         self.learning = Some(Learning {
             since: self.local.round(),
@@ -58,8 +57,8 @@ impl Market {
         self.renew_own();
     }
 
-    /// A round begins: a new agent tells all that it has heard of since what they hold here, and
-    /// trades once they have told the same, or after an epoch.
+    /// Advances a new agent's recovery by one round. It reports to each newly known cell, and
+    /// starts buying once all cells have reported back, or after one epoch.
     pub(crate) fn go_on_learning(&mut self) {
         let round = self.local.round();
         let Some(learning) = &mut self.learning else {
@@ -79,7 +78,7 @@ impl Market {
         }
     }
 
-    /// Tells regions that may not know what they hold here.
+    /// Sends reports to the regions that may disagree with the book.
     pub(crate) fn renew_doubtful(&mut self) {
         for home in std::mem::take(&mut self.doubts) {
             if self.is_silent(home) || !self.renew(home) {
@@ -88,15 +87,16 @@ impl Market {
         }
     }
 
-    /// What became of a `Renew`: the region still counts `otherwise`, or does not answer.
-    pub(crate) fn on_renewed(&mut self, call: &Call, otherwise: bool) {
-        if otherwise && matches!(call.body, Body::Renew(_)) {
+    /// Handles the result of a `Renew`. `differs` is set if the region still disagrees or did not
+    /// reply.
+    pub(crate) fn on_renewed(&mut self, call: &Call, differs: bool) {
+        if differs && matches!(call.body, Body::Renew(_)) {
             self.doubts.insert(call.to);
         }
     }
 
-    /// What our own book says of our own pairs. *Before anything else is done in a round*: what we
-    /// have said to ourselves by then is heard.
+    /// Reconciles the local bidders with the local book. It must run first in a round, when all
+    /// messages to this node itself have been delivered.
     pub(crate) fn renew_own(&mut self) {
         let own = self.local.cell;
         let ours = self.buyers.iter();
@@ -110,13 +110,13 @@ impl Market {
         }
     }
 
-    /// What changed after this round may not be known everywhere.
+    /// The latest round whose changes are known everywhere.
     pub(crate) fn quiet(&self) -> u64 {
         self.local.round().saturating_sub(QUIET_ROUNDS)
     }
 
-    /// Another agent speaks for `cell`: what the old one asked for is over unless it stands, and
-    /// the new one hears what its pairs hold here.
+    /// Handles a new agent of `cell`: aborts the old agent's uncommitted requests and schedules a
+    /// report to the new one.
     pub(crate) fn on_successor(&mut self, cell: Cell, old: NodeId) {
         let under_way = self.tasks.iter().filter(|((peer, _), _)| *peer == old);
         let under_way: Vec<Key> = under_way.map(|(key, _)| key).collect();
@@ -126,7 +126,8 @@ impl Market {
         let orders = self.gives.extract_if(.., |waits| waits.key.0 == old);
         let orders = orders.collect();
         self.end_orders(orders);
-        // The old agent may have written down what we ordered, and the leases say so.
+        // The old agent may already have applied these requests, in which case the leases reflect
+        // them.
         for serial in self.calls.to(cell) {
             let order = |call: &Call| matches!(call.body, Body::Give(_) | Body::Gone(_));
             if self.calls.get(serial).is_some_and(order) {
@@ -135,11 +136,11 @@ impl Market {
         }
         self.doubts.insert(cell);
         for buyer in self.buyers.values_mut() {
-            buyer.holding.doubt(cell, true);
+            buyer.holding.set_unconfirmed(cell, true);
         }
     }
 
-    /// Slots came with their node, and with who has them.
+    /// Adds slots that a joining node has already leased.
     pub(crate) fn on_found(&mut self, pair: Pair, slots: u32) {
         let slots = slots.min(self.book.free());
         if !self.local.leads || slots == 0 {
@@ -152,7 +153,7 @@ impl Market {
         self.gain(pair, self.local.cell, slots);
     }
 
-    /// One of our pairs has slots in `cell` that it did not buy.
+    /// Adds slots in `cell` that a local bidder received without a purchase.
     pub(crate) fn gain(&mut self, pair: Pair, cell: Cell, slots: u32) {
         let full = self.buyers.len() >= self.local.config.pairs_max;
         if slots == 0 || full && !self.buyers.contains_key(&pair) {
@@ -160,7 +161,7 @@ impl Market {
         }
         let holding = &mut self.buyers.entry(pair).or_insert_with(unvalued).holding;
         let from = holding.held_in(cell);
-        // Others say how many there are.
+        // The count comes from peers.
         let slots = slots.min(COUNT_MAX.saturating_sub(from));
         holding.buy(slots);
         holding.arrive(cell, slots);
@@ -172,7 +173,8 @@ impl Market {
         });
     }
 
-    /// A region hears of it once the count has stood long enough to be believed.
+    /// Schedules a report to a region for the time when the count has been stable long enough to be
+    /// adopted.
     pub(crate) fn tell_later(&mut self, home: Cell) {
         let due = self.local.round() + QUIET_ROUNDS + 1;
         self.carried.insert(home, due);
@@ -189,7 +191,7 @@ impl Market {
         }
     }
 
-    /// Tells all regions with slots here how many they hold.
+    /// Reports to all regions with slots in this cell.
     pub(crate) fn renew_all(&mut self) {
         self.renew_own();
         let homes: BTreeSet<_> = self.book.holders().map(|(pair, _)| pair.home()).collect();
@@ -200,7 +202,7 @@ impl Market {
         }
     }
 
-    /// Tells one region. `false`: some counts are about to change.
+    /// Reports to one region. Returns `false` if some counts are unsettled.
     pub(crate) fn renew(&mut self, home: Cell) -> bool {
         let round = self.local.round();
         let counts = self.counts(home, self.quiet());
@@ -215,7 +217,7 @@ impl Market {
                 last: left.is_empty(),
                 counts: Few(some.to_vec()),
             });
-            self.call(home, body, Asker::Hint, Patience::Deal);
+            self.call(home, body, Caller::Hint, Timeout::Purchase);
             after = some.last().map(|&(pair, _)| pair);
             rest = left;
             if rest.is_empty() {
@@ -224,38 +226,39 @@ impl Market {
         }
     }
 
-    /// All cells with slots of ours hear again what we would leave them for: then those notice that
-    /// know nothing of it.
+    /// Sends all release prices again, so that cells notice holders that are missing from their
+    /// books.
     pub(crate) fn doubt(&mut self) {
         for buyer in self.buyers.values_mut() {
             let cells: Vec<_> = buyer.holding.held().map(|(cell, _)| cell).collect();
             for cell in cells {
-                buyer.holding.tell_again(cell);
+                buyer.holding.mark_unsent(cell);
             }
         }
     }
 
     pub(crate) fn on_renew(&mut self, key: Key, cell: Cell, renew: &Renew) {
         let now = self.local.round();
-        let mut otherwise = Vec::new();
+        let mut differs = Vec::new();
         if now.abs_diff(renew.round) < QUIET_ROUNDS {
             for (pair, slots) in self.told(cell, renew) {
                 let Some(Slots(slots)) = slots else {
                     continue;
                 };
                 if !self.mend(pair, cell, slots) {
-                    otherwise.push((pair, Slots(slots)));
+                    differs.push((pair, Slots(slots)));
                 } else if let Some(buyer) = self.buyers.get_mut(&pair) {
-                    buyer.holding.doubt(cell, false);
+                    buyer.holding.set_unconfirmed(cell, false);
                 }
             }
             self.on_told(cell, renew);
         }
-        otherwise.truncate(SLOTS_MAX);
-        self.answer(key, Body::Done(Few(otherwise)));
+        differs.truncate(SLOTS_MAX);
+        self.answer(key, Body::Done(Few(differs)));
     }
 
-    /// What `renew` says of our pairs: also of those that it does not name, since they hold none.
+    /// Returns the counts that `renew` reports for local bidders. Bidders in its range that it
+    /// omits hold no slots.
     fn told(&self, cell: Cell, renew: &Renew) -> BTreeMap<Pair, Option<Slots>> {
         let mut counts = BTreeMap::new();
         let after = renew.after.map_or(Bound::Unbounded, Bound::Excluded);
@@ -280,7 +283,7 @@ impl Market {
         counts
     }
 
-    /// As a new agent: whether all cells have told by now what our pairs hold.
+    /// Records a cell's report in the progress of a new agent.
     fn on_told(&mut self, cell: Cell, renew: &Renew) {
         let Some(learning) = &mut self.learning else {
             return;
@@ -296,8 +299,8 @@ impl Market {
         }
     }
 
-    /// Takes over what a cell says. `false`: something is under way between both, or there is no
-    /// room for another pair.
+    /// Adopts a cell's count. Returns `false` if a change is in progress or the limit of bidders is
+    /// reached.
     fn mend(&mut self, pair: Pair, cell: Cell, slots: u32) -> bool {
         let full = self.buyers.len() >= self.local.config.pairs_max;
         let known = self.buyers.get(&pair);
@@ -309,12 +312,12 @@ impl Market {
         let trades = known.map_or(full, |buyer| buyer.trades_in(cell));
         let fresh = known.is_some_and(|buyer| buyer.holding.is_fresh(cell));
         let (more, round) = (i64::from(from) - i64::from(slots), self.local.round());
-        let waits = fresh && !self.apart.lasts((pair, cell), more, round);
+        let waits = fresh && !self.apart.persists((pair, cell), more, round);
         if trades || waits || self.orders(pair, cell) {
             return false;
         }
-        self.apart.end((pair, cell));
-        // Slots that are not there cannot move elsewhere.
+        self.apart.remove((pair, cell));
+        // Slots that do not exist cannot be moved.
         self.stay(pair, cell);
         let holding = &mut self.buyers.entry(pair).or_insert_with(unvalued).holding;
         if holding.bound_in(cell) > slots {
@@ -342,7 +345,7 @@ impl Market {
         }
     }
 
-    /// Whether `cell` has not confirmed yet that `pair` gives slots there, or is given some.
+    /// Returns whether `cell` has yet to confirm a transfer from or to `pair`.
     fn orders(&self, pair: Pair, cell: Cell) -> bool {
         let concerns = |give: &Give| give.pair == pair || give.to == Some(pair);
         let ordered = |call: &Call| matches!(&call.body, Body::Give(give) if concerns(give));
@@ -350,7 +353,8 @@ impl Market {
         calls.any(|serial| self.calls.get(serial).is_some_and(ordered))
     }
 
-    /// What pairs of `home` hold here; `None` if that has changed after round `quiet`, or may.
+    /// The slots of each bidder of `home`. A count is `None` if it changed after round `quiet` or
+    /// may still change.
     fn counts(&self, home: Cell, quiet: u64) -> Vec<(Pair, Option<Slots>)> {
         let counts = self.book.counts(home, quiet);
         let waits = |pair| {
@@ -362,8 +366,8 @@ impl Market {
             .collect()
     }
 
-    /// Frees the slots of regions that nobody has spoken for. *Who is new does not know all cells
-    /// yet*: one that it never heard of has as long from when its slots were first seen.
+    /// Frees the slots of regions that have been silent for too long. A new agent does not know all
+    /// cells yet, so the timeout of an unknown region starts when its slots are first seen.
     pub(crate) fn lapse(&mut self) {
         let (now, own) = (self.local.now, self.local.cell);
         let lasts = self.local.config.round * self.local.config.lapse_rounds;
@@ -385,7 +389,7 @@ impl Market {
         self.free(|home| lapsed.contains(&home));
     }
 
-    /// Regions have no slots here any more.
+    /// Frees the unlocked slots of the regions that `of` selects.
     pub(crate) fn free(&mut self, of: impl Fn(Cell) -> bool) {
         let theirs = self.book.holders().filter(|(pair, _)| of(pair.home()));
         for (pair, _) in theirs.collect::<Vec<_>>() {

@@ -1,4 +1,5 @@
-//! A round: the cell tells its price; then its pairs give back, exchange, and bid.
+//! Terms and rounds. In each round the cell publishes its price, then its bidders release, swap and
+//! bid.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -9,21 +10,21 @@ use crate::{
     Cell, Money, Pair,
     exchange::{
         Event, Refusal,
-        apart::Apart,
         calls::{Key, Task},
-        certify::Rate,
+        certify::EpochPrices,
         command::Lead,
         deal::Buyer,
-        holding::{Holding, Table},
+        holding::{Holding, MarginalValues},
         local::Timer,
         machine::Market,
+        mismatch::Mismatches,
         wire::{Body, COUNT_MAX, Price},
     },
 };
 
-/// Longest marginal table.
+/// Maximum number of marginal values per bidder.
 const MARGINALS_MAX: usize = 65_536;
-/// Rounds after which a silent cell is forgotten: long after its slots and ours there have lapsed.
+/// Rounds after which a silent cell is forgotten, long after all slots related to it have expired.
 const FORGET_ROUNDS: u32 = 600;
 
 impl Market {
@@ -38,7 +39,7 @@ impl Market {
         self.local.cell = cell;
         self.local.leads = true;
         self.local.set_clock(clock_ms);
-        self.rate = Rate::default();
+        self.rate = EpochPrices::default();
         if let Some(view) = self.views.get(cell) {
             self.rate.fixed = view.fixed;
         }
@@ -57,7 +58,7 @@ impl Market {
         }
         let price = self.price();
         self.views.on_price(self.local.now, &price);
-        // What came with the post is known to all; what changes from here on is not.
+        // The initial state counts as known to all cells; only later changes are recent.
         self.book.round = self.local.round() + 1;
         for buyer in self.buyers.values_mut() {
             buyer.holding.begin_round(self.book.round, self.book.round);
@@ -70,7 +71,7 @@ impl Market {
         self.begin_epoch();
     }
 
-    /// All that was under way is forgotten: who waits for us asks our successor.
+    /// Drops all pending work. Waiting peers turn to the next agent.
     pub(crate) fn resign(&mut self) {
         for serial in self.calls.all() {
             self.close_call(serial);
@@ -86,7 +87,7 @@ impl Market {
         self.doubts.clear();
         self.unheard.clear();
         self.missing.clear();
-        self.apart = Apart::default();
+        self.apart = Mismatches::default();
         self.book = crate::exchange::book::Book::default();
         self.buyers.clear();
         self.traders.clear();
@@ -104,7 +105,7 @@ impl Market {
     pub(crate) fn on_table(
         &mut self,
         pair: Pair,
-        table: Table,
+        table: MarginalValues,
         costs: Vec<(Cell, Money)>,
     ) -> Result<(), Refusal> {
         if !self.local.leads || pair.home() != self.local.cell {
@@ -115,14 +116,14 @@ impl Market {
             return Err(Refusal::Rising);
         }
         let ordered = costs.is_sorted_by(|(one, _), (other, _)| one < other);
-        let lawful = |worth: &i64| (0..=Money::MOST.0).contains(worth);
-        let costs_lawful = costs.iter().all(|(_, cost)| lawful(&cost.0));
+        let in_range = |worth: &i64| (0..=Money::MOST.0).contains(worth);
+        let costs_in_range = costs.iter().all(|(_, cost)| in_range(&cost.0));
         let short = marginals.len() <= MARGINALS_MAX && costs.len() <= self.local.config.cells_max;
         if !ordered
             || !short
-            || !costs_lawful
-            || !marginals.iter().all(lawful)
-            || !lawful(&table.raise.0)
+            || !costs_in_range
+            || !marginals.iter().all(in_range)
+            || !in_range(&table.raise.0)
         {
             return Err(Refusal::Table);
         }
@@ -141,7 +142,7 @@ impl Market {
 
     pub(crate) fn on_terms(&mut self, pair: Pair, toll: Money) -> Result<(), Refusal> {
         let buyer = self.buyers.get_mut(&pair).ok_or(Refusal::Unknown)?;
-        buyer.holding.toll = toll.clamped().max(Money::ZERO);
+        buyer.holding.move_cost = toll.clamped().max(Money::ZERO);
         Ok(())
     }
 
@@ -193,9 +194,12 @@ impl Market {
         }
     }
 
-    /// Once an epoch: what is of no more use is forgotten.
+    /// Removes unused state and reconciles all regions, once per epoch.
     pub(crate) fn sweep(&mut self) {
-        debug_assert!(self.adds_up(), "what is under way is counted twice");
+        debug_assert!(
+            self.adds_up(),
+            "cached counts differ from the pending requests"
+        );
         self.local.release_idle();
         self.doubt();
         self.renew_all();
@@ -205,8 +209,7 @@ impl Market {
             .forget(|peer| views.iter().any(|(_, view)| view.agent == peer));
     }
 
-    /// Whether cells count the bids that are under way to them, and pairs the slots that trades may
-    /// take away.
+    /// Checks the cached counts of pending bids per cell and of pending drops per bidder.
     fn adds_up(&self) -> bool {
         let mut bids: BTreeMap<Cell, i32> = BTreeMap::new();
         for call in self.calls.iter() {
@@ -221,8 +224,7 @@ impl Market {
             })
     }
 
-    /// Pairs that neither have nor want anything make room for others, and so do cells that are
-    /// gone: *whoever comes finds room, however many came before*.
+    /// Removes idle bidders and long-silent cells, so that old entries never fill the limits.
     fn forget(&mut self) {
         self.buyers.retain(|_, buyer| !buyer.is_idle());
         let called = self.calls.cells();
@@ -235,17 +237,17 @@ impl Market {
         self.apart.forget(self.local.round().saturating_sub(epoch));
     }
 
-    /// Who said yes in an earlier round, and heard nothing since, asks. If the cell that it waits
-    /// for is silent, or there is none any more, nobody will ever answer.
+    /// Asks for the outcome of yes votes from earlier rounds. If the requesting cell is silent or
+    /// unknown, no decision will arrive and the request is aborted.
     fn ask_outcomes(&mut self) {
         let round = self.local.round();
         let waiting = self.tasks.iter().filter_map(|(key, task)| match task {
-            Task::Sale(sale) => sale.waits_since(round).then(|| (key, sale.asker())),
+            Task::Sale(sale) => sale.waits_since(round).then(|| (key, sale.requester())),
             Task::Concession(concession) => {
                 let waits = concession.waits_since(round);
-                waits.then(|| (key, concession.asker()))
+                waits.then(|| (key, concession.requester()))
             }
-            Task::Over(_) => None,
+            Task::Finished(_) => None,
         });
         let waiting: Vec<(Key, Cell)> = waiting.collect();
         for (key, cell) in waiting {
@@ -268,13 +270,13 @@ impl Market {
         }
     }
 
-    /// Our own pairs need no message to say for how much they leave our own cell.
+    /// Updates the release prices of local bidders in the local book, which needs no message.
     pub(crate) fn refresh_own_exits(&mut self) {
         let cell = self.local.cell;
         for (&pair, buyer) in &self.buyers {
             if buyer.holding.held_in(cell) > 0 {
-                let exits = buyer.holding.exits(cell, &self.views);
-                self.book.set_exits(pair, exits);
+                let release_prices = buyer.holding.release_prices(cell, &self.views);
+                self.book.set_release_prices(pair, release_prices);
             }
         }
     }
@@ -284,9 +286,9 @@ impl Market {
     }
 }
 
-/// A pair of which we know slots and no table yet.
+/// Creates a bidder that has slots but no marginal values yet.
 pub(crate) fn unvalued() -> Buyer {
-    let table = Table {
+    let table = MarginalValues {
         marginals: Arc::new([]),
         floor: 0,
         raise: Money::ZERO,

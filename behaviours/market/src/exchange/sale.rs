@@ -1,66 +1,68 @@
-//! A cell sells: free slots at the reserve, else those that its holders give for less than the
-//! buyer would pay.
+//! The seller's side of a trade. A cell sells free slots at the reserve. Otherwise it sells slots
+//! that its holders release for less than the bid.
 //!
-//! Nothing waits for anything but answers with a deadline: whoever is busy says so at once. What
-//! was promised stays promised until the buyer commits or aborts.
+//! A sale waits only for replies, each with a deadline, and a busy holder refuses immediately.
+//! Offered slots stay reserved until the buyer commits or aborts.
 
 use opus_core::{OverlayId, pack::Few};
 
 use crate::{
     Cell, Money, Pair,
     exchange::{
-        calls::{Asker, Key, Patience, Task},
+        calls::{Caller, Key, Task, Timeout},
         machine::Market,
         wire::{ASKED_MAX, Bid, Body, Commit, Prepare, Prices, Quote, Slots, Vote, Why},
     },
 };
 
-/// A bid that this cell answers.
+/// A bid that this cell is handling.
 #[derive(Debug)]
 pub(crate) struct Sale {
     bid: Bid,
-    /// Holders not asked so far, in the order in which to ask them.
+    /// Holders that were not asked yet, in order of preference.
     rest: Vec<(Money, Pair)>,
-    /// Free slots that are promised.
+    /// Free slots reserved for this sale.
     free: u32,
     /// Holders that were asked.
-    shares: Vec<Share>,
-    /// What the offered slots cost, rising, and whose they are; free ones are nobody's.
+    shares: Vec<HolderShare>,
+    /// The cost of each offered slot in ascending order, with the index of its share. Free slots
+    /// have no share.
     offer: Vec<(Money, Option<usize>)>,
-    stage: Stage,
+    stage: SaleStage,
 }
 
-/// How far a sale is.
+/// The progress of a sale.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
-    /// Holders have not all answered.
+enum SaleStage {
+    /// Some holders have not voted yet.
     Asking,
-    /// We said yes in this round.
+    /// The cell voted yes in this round.
     Offered { round: u64 },
-    /// The buyer took so many; holders have not all confirmed.
-    Sold { slots: u32, exits: Prices },
+    /// The buyer committed to `slots` slots, and some holders have not confirmed yet.
+    Sold { slots: u32, release_prices: Prices },
 }
 
 /// A holder's part in a sale.
 #[derive(Debug)]
-struct Share {
+struct HolderShare {
     holder: Pair,
-    /// Our request to its region.
+    /// The number of the request to the holder's region.
     call: u64,
-    /// Slots that are kept for this sale in the book.
+    /// Slots locked in the book for this sale.
     asked: u32,
     costs: Vec<Money>,
-    /// Whether an answer is still to come.
+    /// Whether a reply is outstanding.
     waiting: bool,
-    /// Another trade held what it could have given.
+    /// Whether another trade had reserved the holder's slots.
     busy: bool,
-    /// Slots that it gives.
+    /// Slots that the holder releases.
     given: u32,
-    /// Those of its slots that go to the origin of the move.
+    /// Released slots whose holder moves to the origin of the buyer's move.
     swapped: Vec<(Pair, Slots)>,
 }
 
-/// How many of `values`, which fall, are worth more than the rising `costs` by `gain`.
+/// Counts the leading `values` that exceed their `costs` by more than `gain`. Values descend and
+/// costs ascend.
 pub(crate) fn worthwhile(
     values: &[Money],
     costs: impl IntoIterator<Item = Money>,
@@ -93,7 +95,7 @@ impl Market {
             free: 0,
             shares: Vec::new(),
             offer: Vec::new(),
-            stage: Stage::Asking,
+            stage: SaleStage::Asking,
             bid,
         };
         if free > 0 {
@@ -103,7 +105,7 @@ impl Market {
                 return self.refuse_bid(key, Why::Short);
             }
             sale.free = u32::try_from(count).unwrap_or(0);
-            self.book.promise(sale.free);
+            self.book.reserve_free(sale.free);
             sale.offer = vec![(self.book.reserve, None); count];
             self.tasks.insert(key, Task::Sale(Box::new(sale)));
             return self.offer(key);
@@ -121,11 +123,11 @@ impl Market {
         self.ask_holders(key);
     }
 
-    /// Free slots that other bids of an application may get.
+    /// Free slots reserved for other bids of `app`.
     fn promised_to(&self, app: OverlayId) -> u32 {
         let sales = self.tasks.iter().filter_map(|(_, task)| match task {
             Task::Sale(sale) if sale.bid.pair.app == app => Some(sale.free),
-            Task::Sale(_) | Task::Concession(_) | Task::Over(_) => None,
+            Task::Sale(_) | Task::Concession(_) | Task::Finished(_) => None,
         });
         sales.sum()
     }
@@ -136,13 +138,13 @@ impl Market {
             costs: Few::default(),
             why,
             quote,
-            exits: None,
+            release_prices: None,
         };
         self.answer(key, Body::Vote(Box::new(vote)));
     }
 
-    /// Asks the next few holders at once, one for each slot that is wanted; without any, the bid is
-    /// refused.
+    /// Asks the next holders in parallel, one per requested slot. Refuses the bid if no holder is
+    /// left.
     fn ask_holders(&mut self, key: Key) {
         let Some(sale) = self.tasks.sale(key) else {
             return;
@@ -150,7 +152,7 @@ impl Market {
         let many = sale.bid.values.0.len().min(ASKED_MAX).min(sale.rest.len());
         let rest = sale.rest.split_off(many);
         let holders = std::mem::replace(&mut sale.rest, rest);
-        let limit = limit(&sale.bid, &holders, &sale.rest, self.local.config.gain_min);
+        let limit = stop_price(&sale.bid, &holders, &sale.rest, self.local.config.gain_min);
         let mut bid = sale.bid.clone();
         bid.stop = limit;
         bid.path.0.extend(holders.iter().map(|&(_, pair)| pair));
@@ -162,16 +164,16 @@ impl Market {
             if slots == 0 {
                 continue;
             }
-            let patience = Patience::Sale { hops: bid.hops };
+            let patience = Timeout::Sale { hops: bid.hops };
             let shares = |market: &mut Self| market.tasks.sale(key).map_or(0, |s| s.shares.len());
-            let asker = Asker::Sale(key, shares(self));
+            let asker = Caller::Sale(key, shares(self));
             let body = Body::Prepare(Box::new(Prepare { bid, holder }));
             let Some(call) = self.call(holder.home(), body, asker, patience) else {
                 continue;
             };
-            self.book.ask(holder, slots);
+            self.book.lock(holder, slots);
             if let Some(sale) = self.tasks.sale(key) {
-                sale.shares.push(Share {
+                sale.shares.push(HolderShare {
                     holder,
                     call,
                     asked: slots,
@@ -186,7 +188,7 @@ impl Market {
         self.conclude(key);
     }
 
-    /// A holder's region answered; without `vote` it is silent.
+    /// Handles the vote of a holder's region. `None` means that it timed out.
     pub(crate) fn on_share_vote(&mut self, key: Key, at: usize, vote: Option<&Vote>) {
         let Some(sale) = self.tasks.sale(key) else {
             return;
@@ -199,17 +201,17 @@ impl Market {
             share.costs.clone_from(&vote.costs.0);
             share.costs.truncate(share.asked as usize);
             share.busy = share.costs.is_empty() && vote.why == Why::Busy;
-            if let Some(exits) = vote.exits {
-                self.book.set_exits(share.holder, exits);
+            if let Some(release_prices) = vote.release_prices {
+                self.book.set_release_prices(share.holder, release_prices);
             }
         } else {
-            // Nobody asks him again until his agent tells a new price.
-            self.book.set_exits(share.holder, Prices::NEVER);
+            // Skip this holder until its agent sends new release prices.
+            self.book.set_release_prices(share.holder, Prices::NEVER);
         }
         self.conclude(key);
     }
 
-    /// Merges what the holders offer by cost, once all have answered.
+    /// Merges the holders' offers by cost once all have voted.
     fn conclude(&mut self, key: Key) {
         let gain = self.local.config.gain_min;
         let Some(sale) = self.tasks.sale(key) else {
@@ -252,14 +254,14 @@ impl Market {
         }
     }
 
-    /// Frees the holders that give nothing, and what the others keep beyond their part.
+    /// Unlocks the slots that the sale does not need, and aborts the requests to unused holders.
     fn part_with_idle(&mut self, key: Key) {
         let Some(sale) = self.tasks.sale(key) else {
             return;
         };
         let mut idle = Vec::new();
         for share in &mut sale.shares {
-            self.book.unask(share.holder, share.asked - share.given);
+            self.book.unlock(share.holder, share.asked - share.given);
             share.asked = share.given;
             if share.given == 0 && !share.costs.is_empty() {
                 share.costs.clear();
@@ -277,22 +279,23 @@ impl Market {
         let Some(sale) = self.tasks.sale(key) else {
             return;
         };
-        sale.stage = Stage::Offered { round };
+        sale.stage = SaleStage::Offered { round };
         let vote = Vote {
             costs: Few(sale.offer.iter().map(|&(cost, _)| cost).collect()),
             why: Why::Short,
             quote: Some(quote),
-            exits: None,
+            release_prices: None,
         };
         self.answer(key, Body::Vote(Box::new(vote)));
     }
 
-    /// The buyer takes the cheapest slots of the offer: deepest cell first.
+    /// Commits the cheapest slots of the offer. The last cell in the chain hands over first, so no
+    /// holder leaves before it has a replacement.
     pub(crate) fn on_sale_commit(&mut self, key: Key, commit: Commit) {
         let Some(sale) = self.tasks.sale(key) else {
             return;
         };
-        if !matches!(sale.stage, Stage::Offered { .. }) {
+        if !matches!(sale.stage, SaleStage::Offered { .. }) {
             return;
         }
         let slots = commit
@@ -302,8 +305,11 @@ impl Market {
         if slots == 0 {
             return self.abort_sale(key);
         }
-        let exits = commit.exits;
-        sale.stage = Stage::Sold { slots, exits };
+        let release_prices = commit.release_prices;
+        sale.stage = SaleStage::Sold {
+            slots,
+            release_prices,
+        };
         sale.offer.truncate(slots as usize);
         for share in &mut sale.shares {
             share.given = 0;
@@ -321,7 +327,8 @@ impl Market {
         self.hand_over(key);
     }
 
-    /// A holder's region has let go; without `swapped` it may be silent: the slots go on.
+    /// Records that a holder has released its slots. A silent holder counts as done, with no
+    /// `swapped` slots.
     pub(crate) fn on_share_done(&mut self, key: Key, at: usize, swapped: &[(Pair, Slots)]) {
         let Some(sale) = self.tasks.sale(key) else {
             return;
@@ -333,57 +340,61 @@ impl Market {
         self.hand_over(key);
     }
 
-    /// Once all holders have let go, the slots are the buyer's.
+    /// Hands the slots to the buyer once all holders have released them.
     fn hand_over(&mut self, key: Key) {
         let Some(sale) = self.tasks.sale(key) else {
             return;
         };
-        let Stage::Sold { slots, exits } = sale.stage else {
+        let SaleStage::Sold {
+            slots,
+            release_prices,
+        } = sale.stage
+        else {
             return;
         };
         if sale.shares.iter().any(|share| share.waiting) {
             return;
         }
         let buyer = sale.bid.pair;
-        self.book.recall(sale.free);
+        self.book.unreserve(sale.free);
         let mut swapped = Vec::new();
         for share in &mut sale.shares {
-            self.book.unask(share.holder, share.given);
+            self.book.unlock(share.holder, share.given);
             self.book.take(share.holder, share.given);
             swapped.append(&mut share.swapped);
         }
         swapped.truncate(crate::exchange::wire::SLOTS_MAX);
         self.book.add(buyer, slots);
-        self.book.set_exits(buyer, exits);
+        self.book.set_release_prices(buyer, release_prices);
         if self.views.agent(buyer.home()) != Some(key.0) {
-            // Who bid is gone, and its successor may know nothing of it.
+            // The buyer's agent has changed, and the new one may not know about this trade.
             self.doubts.insert(buyer.home());
         }
         let done = Body::Done(Few(swapped));
-        self.tasks.insert(key, Task::Over(done.clone()));
+        self.tasks.insert(key, Task::Finished(done.clone()));
         self.answer(key, done);
     }
 
-    /// The buyer is not interested, or gone.
+    /// Cancels the sale, because the buyer aborted or failed.
     pub(crate) fn abort_sale(&mut self, key: Key) {
         let Some(sale) = self.tasks.sale(key) else {
             return;
         };
-        if matches!(sale.stage, Stage::Sold { .. }) {
+        if matches!(sale.stage, SaleStage::Sold { .. }) {
             return;
         }
         let calls: Vec<_> = sale.shares.iter().map(|share| share.call).collect();
         for share in &sale.shares {
-            self.book.unask(share.holder, share.asked);
+            self.book.unlock(share.holder, share.asked);
         }
-        self.book.recall(sale.free);
+        self.book.unreserve(sale.free);
         self.tasks.remove(key);
         for call in calls {
             self.abort_call(call);
         }
     }
 
-    /// What a slot costs at this moment.
+    /// Returns the cell's current prices under a new version number.
     pub fn quote(&mut self) -> Quote {
         self.refresh_own_exits();
         self.version += 1;
@@ -401,20 +412,21 @@ impl Market {
 }
 
 impl Sale {
-    /// The cell whose agent bids.
-    pub(crate) const fn asker(&self) -> Cell {
+    /// The buyer's cell.
+    pub(crate) const fn requester(&self) -> Cell {
         self.bid.pair.home()
     }
 
-    /// Whether the buyer owes an answer since an earlier round than `round`.
+    /// Returns whether the vote has been waiting for a decision since before `round`.
     pub(crate) const fn waits_since(&self, round: u64) -> bool {
-        matches!(self.stage, Stage::Offered { round: since } if since < round)
+        matches!(self.stage, SaleStage::Offered { round: since } if since < round)
     }
 }
 
-/// The most that a holder may ask: the next best way of the buyer, but at least half way from the
-/// cheapest to what the slot is worth, or a trade of many slots would stop at the first.
-fn limit(bid: &Bid, asked: &[(Money, Pair)], rest: &[(Money, Pair)], gain: Money) -> Money {
+/// The highest price that a holder may ask: the buyer's next best alternative. It is at least
+/// halfway from the cheapest holder to the bid, or a trade of many slots would stop after the
+/// first.
+fn stop_price(bid: &Bid, asked: &[(Money, Pair)], rest: &[(Money, Pair)], gain: Money) -> Money {
     let next = rest
         .first()
         .map_or(Money::NEVER, |&(cost, _)| cost + cost.percent(5).max(gain));

@@ -1,4 +1,4 @@
-//! Requests go out, come again until they are answered, and end.
+//! Sending, repeating and ending requests.
 
 use opus_core::{NodeId, Time, pack::Few};
 
@@ -6,35 +6,36 @@ use crate::{
     Cell,
     exchange::{
         Event,
-        calls::{self, Asker, Call, Key, Patience, Stage},
+        calls::{self, Call, CallStage, Caller, Key, Timeout},
         local::Timer,
         machine::Market,
         wire::{Body, Commit, Prices, Slots, Vote, Why},
     },
 };
 
-/// Rounds in which what an order gives must have come: a sale that asks for it ends far sooner,
-/// and if its giver died it never comes.
-const ORDER_ROUNDS: u32 = 2;
+/// Rounds within which the slots of a transfer must become available. A sale that locks them ends
+/// much sooner, and slots from a failed sender never arrive.
+const TRANSFER_ROUNDS: u32 = 2;
 
 impl Market {
-    /// Asks the agent of `to`. `None`: it is not known, or too much is under way.
+    /// Sends a request to the agent of `to`. Returns `None` if the cell is unknown or too many
+    /// requests are pending.
     pub(crate) fn call(
         &mut self,
         to: Cell,
         body: Body,
-        asker: Asker,
-        patience: Patience,
+        caller: Caller,
+        timeout: Timeout,
     ) -> Option<u64> {
-        if self.views.agent(to).is_none() || !self.calls.has_room(&self.local.config, asker) {
+        if self.views.agent(to).is_none() || !self.calls.has_room(&self.local.config, caller) {
             return None;
         }
-        let until = self.local.now + patience.lasts(&self.local.config);
+        let until = self.local.now + timeout.duration(&self.local.config);
         let call = Call {
             to,
             body,
-            stage: Stage::Asked,
-            asker,
+            stage: CallStage::Asked,
+            caller,
             since: self.local.now,
             until,
         };
@@ -44,7 +45,7 @@ impl Market {
         Some(serial)
     }
 
-    /// Sends a request, and sets the time at which it is sent again.
+    /// Sends a request and schedules its retransmission.
     fn send_call(&mut self, serial: u64) {
         let floor = self.calls.floor();
         let Some(call) = self.calls.get(serial) else {
@@ -59,7 +60,7 @@ impl Market {
         self.local.send(to, message);
     }
 
-    /// The peer is there at last: what waits for it goes at once.
+    /// Sends the requests that were waiting for a connection to `peer`.
     pub(crate) fn send_again(&mut self, peer: NodeId) {
         let cells = self.views.iter().filter(|(_, view)| view.agent == peer);
         let waiting: Vec<_> = cells.flat_map(|(cell, _)| self.calls.to(cell)).collect();
@@ -74,7 +75,7 @@ impl Market {
         let Some(call) = self.calls.get(serial) else {
             return;
         };
-        let (asker, to, since) = (call.asker, call.to, call.since);
+        let (caller, to, since) = (call.caller, call.to, call.since);
         let gives = matches!(call.body, Body::Give(_) | Body::Gone(_));
         if gives && self.is_in_vain(to, since) {
             self.close_call(serial);
@@ -83,37 +84,38 @@ impl Market {
         if self.local.now < call.until {
             return self.send_call(serial);
         }
-        if asker == Asker::Hint {
+        if caller == Caller::Hint {
             if let Some(call) = self.close_call(serial) {
                 self.on_renewed(&call, true);
             }
             return;
         }
-        if call.stage != Stage::Committed && asker != Asker::Order {
+        if call.stage != CallStage::Committed && caller != Caller::Notification {
             self.abort_call(serial);
-            return self.tell(asker, serial, None);
+            return self.tell(caller, serial, None);
         }
         if self.is_silent(to) {
             self.on_silent(to);
-        } else if asker == Asker::Order {
-            // It lives, and does not hear us: what it has to know is told again each epoch.
+        } else if caller == Caller::Notification {
+            // The cell is alive but does not receive the message. The next epoch repeats the
+            // information.
             self.close_call(serial);
         } else {
             self.patiently(serial);
         }
     }
 
-    /// Whether a cell that lives has not carried out an order of `since`: what it gives never came,
-    /// or went away with its node, and the next `Renew` tells what is so.
+    /// Returns whether a live cell has failed to apply a transfer sent at `since`. Its slots never
+    /// arrived or left with their node, and reconciliation will correct the count.
     fn is_in_vain(&self, to: Cell, since: Time) -> bool {
-        let lasts = self.local.config.round * ORDER_ROUNDS;
+        let lasts = self.local.config.round * TRANSFER_ROUNDS;
         let heard = self.views.get(to).map(|view| view.heard);
         self.local.now - since > lasts && heard.is_some_and(|heard| heard - since > lasts / 2)
     }
 
-    /// The cell lives, and waits for somebody else.
+    /// Extends the deadline of a request whose cell is alive but waits for another agent.
     fn patiently(&mut self, serial: u64) {
-        let lasts = Patience::Order.lasts(&self.local.config);
+        let lasts = Timeout::Delivery.duration(&self.local.config);
         if let Some(call) = self.calls.get_mut(serial) {
             call.until = self.local.now + lasts;
             self.send_call(serial);
@@ -126,34 +128,33 @@ impl Market {
         heard.is_none_or(|heard| self.local.now - heard >= lasts)
     }
 
-    /// Whoever was asked is gone, or its successor knows nothing of it. A trade that stands goes on
-    /// without it; what the leases say comes with the next `Renew`.
+    /// Fails a request whose receiver crashed or was replaced. A committed trade continues without
+    /// it, and reconciliation corrects the counts.
     pub(crate) fn lose_call(&mut self, serial: u64) {
         let Some(call) = self.close_call(serial) else {
             return;
         };
-        match (call.asker, call.stage) {
-            (Asker::Deal, Stage::Committed) => self.on_deal_lost(serial),
-            (Asker::Sale(key, at), Stage::Committed) => self.on_share_done(key, at, &[]),
-            (Asker::Concession(key), Stage::Committed) => self.leave(key, false),
-            (asker, Stage::Asked | Stage::Voted) => self.tell(asker, serial, None),
-            (Asker::Order | Asker::Hint, Stage::Committed) => {}
+        match (call.caller, call.stage) {
+            (Caller::Purchase, CallStage::Committed) => self.on_deal_lost(serial),
+            (Caller::Sale(key, at), CallStage::Committed) => self.on_share_done(key, at, &[]),
+            (Caller::Concession(key), CallStage::Committed) => self.leave(key, false),
+            (caller, CallStage::Asked | CallStage::Voted) => self.tell(caller, serial, None),
+            (Caller::Notification | Caller::Hint, CallStage::Committed) => {}
         }
     }
 
-    /// A commit to a trade of which we know nothing: our predecessor may have.
+    /// Rejects a commit for an unknown trade, which may belong to the previous agent.
     pub(crate) fn disown(&mut self, key: Key) {
         let vote = Vote {
             costs: Few::default(),
             why: Why::Epoch,
             quote: None,
-            exits: None,
+            release_prices: None,
         };
         self.answer(key, Body::Vote(Box::new(vote)));
     }
 
-    /// A cell has not answered for rounds: nothing is for sale there, what was to come from it
-    /// will not, and the slots of our pairs there count as lost.
+    /// Writes off a silent cell: its price, the pending requests to it, and the slots held there.
     pub(crate) fn on_silent(&mut self, silent: Cell) {
         self.views.close(silent);
         self.local.event(Event::Silent(silent));
@@ -165,21 +166,21 @@ impl Market {
         }
     }
 
-    /// The trade stands: said until it is done.
-    pub(crate) fn commit_call(&mut self, serial: u64, slots: u32, exits: Prices) {
-        let lasts = Patience::Order.lasts(&self.local.config);
+    /// Commits a trade and repeats the commit until it is confirmed.
+    pub(crate) fn commit_call(&mut self, serial: u64, slots: u32, release_prices: Prices) {
+        let lasts = Timeout::Delivery.duration(&self.local.config);
         if let Some(call) = self.calls.get_mut(serial) {
-            call.stage = Stage::Committed;
+            call.stage = CallStage::Committed;
             call.until = self.local.now + lasts;
             call.body = Body::Commit(Commit {
                 slots: Slots(slots),
-                exits,
+                release_prices,
             });
             self.send_call(serial);
         }
     }
 
-    /// The request is over, and whoever was asked is told, once. If that is lost it will ask.
+    /// Ends a request and sends one `Abort`. If that is lost, the peer asks for the outcome.
     pub(crate) fn abort_call(&mut self, serial: u64) {
         if let Some(to) = self
             .close_call(serial)
@@ -196,23 +197,23 @@ impl Market {
         Some(call)
     }
 
-    /// A yes to a request that is over.
+    /// Aborts a yes vote for a request that has already ended.
     pub(crate) fn abort_late(&mut self, cell: Cell, serial: u64, vote: &Vote) {
         if let Some(to) = self.views.agent(cell).filter(|_| !vote.costs.0.is_empty()) {
             self.say(to, serial, Body::Abort);
         }
     }
 
-    /// Whoever said yes asks what became of it. Nothing, unless it is still open.
+    /// Answers a voter's query for the outcome. A request that is no longer pending was aborted.
     pub(crate) fn on_outcome(&mut self, from: NodeId, serial: u64) {
         match self.calls.get(serial) {
-            Some(call) if call.stage == Stage::Committed => self.send_call(serial),
+            Some(call) if call.stage == CallStage::Committed => self.send_call(serial),
             Some(_) => {}
             None => self.say(from, serial, Body::Abort),
         }
     }
 
-    /// Answers a request.
+    /// Replies to a request.
     pub(crate) fn answer(&mut self, key: Key, body: Body) {
         self.say(key.0, key.1, body);
     }

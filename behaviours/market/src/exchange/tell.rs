@@ -1,4 +1,4 @@
-//! Regions tell cells for how much their pairs would leave, and what others would pay to come.
+//! Regions report release prices and unserved bids to cells.
 
 use std::collections::BTreeMap;
 
@@ -7,24 +7,24 @@ use opus_core::pack::Few;
 use crate::{
     Cell, Money,
     exchange::{
-        calls::{Asker, Key, Patience},
-        certify::NAMED,
+        calls::{Caller, Key, Timeout},
+        certify::FIXING_ROUNDS,
         cheapest,
         machine::Market,
         wire::{Body, EXITS_MAX, Exit, Exits, HOPS, PRICES, Prices},
     },
 };
 
-/// The least change of a price that is worth a message.
+/// The minimum price change that justifies a message.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Change {
+pub(crate) struct PriceThreshold {
     percent: u32,
     money: Money,
-    /// How many of the prices count.
+    /// Number of leading prices to compare.
     prices: usize,
 }
 
-impl Change {
+impl PriceThreshold {
     #[cfg(test)]
     pub(crate) const fn any() -> Self {
         Self {
@@ -34,8 +34,8 @@ impl Change {
         }
     }
 
-    /// Whether `new` is worth a message after `old`.
-    pub(crate) fn is_news(&self, old: Prices, new: Prices) -> bool {
+    /// Returns whether `new` differs enough from `old`.
+    pub(crate) fn is_exceeded(&self, old: Prices, new: Prices) -> bool {
         (0..self.prices).any(|hop| {
             let (old, new) = (old.0[hop], new.0[hop]);
             let share = Money(old.0.abs().min(new.0.abs())).percent(self.percent);
@@ -48,29 +48,39 @@ impl Market {
     pub(crate) fn tell_exits(&mut self) {
         let own = self.local.cell;
         let next = (self.local.round() + 1) % self.local.config.epoch_rounds.max(1);
-        let exact = NAMED.contains(&next);
+        let exact = FIXING_ROUNDS.contains(&next);
         let mut told = self.exits_to_tell(exact);
-        let wishes = if exact {
-            self.wishes()
+        let unserved_bids = if exact {
+            self.unserved_bids()
         } else {
             BTreeMap::new()
         };
-        for &cell in wishes.keys() {
+        for &cell in unserved_bids.keys() {
             told.entry(cell).or_default();
         }
-        for (cell, exits) in told {
-            let wish = wishes.get(&cell).copied().unwrap_or(Money::ZERO);
+        for (cell, offers) in told {
+            let unserved_bid = unserved_bids.get(&cell).copied().unwrap_or(Money::ZERO);
             if cell == own {
-                let exits = Few(exits);
-                self.hear_exits(own, &Exits { wish, exits }, self.calls.next());
+                let offers = Few(offers);
+                self.hear_exits(
+                    own,
+                    &Exits {
+                        unserved_bid,
+                        offers,
+                    },
+                    self.calls.next(),
+                );
                 continue;
             }
-            let mut rest = exits.as_slice();
+            let mut rest = offers.as_slice();
             loop {
                 let (some, left) = rest.split_at(rest.len().min(EXITS_MAX));
-                let exits = Few(some.to_vec());
-                let body = Body::Exits(Exits { wish, exits });
-                self.call(cell, body, Asker::Order, Patience::Order);
+                let offers = Few(some.to_vec());
+                let body = Body::Exits(Exits {
+                    unserved_bid,
+                    offers,
+                });
+                self.call(cell, body, Caller::Notification, Timeout::Delivery);
                 rest = left;
                 if rest.is_empty() {
                     break;
@@ -79,10 +89,11 @@ impl Market {
         }
     }
 
-    /// What changed by 2 %; and all there is where a cell is about to name a price of its epoch.
+    /// Collects release prices that changed by 2%. With `exact`, just before cells fix a
+    /// certificate price, it collects nearly all changes.
     fn exits_to_tell(&mut self, exact: bool) -> BTreeMap<Cell, Vec<Exit>> {
         let gain = self.local.config.gain_min;
-        let least = Change {
+        let threshold = PriceThreshold {
             percent: if exact { 0 } else { 2 },
             money: if exact { Money(gain.0 / 20) } else { gain },
             prices: if exact { PRICES } else { HOPS },
@@ -94,47 +105,51 @@ impl Market {
         let mut told: BTreeMap<Cell, Vec<Exit>> = BTreeMap::new();
         for (&pair, buyer) in &mut self.buyers {
             for &cell in &silent {
-                buyer.holding.tell_again(cell);
+                buyer.holding.mark_unsent(cell);
             }
-            for (cell, exits) in buyer.holding.news(&self.views, least) {
+            for (cell, release_prices) in buyer.holding.take_price_changes(&self.views, threshold) {
                 let liked = Few(buyer.holding.liked(cell));
-                let exit = Exit { pair, exits, liked };
+                let exit = Exit {
+                    pair,
+                    release_prices,
+                    liked,
+                };
                 told.entry(cell).or_default().push(exit);
             }
         }
         told
     }
 
-    /// What our pairs would pay at most in the cell that is cheapest for them, rather than go to
-    /// the next best or do without: where that is more than the cell asks.
-    fn wishes(&self) -> BTreeMap<Cell, Money> {
-        let mut wishes = BTreeMap::new();
+    /// Returns the highest unserved bid for each cell, where it exceeds the ask. A bidder bids in
+    /// its cheapest cell, up to its value or the cost of the second-best cell.
+    fn unserved_bids(&self) -> BTreeMap<Cell, Money> {
+        let mut unserved_bids = BTreeMap::new();
         for buyer in self.buyers.values() {
             let holding = &buyer.holding;
             let [(price, cell), (second, _)] = cheapest::two(holding.costs(), &self.views);
             let next = holding.marginal(holding.slots() + 1);
             if next > price {
-                let wish = wishes.entry(cell).or_insert(Money::ZERO);
-                *wish = (next.min(second) - holding.cost(cell)).max(*wish);
+                let unserved_bid = unserved_bids.entry(cell).or_insert(Money::ZERO);
+                *unserved_bid = (next.min(second) - holding.cost(cell)).max(*unserved_bid);
             }
         }
-        wishes
+        unserved_bids
     }
 
-    pub(crate) fn on_exits(&mut self, key: Key, cell: Cell, exits: &Exits) {
-        self.hear_exits(cell, exits, key.1);
+    pub(crate) fn on_exits(&mut self, key: Key, cell: Cell, report: &Exits) {
+        self.hear_exits(cell, report, key.1);
         self.answer(key, Body::Done(Few::default()));
         let known = |exit: &Exit| self.book.holds(exit.pair);
-        if !exits.exits.0.iter().all(known) {
+        if !report.offers.0.iter().all(known) {
             self.doubts.insert(cell);
         }
     }
 
-    fn hear_exits(&mut self, cell: Cell, exits: &Exits, told: u64) {
-        self.rate.wish = self.rate.wish.max(exits.wish);
-        let ours = exits.exits.0.iter();
+    fn hear_exits(&mut self, cell: Cell, report: &Exits, told: u64) {
+        self.rate.unserved_bid = self.rate.unserved_bid.max(report.unserved_bid);
+        let ours = report.offers.0.iter();
         for exit in ours.filter(|exit| exit.pair.home() == cell) {
-            self.book.on_exit(exit, told);
+            self.book.on_release_prices(exit, told);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What an agent knows of the cells: who speaks for them, and what their slots cost.
+//! An agent's view of all cells: their agents and prices.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -9,25 +9,26 @@ use crate::{
     exchange::wire::{Price, Prices, Quote, RATES, Rates},
 };
 
-/// The cells that an agent has heard of.
+/// The cells that this agent knows.
 #[derive(Debug)]
 pub(crate) struct Views {
     max: usize,
     /// At most `max`. Overflow: a further cell is not traded with.
     cells: FlatMap<Cell, View>,
-    /// Rises whenever a cell comes or goes, or asks something else.
+    /// Incremented whenever a cell is added or removed, or changes its ask.
     changes: u64,
-    /// Which cells the last changes were of; at most [`CHANGED_MAX`].
+    /// The cells of the most recent changes; at most [`CHANGED_MAX`].
     changed: VecDeque<Cell>,
 }
 
-/// Such a fall of a price counts at once, percent.
+/// A price drop up to this percentage counts as steady immediately.
 const SMALL_FALL: u32 = 12;
 
-/// Who is behind by more changes looks at all cells anew.
+/// A cache that lags by more changes rescans all cells.
 const CHANGED_MAX: usize = 32;
 
-/// No honest version is above, and whoever takes a cell over goes on from the last one.
+/// Upper bound of honest versions. A new agent continues from the last version, so it must not
+/// overflow.
 const VERSION_MAX: u64 = 1 << 60;
 
 /// One cell as this agent knows it.
@@ -36,23 +37,23 @@ pub(crate) struct View {
     pub(crate) agent: NodeId,
     pub(crate) quote: Quote,
     pub(crate) epoch: u64,
-    /// The prices of that epoch's certificate.
+    /// The certificate prices of `epoch`.
     pub(crate) fixed: Rates,
-    /// When anything was heard of it last.
+    /// Time of the last message or price from the cell.
     pub(crate) heard: Time,
-    /// What it asked, displacing nobody, when this round began and the one before.
+    /// The ask without further moves at the start of this round and of the previous round.
     before: [Money; 2],
-    /// Slots that our bids without an answer ask for.
+    /// Slots requested by this agent's unanswered bids.
     pub(crate) bid_for: u32,
 }
 
 impl View {
-    /// The most that was asked within one to two rounds for a slot that displaces nobody.
+    /// The highest ask without further moves during the last one to two rounds.
     ///
-    /// *What has just become cheap is about to be bought.* If those who could move there offered
-    /// their own slots for less at once, one cheap slot would make all cells cheap for a moment,
-    /// and everybody bid in vain. (A fall by an eighth counts at once: nobody runs for so little,
-    /// and the last trades would wait for each other.)
+    /// A slot that just became cheap is about to be sold. If holders lowered their release prices
+    /// immediately, one cheap slot would briefly make all cells look cheap and trigger useless
+    /// bids. A drop of up to an eighth counts immediately: it causes no rush, and otherwise the
+    /// last trades would wait for each other.
     pub(crate) fn steady(&self) -> Money {
         let now = self.quote.asks.0[0];
         let high = self.before.into_iter().fold(now, Money::max);
@@ -63,14 +64,14 @@ impl View {
         }
     }
 
-    /// Whether our bids ask already for all slots that are free there: *the pairs of one agent do
-    /// not run for the same slot*.
+    /// Returns whether pending bids already cover all free slots. This keeps the bidders of one
+    /// agent from competing for the same slot.
     pub(crate) const fn is_bid_for(&self) -> bool {
         self.quote.free.0 > 0 && self.bid_for >= self.quote.free.0
     }
 
-    /// The `at`th price of an epoch's certificate; the reserve if it was not heard. The last of one
-    /// epoch is the first of the next.
+    /// The certificate price with index `at` of `epoch`, or the reserve if it is unknown. The last
+    /// price of one epoch is the first of the next.
     pub(crate) fn rate(&self, epoch: u64, at: usize) -> Money {
         let heard = if self.epoch == epoch {
             self.fixed[at]
@@ -97,13 +98,13 @@ impl Views {
         }
     }
 
-    /// A number that is another whenever a cell has come or gone, or asks something else.
+    /// A counter that changes whenever a cell is added or removed, or changes its ask.
     pub(crate) const fn changes(&self) -> u64 {
         self.changes
     }
 
-    /// The cells that ask something else since [`Self::changes`] was `before`; `None`: too many, or
-    /// some are gone.
+    /// The cells that changed since [`Self::changes`] returned `before`. `None` if there are too
+    /// many or a cell was removed.
     pub(crate) fn changed_since(&self, before: u64) -> Option<impl Iterator<Item = Cell>> {
         let count = usize::try_from(self.changes - before).ok()?;
         let first = self.changed.len().checked_sub(count)?;
@@ -118,7 +119,7 @@ impl Views {
         self.changed.push_back(cell);
     }
 
-    /// A round begins: what was asked before the last one counts no more.
+    /// Starts a round and drops the oldest ask from each cell's history.
     pub(crate) fn begin_round(&mut self) {
         let mut changed = Vec::new();
         for (&cell, view) in self.cells.iter_mut() {
@@ -133,7 +134,7 @@ impl Views {
         }
     }
 
-    /// More slots of a cell, or fewer, are asked for by bids without an answer.
+    /// Adjusts the number of slots that unanswered bids request from `cell`.
     pub(crate) fn bid_for(&mut self, cell: Cell, change: i32) {
         if let Some(view) = self.cells.get_mut(&cell) {
             view.bid_for = view.bid_for.saturating_add_signed(change);
@@ -152,14 +153,14 @@ impl Views {
         self.get(cell).map(|view| view.agent)
     }
 
-    /// A price that went from mouth to mouth: it may be older than what is known. Gives the agent
-    /// that spoke for the cell so far, if another does now.
+    /// Applies a relayed price, which may be older than the known one. Returns the previous agent
+    /// if the cell's agent has changed.
     pub(crate) fn on_price(&mut self, now: Time, price: &Price) -> Option<NodeId> {
         if price.quote.version > VERSION_MAX {
             return None;
         }
         let price = &Price {
-            quote: lawful(price.quote),
+            quote: clamped(price.quote),
             ..*price
         };
         let heard = View {
@@ -183,7 +184,7 @@ impl Views {
             view.epoch = price.epoch;
             view.fixed = price.fixed;
         } else if price.epoch == view.epoch {
-            // A price is named once: what is known stands.
+            // Each certificate price is fixed once, so a known one stays.
             for (known, heard) in view.fixed.iter_mut().zip(price.fixed) {
                 *known = heard.min(*known);
             }
@@ -199,7 +200,7 @@ impl Views {
         (old != price.agent).then_some(old)
     }
 
-    /// We speak for `cell` from now on. Gives the version of the last price that was heard of it.
+    /// Makes `agent` the agent of `cell` and returns the version of its last known price.
     pub(crate) fn take_over(&mut self, cell: Cell, agent: NodeId) -> u64 {
         self.cells.get_mut(&cell).map_or(0, |view| {
             view.agent = agent;
@@ -213,8 +214,7 @@ impl Views {
         }
     }
 
-    /// Cells that nothing was heard of for longer than `lasts` are not known any more, unless they
-    /// are `needed`.
+    /// Removes cells that have been silent for longer than `lasts`, unless they are `needed`.
     pub(crate) fn forget(&mut self, now: Time, lasts: Duration, needed: impl Fn(Cell) -> bool) {
         let before = self.cells.len();
         self.cells
@@ -225,7 +225,7 @@ impl Views {
         }
     }
 
-    /// Nothing is for sale there until a newer price is heard.
+    /// Marks a cell as not for sale until a newer price arrives.
     pub(crate) fn close(&mut self, cell: Cell) {
         if let Some(view) = self.cells.get_mut(&cell) {
             view.quote.asks = Prices::NEVER;
@@ -233,9 +233,9 @@ impl Views {
         }
     }
 
-    /// *A price yields only to a newer version*: answers are fresh, what is passed on is not.
+    /// Applies a quote if its version is newer. Direct replies are more recent than relayed prices.
     pub(crate) fn on_quote(&mut self, cell: Cell, quote: Quote) {
-        let quote = lawful(quote);
+        let quote = clamped(quote);
         if let Some(view) = self.cells.get_mut(&cell)
             && quote.version > view.quote.version
             && quote.version <= VERSION_MAX
@@ -247,7 +247,7 @@ impl Views {
         }
     }
 
-    /// Each cell that `costs` names and that is known, with its cost there. Both rise by cell.
+    /// Returns each known cell in `costs` with its cost and view. `costs` must be sorted by cell.
     pub(crate) fn along<'a>(
         &'a self,
         costs: &'a [(Cell, Money)],
@@ -265,8 +265,9 @@ impl Views {
     }
 }
 
-/// *Nobody pays who comes*: else all would run to a cell that says so, and nowhere else.
-fn lawful(quote: Quote) -> Quote {
+/// Clamps the reserve to zero and the asks to the reserve. A negative price would attract all
+/// bidders.
+fn clamped(quote: Quote) -> Quote {
     let reserve = quote.reserve.max(Money::ZERO);
     Quote {
         reserve,
@@ -301,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn old_gossip_does_not_overwrite_a_fresh_answer() {
+    fn relayed_price_does_not_overwrite_newer_quote() {
         let mut views = Views::new(4);
         views.on_price(Time(1), &price(7, 10, 100));
         views.on_quote(Cell(7), quote(12, 300));
@@ -312,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn no_slot_costs_less_than_its_reserve_and_that_is_not_below_nothing() {
+    fn clamps_asks_to_a_non_negative_reserve() {
         let mut views = Views::new(1);
         views.on_price(Time(1), &price(7, 1, -100));
         assert_eq!(views.asks(Cell(7)).last(), Money(1));
@@ -324,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn a_price_of_the_last_epoch_there_is_harms_nobody() {
+    fn maximum_epoch_does_not_overflow() {
         let mut views = Views::new(1);
         let last = Price {
             epoch: u64::MAX,
@@ -336,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn who_takes_a_cell_over_is_its_agent_whatever_was_heard_of_it() {
+    fn takeover_replaces_the_known_agent() {
         let mut views = Views::new(4);
         views.on_price(Time(1), &price(7, 10, 100));
         let me = NodeId::from_index(2);
@@ -346,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn cells_that_are_gone_make_room_for_others() {
+    fn silent_cells_make_room_for_new_ones() {
         let mut views = Views::new(2);
         views.on_price(Time::from_secs(1), &price(1, 1, 100));
         views.on_price(Time::from_secs(50), &price(2, 1, 100));
@@ -355,7 +356,7 @@ mod tests {
         views.on_price(Time::from_secs(60), &price(3, 1, 100));
         assert!(
             views.get(Cell(3)).is_none(),
-            "somebody was asked for a slot"
+            "the cell has a pending request"
         );
         views.forget(Time::from_secs(60), lasts, |_| false);
         views.on_price(Time::from_secs(60), &price(3, 1, 100));
@@ -364,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn only_cells_that_both_lists_name_are_met() {
+    fn along_yields_only_known_cells_with_a_cost() {
         let mut views = Views::new(2);
         for cell in [2, 5, 9] {
             views.on_price(Time(1), &price(cell, 1, 100));
@@ -376,21 +377,17 @@ mod tests {
     }
 
     #[test]
-    fn what_has_just_become_cheap_is_not_counted_on_for_a_round() {
+    fn steady_price_ignores_recent_drop() {
         let mut views = Views::new(1);
         views.on_price(Time(1), &price(7, 1, 100));
         views.on_price(Time(2), &price(7, 2, 10));
         let steady = |views: &Views| views.get(Cell(7)).unwrap().steady();
         assert_eq!(steady(&views), Money(100));
         views.begin_round();
-        assert_eq!(
-            steady(&views),
-            Money(100),
-            "it may have fallen a moment ago"
-        );
+        assert_eq!(steady(&views), Money(100), "the drop may be recent");
         views.begin_round();
         assert_eq!(steady(&views), Money(10));
         views.on_price(Time(3), &price(7, 3, 50));
-        assert_eq!(steady(&views), Money(50), "what rises counts at once");
+        assert_eq!(steady(&views), Money(50), "an increase counts immediately");
     }
 }

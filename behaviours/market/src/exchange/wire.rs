@@ -1,7 +1,7 @@
-//! What agents say to each other, and the limits of it.
+//! Messages between agents, and their limits.
 //!
-//! A message is a head, a kind of one byte, and its packed body ([`opus_core::pack`]). Numbers are
-//! clamped and lists bounded while they are unpacked: *check at the edge, trust inside*.
+//! A message consists of a header, a one-byte kind, and a packed body ([`opus_core::pack`]).
+//! Decoding clamps numbers and bounds lists, so the rest of the crate can trust them.
 
 use opus_core::{
     Malformed, NodeId, Wire,
@@ -15,26 +15,29 @@ use crate::{Cell, Money, Pair};
 
 mod savings;
 
-/// Prices by how often who leaves may still move somebody else: not at all, or once.
+/// Number of prices that trades use: one without a further move, and one with a single move.
 ///
-/// More is not told: prices that lean on each other's old values rise for ever (*count to
-/// infinity*), and buyers believe that a full market has room.
+/// With more hops, prices that depend on each other's old values would count to infinity, and
+/// buyers would see free capacity in a full market.
 pub const HOPS: usize = 2;
-/// The same, and one further that only certificates use: whatever it is, they hold.
+/// The prices for trades, plus one with a further hop for certificates, which are valid at any
+/// price.
 pub const PRICES: usize = HOPS + 1;
-/// Most slots that one trade moves to its buyer.
+/// Maximum slots that one trade moves to its buyer.
 pub const SLOTS_MAX: usize = 16;
-/// Holders that are asked at once.
+/// Holders that a cell asks in parallel.
 pub const ASKED_MAX: usize = 4;
-/// The buyer, whom it displaces, and whom these were chosen from.
+/// Maximum length of a bid's path: the buyer and two sets of asked holders.
 pub const PATH_MAX: usize = 1 + 2 * ASKED_MAX;
-/// Pairs in one message of exits.
+/// Bidders in one message of release prices.
+// RENAME-PUB EXITS_MAX RELEASE_OFFERS_MAX
 pub const EXITS_MAX: usize = 20;
-/// Pairs in one message of counts.
+/// Bidders in one message of slot counts.
+// RENAME-PUB PAIRS_MAX BIDDERS_MAX
 pub const PAIRS_MAX: usize = 64;
-/// Other cells that a pair names as better for it.
+/// Preferred cells that one bidder may list.
 pub const LIKED_MAX: usize = 16;
-/// Most slots that a peer may speak of.
+/// Maximum slot count that a peer may report.
 pub const COUNT_MAX: u32 = 1 << 24;
 
 /// One message between the agents of two cells.
@@ -42,42 +45,44 @@ pub const COUNT_MAX: u32 = 1 << 24;
 pub struct Message {
     /// The sender's cell.
     pub cell: Cell,
-    /// The number of the request, by who asked.
+    /// The number that the requester gave the request.
     pub serial: u64,
-    /// All requests of the sender below this number are over.
+    /// All requests of the sender below this number are finished.
     pub floor: u64,
     /// The content.
     pub body: Body,
 }
 
-/// The content of a message. The first five are requests, each answered.
+/// The content of a message. The first five variants and `Gone` are requests and get a reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
+// RENAME-PUB Body Payload
 pub enum Body {
-    /// Region to cell: for how much its pairs would leave.
+    /// Region to cell: the release prices of its bidders.
+    // RENAME-PUB Exits ReleaseReport
     Exits(Exits),
     /// Buyer to cell.
     Bid(Box<Bid>),
-    /// Cell to the region of a holder: would it give slots away?
+    /// Cell to a holder's region: a request to release slots.
     Prepare(Box<Prepare>),
-    /// Region to cell: own slots change their owner, or are free.
+    /// Region to cell: transfers or frees slots.
     Give(Give),
-    /// Cell to region: so many slots its pairs hold here.
+    /// Cell to region: the slot counts of the region's bidders, for reconciliation.
     Renew(Renew),
-    /// To `Bid` or `Prepare`.
+    /// The reply to `Bid` or `Prepare`.
     Vote(Box<Vote>),
-    /// Down: the trade stands, with so many slots.
+    /// Requester to voter: the trade is committed.
     Commit(Commit),
-    /// Down: the trade is off.
+    /// Requester to voter: the trade is cancelled.
     Abort,
-    /// Back up: it is done.
+    /// Confirms a commit or another request.
     Done(Few<(Pair, Slots), SLOTS_MAX>),
-    /// Up: I voted yes, what became of it?
+    /// Voter to requester: a query for the outcome after a yes vote.
     Outcome,
-    /// Cell to region: slots of a pair are gone with their node.
+    /// Cell to region: slots of a bidder are lost.
     Gone(Gone),
 }
 
-/// A number of slots; clamped to [`COUNT_MAX`] when it is read.
+/// A number of slots. Clamped to [`COUNT_MAX`] when decoded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Slots(pub u32);
 
@@ -93,16 +98,17 @@ impl Pack for Slots {
 
 /// A price for each number of hops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME-PUB Prices HopPrices
 pub struct Prices(pub [Money; PRICES]);
 
 impl Prices {
     /// Not for sale.
     pub const NEVER: Self = Self([Money::NEVER; PRICES]);
 
-    /// Where the price stands that trades go by.
+    /// Index of the price that trades use.
     pub(crate) const LAST: usize = HOPS - 1;
 
-    /// The one that trades go by.
+    /// The price that trades use.
     pub const fn last(&self) -> Money {
         self.0[Self::LAST]
     }
@@ -124,44 +130,53 @@ impl Pack for Prices {
     }
 }
 
-/// What the pairs of a region would pay or take in a cell.
+/// A region's release prices and highest unserved bid for one cell.
 #[derive(Clone, Debug, PartialEq, Eq)]
+// RENAME-PUB Exits ReleaseReport
 pub struct Exits {
-    /// The most that one without a slot would pay, if that is more than is asked.
-    pub wish: Money,
-    /// Those whose price is news.
-    pub exits: Few<Exit, EXITS_MAX>,
+    /// The highest unserved bid, if it exceeds the cell's ask.
+    pub unserved_bid: Money,
+    /// The bidders whose release prices changed.
+    pub offers: Few<Exit, EXITS_MAX>,
 }
 
-packed!(Exits { wish, exits });
+packed!(Exits {
+    unserved_bid,
+    offers
+});
 
-/// For how much a pair would leave its slots in a cell.
+/// The prices at which a bidder would release its slots in a cell.
 #[derive(Clone, Debug, PartialEq, Eq)]
+// RENAME-PUB Exit ReleaseOffer
 pub struct Exit {
-    /// Which pair.
+    /// The holder.
     pub pair: Pair,
-    /// For one slot.
-    pub exits: Prices,
-    /// Cells that cost it less delay, and how much less a slot; the dearest saving first.
+    /// Release prices for one slot.
+    pub release_prices: Prices,
+    /// Cells with a lower delay cost and the saving per slot, largest saving first.
     pub liked: Few<(Cell, Money), LIKED_MAX>,
 }
 
-packed!(Exit { pair, exits, liked });
+packed!(Exit {
+    pair,
+    release_prices,
+    liked
+});
 
-/// What a slot of a cell costs. The larger version is the newer, whichever way it came.
+/// The price of a slot in a cell. A higher version is newer, regardless of how it arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Quote {
-    /// Rises with each change of the cell's book.
+    /// Increases with each change of the cell's book.
     pub version: u64,
-    /// Below this the cell leaves slots idle.
+    /// Minimum price; below it, slots stay idle.
     pub reserve: Money,
-    /// At least the reserve.
+    /// The asks by hop count, each at least the reserve.
     pub asks: Prices,
-    /// Slots that are free; of none, somebody has to make room.
+    /// Number of free slots. With 0, a holder must make room.
     pub free: Slots,
-    /// Who would make room at that price; `None` while a slot is free, or if none is for sale.
+    /// The holder that would make room at this price. `None` if a slot is free or the cell is closed.
     pub leaves: Option<Pair>,
-    /// Where holders would rather be.
+    /// The cells that holders would prefer.
     pub liked: Savings,
 }
 
@@ -174,25 +189,25 @@ packed!(Quote {
     liked
 });
 
-/// How many prices a cell names in one epoch.
+/// Number of certificate prices per cell and epoch.
 pub const RATES: usize = 3;
 
-/// The prices of one epoch; [`Money::NEVER`]: not named yet.
+/// The certificate prices of one epoch. [`Money::NEVER`] marks a price that is not fixed yet.
 pub type Rates = [Money; RATES];
 
-/// The price of a cell as all others hear it, by dicast.
+/// The published price of a cell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Price {
-    /// Whose.
+    /// The cell.
     pub cell: Cell,
-    /// Who speaks for it.
+    /// Its agent.
     pub agent: NodeId,
     /// The epoch of `fixed`.
     pub epoch: u64,
-    /// Prices that stand for the whole epoch in its certificate, each named later than the one
-    /// before; any would do.
+    /// The certificate prices of the epoch, in the order in which they are fixed. Any values give a
+    /// valid bound.
     pub fixed: Rates,
-    /// What a slot costs at this moment.
+    /// The current price of a slot.
     pub quote: Quote,
 }
 
@@ -222,44 +237,44 @@ impl Pack for Price {
     }
 }
 
-/// A trade: the cell of who began it, and its number there.
+/// The ID of a trade.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Trade {
-    /// Whose agent coordinates it.
+    /// The cell whose agent coordinates the trade.
     pub cell: Cell,
-    /// Of its first request.
+    /// The number of the trade's first request.
     pub serial: u64,
 }
 
 packed!(Trade { cell, serial });
 
-/// A cell that gets slots back if the trade stands.
+/// The source cell of a move, which gets slots back if the trade commits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Origin {
-    /// Which.
+    /// The cell.
     pub cell: Cell,
-    /// What an idle slot there is worth.
+    /// The value of an idle slot in that cell.
     pub reserve: Money,
 }
 
 packed!(Origin { cell, reserve });
 
-/// A buyer wants slots.
+/// A buyer's request for slots.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bid {
-    /// Of which trade it is a part.
+    /// The trade that the bid belongs to.
     pub trade: Trade,
-    /// Who buys.
+    /// The buyer.
     pub pair: Pair,
-    /// What each further slot is worth to it here, falling.
+    /// The value of each further slot in this cell, in descending order.
     pub values: Few<Money, SLOTS_MAX>,
-    /// From this price on another cell is better.
+    /// The price above which another cell is better.
     pub stop: Money,
-    /// How many more may be moved to make room: below [`HOPS`].
+    /// Number of further moves allowed to make room; below [`HOPS`].
     pub hops: u8,
-    /// Who may not be asked, since the trade concerns it already.
+    /// Bidders that already take part in the trade and must not be asked.
     pub path: Few<Pair, PATH_MAX>,
-    /// If the trade began as a move: where from.
+    /// The source cell, if the trade began as a move.
     pub origin: Option<Origin>,
 }
 
@@ -273,47 +288,48 @@ packed!(Bid {
     origin
 });
 
-/// A holder is asked for slots.
+/// A request to a holder to release slots.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Prepare {
-    /// The bid, with `pair` still the buyer; `stop` is the most that the holder may ask.
+    /// The buyer's bid. `stop` is the highest price that the holder may ask.
     pub bid: Bid,
-    /// Whose slots.
+    /// The holder.
     pub holder: Pair,
 }
 
 packed!(Prepare { bid, holder });
 
-/// The answer to a bid or to a question of a cell.
+/// The reply to a bid or to a request to release slots.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Vote {
-    /// What each slot costs, rising; none: refused.
+    /// The cost of each slot, in ascending order. Empty for a refusal.
     pub costs: Few<Money, SLOTS_MAX>,
-    /// Why not more.
+    /// The reason why the vote offers no more slots.
     pub why: Why,
-    /// Of a cell: what slots cost after this.
+    /// From a cell: its prices after this vote.
     pub quote: Option<Quote>,
-    /// Of a region: for how much the pair leaves after this.
-    pub exits: Option<Prices>,
+    /// From a region: the holder's release prices after this vote.
+    pub release_prices: Option<Prices>,
 }
 
 packed!(Vote {
     costs,
     why,
     quote,
-    exits
+    release_prices
 });
 
-/// Why a vote names no more slots.
+/// The reason why a vote offers no more slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+// RENAME-PUB Why VoteReason
 pub enum Why {
-    /// Nobody gives more at this price.
+    /// No more slots are available at this price.
     Short,
-    /// Another trade holds what this one needs.
+    /// Another trade has reserved the slots.
     Busy,
-    /// The pair or the cell is not here.
+    /// The bidder is unknown, or the cell has no slots.
     Gone,
-    /// A new agent does not know its counts yet.
+    /// The agent is new and does not know the trade.
     Epoch,
     /// No node of the cell serves the application.
     Unserved,
@@ -331,21 +347,22 @@ impl Pack for Why {
             2 => Ok(Self::Gone),
             3 => Ok(Self::Epoch),
             4 => Ok(Self::Unserved),
-            _ => Err(Malformed::Invalid("no reason of a vote")),
+            _ => Err(Malformed::Invalid("unknown vote reason")),
         }
     }
 }
 
-/// What the pairs of one region hold in a cell: all between two of them.
+/// The slot counts of a range of one region's bidders in the sending cell.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Renew {
-    /// In which round that was so.
+    /// The round of the counts.
     pub round: u64,
-    /// Of pairs after this one; `None`: from the first on.
+    /// The range starts after this bidder, or at the beginning if `None`.
     pub after: Option<Pair>,
-    /// Whether it goes on to the last pair; else to the last that is named.
+    /// Whether the range is open-ended. Otherwise it ends at the last listed bidder.
     pub last: bool,
-    /// Who holds how many, rising; `None`: that is about to change. Who is not named holds none.
+    /// The slots of each bidder, in ascending order of bidders. `None` marks an unsettled count.
+    /// Unlisted bidders in the range hold no slots.
     pub counts: Few<(Pair, Option<Slots>), PAIRS_MAX>,
 }
 
@@ -356,38 +373,41 @@ packed!(Renew {
     counts
 });
 
-/// The trade stands.
+/// Commits a trade.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Commit {
-    /// With so many slots; at most as many as were offered.
+    /// Number of slots, at most as many as were offered.
     pub slots: Slots,
-    /// For how much the buyer would leave them.
-    pub exits: Prices,
+    /// The buyer's release prices for these slots.
+    pub release_prices: Prices,
 }
 
-packed!(Commit { slots, exits });
+packed!(Commit {
+    slots,
+    release_prices
+});
 
-/// Slots of one pair go to another, or are free.
+/// Transfers slots to another bidder, or frees them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Give {
-    /// Whose they are.
+    /// The current holder.
     pub pair: Pair,
-    /// Whose they become.
+    /// The new holder; `None` frees the slots.
     pub to: Option<Pair>,
-    /// How many.
+    /// Number of slots.
     pub slots: Slots,
 }
 
 packed!(Give { pair, to, slots });
 
-/// Slots of a pair are no more.
+/// Reports lost slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gone {
-    /// Whose they were.
+    /// The former holder.
     pub pair: Pair,
-    /// How many.
+    /// Number of slots.
     pub slots: Slots,
-    /// They never came: this region was to give them, and does not have them.
+    /// For a failed transfer: the region that promised the slots but does not have them.
     pub given: Option<Cell>,
 }
 
@@ -396,7 +416,7 @@ packed!(Gone { pair, slots, given });
 macro_rules! bodies {
     ($($kind:literal $name:ident),* ; $($bare:literal $word:ident),*) => {
         impl Body {
-            /// The byte that tells the kinds apart.
+            /// The byte that identifies the variant on the wire.
             pub const fn kind(&self) -> u8 {
                 match self {
                     $(Self::$name(_) => $kind,)*
@@ -420,7 +440,7 @@ macro_rules! bodies {
                 match from.byte()? {
                     $($kind => Pack::unpack(from).map(Self::$name),)*
                     $($bare => Ok(Self::$word),)*
-                    _ => Err(Malformed::Invalid("no kind of message")),
+                    _ => Err(Malformed::Invalid("unknown message kind")),
                 }
             }
         }
@@ -452,13 +472,13 @@ impl<'de> Deserialize<'de> for Message {
 }
 
 impl Wire for Message {
-    /// What no clamp can mend: values and costs out of order.
+    /// Rejects unsorted values and costs, which clamping cannot repair.
     fn check(&mut self) -> Result<(), Malformed> {
         let ordered = match &self.body {
-            Body::Bid(bid) => bid.is_lawful(ASKED_MAX),
+            Body::Bid(bid) => bid.is_valid(ASKED_MAX),
             Body::Prepare(prepare) => {
                 let bid = &prepare.bid;
-                bid.is_lawful(ASKED_MAX * usize::from(bid.hops))
+                bid.is_valid(ASKED_MAX * usize::from(bid.hops))
             }
             Body::Vote(vote) => vote.costs.0.is_sorted(),
             Body::Exits(_)
@@ -473,14 +493,15 @@ impl Wire for Message {
         if ordered {
             Ok(())
         } else {
-            Err(Malformed::Invalid("values that rise, or costs that fall"))
+            Err(Malformed::Invalid("bid values or vote costs are invalid"))
         }
     }
 }
 
 impl Bid {
-    /// So many holders may still be added to its path.
-    fn is_lawful(&self, added: usize) -> bool {
+    /// Checks the hop count, the order of the values, and that the path has room for `added`
+    /// holders.
+    fn is_valid(&self, added: usize) -> bool {
         usize::from(self.hops) < HOPS
             && self.path.0.len() + added <= PATH_MAX
             && self.values.0.iter().rev().is_sorted()

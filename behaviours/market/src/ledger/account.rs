@@ -1,4 +1,4 @@
-//! Accounts: who was charged how much, and for what.
+//! Accounts: the charges and usage of each payer.
 
 use std::collections::BTreeMap;
 
@@ -11,40 +11,44 @@ use opus_core::{
 use super::{Entry, Wrong};
 use crate::Pair;
 
-/// Accounts of pairs. Overflow: the one charged longest ago is added to its application's.
-const PAIRS_MAX: usize = 768;
-/// Accounts of whole applications. Overflow: the one charged longest ago is added to the others'.
+/// Accounts of bidders. Overflow: the least recently charged is merged into its application's
+/// account.
+const BIDDERS_MAX: usize = 768;
+/// Accounts of whole applications. Overflow: the least recently charged is merged into
+/// [`Account::Others`].
 const APPS_MAX: usize = 255;
-/// Accounts of one node. Whatever is added to a wider one, the sum stays exact.
-pub const ACCOUNTS_MAX: usize = PAIRS_MAX + APPS_MAX + 1;
+/// Maximum number of accounts per node. Merging accounts keeps the total exact.
+pub const ACCOUNTS_MAX: usize = BIDDERS_MAX + APPS_MAX + 1;
 
-/// Who is charged.
+/// The payer of a charge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Account {
     /// An application, for users in one region.
+    // RENAME-PUB Pair Bidder
     Pair(Pair),
-    /// An application, for regions that have no account of their own any more.
+    /// An application, for regions whose own accounts were merged.
     App(OverlayId),
-    /// Applications that have none.
+    /// Applications whose own accounts were merged.
     Others,
 }
 
-/// What an account was charged, and for what. Sums are exact or refused.
+/// The charges and usage of an account. An addition that would overflow is rejected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+// RENAME-PUB Sums Totals
 pub struct Sums {
-    /// Millionths, with what was given back.
+    /// Charges before refunds, in millionths.
     pub charged: u64,
-    /// Given back, millionths.
+    /// Refunds, in millionths.
     pub refunded: u64,
-    /// Time of active slots, ms.
+    /// Active slot time, in milliseconds.
     pub slot_ms: u64,
     /// Requests or frames answered.
     pub served: u64,
-    /// Those in time.
+    /// Requests or frames answered in time.
     pub in_time: u64,
     /// Bytes carried.
     pub bytes: u64,
-    /// The last epoch in it.
+    /// The latest epoch included.
     pub epoch: u64,
 }
 
@@ -72,7 +76,7 @@ impl Account {
         }
     }
 
-    /// Where it is added to when there are too many.
+    /// The account that this one is merged into on overflow.
     const fn wider(&self) -> Self {
         match self {
             Self::Pair(pair) => Self::App(pair.app),
@@ -82,7 +86,7 @@ impl Account {
 }
 
 impl Sums {
-    /// What one entry makes.
+    /// The totals of a single entry.
     pub fn of(entry: &Entry) -> Self {
         let used = &entry.used;
         Self {
@@ -96,7 +100,7 @@ impl Sums {
         }
     }
 
-    /// Both together. Errors: [`Wrong::Overflow`].
+    /// Adds two totals. Errors: [`Wrong::Overflow`].
     pub fn plus(&self, other: &Self) -> Result<Self, Wrong> {
         let add = |a: u64, b: u64| a.checked_add(b).ok_or(Wrong::Overflow);
         Ok(Self {
@@ -110,21 +114,21 @@ impl Sums {
         })
     }
 
-    /// What is left of the charges, millionths.
+    /// Charges minus refunds, in millionths.
     pub const fn paid(&self) -> u64 {
         self.charged.saturating_sub(self.refunded)
     }
 }
 
 impl Accounts {
-    /// Adds to an account. The caller has seen to it that the total fits.
+    /// Adds to an account. The caller must have checked that the total does not overflow.
     pub(super) fn charge(&mut self, account: Account, sums: &Sums) {
         let known = self.0.contains_key(&account);
         let after = self.0.entry(account).or_default();
         *after = after.plus(sums).expect("the total fits, so each part does");
         if !known {
-            self.narrow(|account| matches!(account, Account::Pair(_)), PAIRS_MAX);
-            self.narrow(|account| matches!(account, Account::App(_)), APPS_MAX);
+            self.merge_oldest(|account| matches!(account, Account::Pair(_)), BIDDERS_MAX);
+            self.merge_oldest(|account| matches!(account, Account::App(_)), APPS_MAX);
         }
     }
 
@@ -134,7 +138,7 @@ impl Accounts {
         sums.try_fold(Sums::default(), |total, sums| total.plus(sums))
     }
 
-    /// No account was charged after `epoch`.
+    /// Caps the latest epoch of all accounts at `epoch`.
     pub(super) fn set_back(&mut self, epoch: u64) {
         for sums in self.0.values_mut() {
             sums.epoch = sums.epoch.min(epoch);
@@ -145,8 +149,8 @@ impl Accounts {
         self.0.iter()
     }
 
-    /// Keeps at most `max` accounts of a kind, and the total.
-    fn narrow(&mut self, of_kind: impl Fn(&Account) -> bool, max: usize) {
+    /// Merges the oldest account of a kind if there are more than `max`. The total is unchanged.
+    fn merge_oldest(&mut self, of_kind: impl Fn(&Account) -> bool, max: usize) {
         let rows = || self.0.iter().filter(|(account, _)| of_kind(account));
         if rows().count() <= max {
             return;
@@ -183,7 +187,7 @@ impl Pack for Account {
             0 => Pack::unpack(from).map(Self::Pair),
             1 => Pack::unpack(from).map(|app| Self::App(OverlayId(app))),
             2 => Ok(Self::Others),
-            _ => Err(Malformed::Invalid("no kind of account")),
+            _ => Err(Malformed::Invalid("unknown account kind")),
         }
     }
 }

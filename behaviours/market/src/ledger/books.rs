@@ -1,4 +1,4 @@
-//! Books: what a chain adds up to, and the rules that each record keeps.
+//! Books: the totals of a chain, and the rules that each record must satisfy.
 
 use opus_core::{NodeId, pack::Few, packed};
 
@@ -7,14 +7,14 @@ use super::{
     account::Accounts, leases::Leases,
 };
 
-/// The books of one node at one point of its chain. What accounts were charged and what the node
-/// earned are kept apart, and are equal: [`Books::balance`].
+/// The books of one node at one point of its chain. Charges and income are summed separately and
+/// must be equal; see [`Books::balance`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Books {
     node: NodeId,
-    /// Where the chain ends.
+    /// The end of the chain.
     head: Head,
-    /// The last epoch that an agent sealed, and one more; 0: none yet.
+    /// The first epoch that is not sealed; 0 before the first seal.
     open_from: u64,
     /// The node's side.
     earned: Sums,
@@ -32,18 +32,19 @@ packed!(Books {
     leases
 });
 
-/// A record that breaks a rule. All before it keep them.
+/// The first record of a chain that violates a rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("record {record}: {wrong}")]
+#[error("record {record}: {error}")]
+// RENAME-PUB Broken InvalidRecord
 pub struct Broken {
-    /// Counted from 0, the beginning of the chain.
+    /// The index of the record in the chain, counted from 0.
     pub record: u64,
-    /// Which rule.
-    pub wrong: Wrong,
+    /// The violated rule.
+    pub error: Wrong,
 }
 
 impl Books {
-    /// Empty ones, of `node`.
+    /// Creates empty books for `node`.
     pub fn new(node: NodeId) -> Self {
         Self {
             node,
@@ -55,35 +56,37 @@ impl Books {
         }
     }
 
-    /// Whose.
+    /// The node that the books belong to.
     pub const fn node(&self) -> NodeId {
         self.node
     }
 
-    /// Where the chain ends.
+    /// The end of the chain.
     pub const fn head(&self) -> Head {
         self.head
     }
 
-    /// All that the node earned.
+    /// The node's total income.
     pub const fn earned(&self) -> &Sums {
         &self.earned
     }
 
-    /// What each account was charged, in their order.
+    /// The totals of each account, in ascending order of accounts.
     pub fn accounts(&self) -> impl Iterator<Item = (&Account, &Sums)> {
         self.accounts.iter()
     }
 
-    /// *Charges are revenue.* Errors: [`Wrong::Carried`], [`Wrong::Overflow`].
+    /// Checks that the charges equal the income. Errors: [`Wrong::Carried`], [`Wrong::Overflow`].
     pub fn balance(&self) -> Result<(), Wrong> {
         let balanced = self.accounts.total()? == self.earned;
         balanced.then_some(()).ok_or(Wrong::Carried)
     }
 
-    /// Reads a chain, every signature too, from its beginning or any `Opened` on.
+    /// Reads a chain and verifies all signatures, starting at its beginning or at any `Opened`
+    /// record.
     ///
-    /// Errors: the first record that breaks a rule; `None`: there is none, or it opens no books.
+    /// Errors: the first record that violates a rule, or `None` if `records` is empty or does not
+    /// start with valid books.
     pub fn audit<'a>(
         records: impl IntoIterator<Item = &'a Record>,
         node: &NodeId,
@@ -92,23 +95,24 @@ impl Books {
         let mut records = records.into_iter();
         let first = records.next().ok_or(None)?;
         let mut books = Self::open(first).ok_or(None)?;
-        let broken = |record, wrong| Some(Broken { record, wrong });
+        let broken = |record, error| Some(Broken { record, error });
         let number = books.head.records - 1;
         if books.node != *node {
             return Err(broken(number, Wrong::Signature));
         }
         let signed = first.verify(node, network);
-        signed.map_err(|wrong| broken(number, wrong))?;
+        signed.map_err(|error| broken(number, error))?;
         for record in records {
             let number = books.head.records;
             let signed = record.verify(node, network);
-            signed.map_err(|wrong| broken(number, wrong))?;
+            signed.map_err(|error| broken(number, error))?;
             books.read(record).map_err(Some)?;
         }
         Ok(books)
     }
 
-    /// The books that a record opens; `None` if it opens none, or such as do not balance.
+    /// Returns the books that `record` opens. `None` if it is another kind of record, or the books
+    /// do not balance.
     pub fn open(record: &Record) -> Option<Self> {
         let Body::Opened(books) = &record.body else {
             return None;
@@ -121,16 +125,16 @@ impl Books {
         Some(books)
     }
 
-    /// Takes the next record in. Signatures are not looked at: that under the last record covers
-    /// all of them ([`Record::verify`]).
+    /// Applies the next record without checking its signature. The signature of the last record
+    /// covers all of them ([`Record::verify`]).
     ///
-    /// Errors: [`Broken`]; the books may hold a part of the record and are of no more use.
+    /// Errors: [`Broken`]. The books may contain part of the record and must be discarded.
     pub fn read(&mut self, record: &Record) -> Result<(), Broken> {
         let number = self.head.records;
         let read = self.take(record);
-        read.map_err(|wrong| Broken {
+        read.map_err(|error| Broken {
             record: number,
-            wrong,
+            error,
         })
     }
 
@@ -147,8 +151,8 @@ impl Books {
         self.follow(record)
     }
 
-    /// Charges what leases did, in as many records as it takes. What breaks a rule is left out and
-    /// given back with the rule.
+    /// Charges the usage of leases and returns the new records. Usage that violates a rule is
+    /// skipped and returned with the error.
     pub fn charge(&mut self, used: &[Used], signer: &Signer) -> (Vec<Record>, Vec<(Used, Wrong)>) {
         let mut refused = Vec::new();
         let mut entries = Vec::new();
@@ -156,7 +160,7 @@ impl Books {
             let entry = Entry::new(*used);
             match entry.and_then(|entry| self.post(&entry).map(|()| entry)) {
                 Ok(entry) => entries.push(entry),
-                Err(wrong) => refused.push((*used, wrong)),
+                Err(error) => refused.push((*used, error)),
             }
         }
         let bodies = entries.chunks(ENTRIES_MAX).map(|some| Few(some.to_vec()));
@@ -164,24 +168,25 @@ impl Books {
         (records.collect(), refused)
     }
 
-    /// Keeps the seal of an agent. Errors: [`Wrong`]; the books are as before. A seal that names
-    /// another head came too late: the next one covers what it would have.
+    /// Records an agent's seal. Errors: [`Wrong`]; state is unchanged. A seal for another head
+    /// arrived too late, and the next seal covers its records.
     pub fn sealed(&mut self, seal: Seal, signer: &Signer) -> Result<Record, Wrong> {
         seal.verify(&self.node, signer.network())?;
         self.seal(&seal)?;
         Ok(self.write(Body::Sealed(seal), signer))
     }
 
-    /// These books as a record, from which a reader may begin.
+    /// Writes these books as a record at which a reader may start.
     pub fn carry(&mut self, signer: &Signer) -> Record {
         let books = Box::new(self.clone());
         self.write(Body::Opened(books), signer)
     }
 
-    /// Reopens the books after a clock that was far ahead: it is `epoch` now, and all later epochs
-    /// may be charged, though some were sealed. Sums stay. Carry the books to a new file then,
-    /// since the records before were written under other rules. Returns `false`, and changes
-    /// nothing, if no epoch is more than [`SET_BACK`] ahead.
+    /// Reopens `epoch` and all later epochs, even sealed ones, after a large backward clock
+    /// correction. Totals are kept. The caller should then carry the books to a new file, because
+    /// the earlier records no longer satisfy the rules.
+    ///
+    /// Returns `false` and changes nothing if no epoch is more than [`SET_BACK`] ahead.
     pub fn set_back(&mut self, epoch: u64) -> bool {
         let last = self.earned.epoch.max(self.open_from);
         if last <= epoch.saturating_add(SET_BACK) {
@@ -195,7 +200,8 @@ impl Books {
         true
     }
 
-    /// Says that what followed the last record was damaged.
+    /// Records that `bytes` corrupt bytes followed the last record.
+    // RENAME-PUB mended record_repair
     pub fn mended(&mut self, bytes: u64, signer: &Signer) -> Record {
         self.write(Body::Mended(bytes), signer)
     }
@@ -216,7 +222,7 @@ impl Books {
         Ok(())
     }
 
-    /// One entry, on both sides. Errors: [`Wrong`]; nothing changes.
+    /// Posts one entry on both sides. Errors: [`Wrong`]; state is unchanged.
     fn post(&mut self, entry: &Entry) -> Result<(), Wrong> {
         entry.check()?;
         if entry.used.epoch < self.open_from {
@@ -238,7 +244,7 @@ impl Books {
         if seal.epoch < self.open_from {
             return Err(Wrong::Sealed(seal.epoch));
         }
-        // Or an agent could end all charges by a word about the far future.
+        // Otherwise an agent could block all charges by sealing an epoch in the far future.
         if seal.epoch > self.earned.epoch {
             return Err(Wrong::Ahead(seal.epoch));
         }

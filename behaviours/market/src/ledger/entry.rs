@@ -1,39 +1,40 @@
-//! What one lease did in one epoch, and what that costs.
+//! The usage of one lease in one epoch, and its cost.
 
 use opus_core::packed;
 
 use crate::{Money, Pair, exchange::wire::Slots};
 
-/// Length of an epoch, ms: ten rounds of a second, as [`crate::exchange::Config`] has them. Another
-/// one would need a new version of the ledger.
+/// Length of an epoch in milliseconds: ten rounds of one second, as in the default
+/// [`crate::exchange::Config`]. Changing it requires a new ledger version.
 pub const EPOCH_MS: u64 = 10_000;
-/// So far below its promise service may stay without a refund, thousandths.
+/// Shortfall against the promised service at which a refund starts, in thousandths.
 const SHORT_MIN: u128 = 100;
-/// Most requests of one lease in one epoch: beyond it sums of years would overflow.
+/// Maximum requests per lease and epoch. Larger counts could overflow the totals within years.
 const REQUESTS_MAX: u64 = 1 << 40;
 
-/// What a lease did in an epoch, as the node saw it.
+/// The usage of a lease in one epoch, as measured by the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME-PUB Used LeaseUsage
 pub struct Used {
-    /// Unique at the node, and rising by and large.
+    /// The number of the lease. Unique per node and mostly increasing.
     pub lease: u64,
-    /// Who pays.
+    /// The payer.
     pub pair: Pair,
-    /// In which epoch; each lease has one entry an epoch.
+    /// The epoch. Each lease has one entry per epoch.
     pub epoch: u64,
-    /// Whether the lease ended in it: there is no later entry.
+    /// Whether the lease ended in this epoch, so that no later entry follows.
     pub ended: bool,
     /// Slots of the lease.
     pub slots: Slots,
-    /// Time that slots were active, added up, ms; warming and draining are free.
+    /// Total active slot time in milliseconds. Warming and draining are free.
     pub slot_ms: u64,
-    /// Of a slot for a second, as it was at the epoch's start.
+    /// The price per slot and second at the start of the epoch.
     pub price: Money,
-    /// Share of requests that the service model says are in time, thousandths; 0: no promise.
+    /// Thousandths of requests that the service model predicts to be in time; 0 for no promise.
     pub promised: u32,
     /// Requests or frames that were answered.
     pub served: u64,
-    /// Those of them that were in time.
+    /// Requests or frames that were answered in time.
     pub in_time: u64,
     /// Bytes carried.
     pub bytes: u64,
@@ -55,12 +56,13 @@ packed!(Used {
 
 /// A line of the ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME-PUB Entry LedgerEntry
 pub struct Entry {
-    /// What was done.
+    /// The usage.
     pub used: Used,
-    /// What it costs: [`charge`].
+    /// Its cost; see [`charge`].
     pub charge: Money,
-    /// What of it is given back: [`refund`].
+    /// The refunded part of the charge; see [`refund`].
     pub refund: Money,
 }
 
@@ -70,68 +72,70 @@ packed!(Entry {
     refund
 });
 
-/// Why an entry or a record is refused. The books are as before.
+/// The reason why an entry or record is rejected. State is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+// RENAME-PUB Wrong LedgerError
 pub enum Wrong {
-    /// Longer than the epoch.
-    #[error("lease {lease} was active for {slot_ms} ms of slots, and {most} ms is all there is")]
+    /// The slot time exceeds the capacity of the epoch.
+    #[error("lease {lease}: slot time of {slot_ms} ms exceeds the maximum of {most} ms")]
     Time {
-        /// Whose.
+        /// The number of the lease.
         lease: u64,
-        /// What was said.
+        /// The reported slot time.
         slot_ms: u64,
-        /// Slots times the epoch's length.
+        /// The number of slots times the length of an epoch.
         most: u64,
     },
-    /// Below zero, or beyond all prices.
-    #[error("lease {0} has a price that is none")]
+    /// The price is negative or too large.
+    #[error("lease {0}: invalid price")]
     Price(u64),
-    /// More in time than served, too many, or a promise beyond 1.
-    #[error("lease {0} has counts of requests that cannot be")]
+    /// More requests were in time than served, a count is too large, or the promise exceeds 1.
+    #[error("lease {0}: invalid request counts")]
     Counts(u64),
-    /// Not what price and time make.
-    #[error("lease {lease} is charged {said:?}, and price and time make {due:?}")]
+    /// The amounts do not match price and time.
+    #[error("lease {lease}: charged {charged:?}, but price and time give {due:?}")]
     Charge {
-        /// Whose.
+        /// The number of the lease.
         lease: u64,
-        /// Less the refund.
-        said: Money,
-        /// Less the refund.
+        /// The recorded charge minus the refund.
+        charged: Money,
+        /// The correct charge minus the refund.
         due: Money,
     },
-    /// A lease is charged once an epoch, and epochs rise.
-    #[error("lease {lease} was charged for epoch {epoch} or a later one already")]
+    /// A lease is charged once per epoch, in ascending order of epochs.
+    #[error("lease {lease}: already charged for epoch {epoch} or later")]
     Twice {
-        /// Whose.
+        /// The number of the lease.
         lease: u64,
-        /// Which.
+        /// The epoch of the rejected entry.
         epoch: u64,
     },
-    /// Its end was written before.
-    #[error("lease {0} is over")]
+    /// An earlier entry ended the lease.
+    #[error("lease {0} has ended")]
+    // RENAME-PUB Over Ended
     Over(u64),
-    /// An agent has signed all of it.
+    /// An agent has already sealed the epoch.
     #[error("epoch {0} is sealed")]
     Sealed(u64),
-    /// Nothing was charged for it yet.
-    #[error("epoch {0} cannot be sealed before something was charged for it")]
+    /// The epoch has no charges yet.
+    #[error("epoch {0} cannot be sealed before it has charges")]
     Ahead(u64),
-    /// Sums are exact or not at all.
-    #[error("a sum is beyond all numbers")]
+    /// A total would overflow.
+    #[error("a total overflows")]
     Overflow,
-    /// It belongs behind another record.
-    #[error("the record does not follow the one before")]
+    /// The record belongs after another record.
+    #[error("record does not match the hash of its predecessor")]
     Link,
-    /// Neither by this node nor for this network, or changed.
-    #[error("the signature does not fit: another signer, another network or changed bytes")]
+    /// The record is from another node or network, or was modified.
+    #[error("invalid signature: wrong signer, wrong network or modified data")]
     Signature,
-    /// Charges and earnings differ, or are not those of the records before.
+    /// Charges and income differ, or do not match the preceding records.
     #[error("the books that are carried forward do not balance")]
     Carried,
 }
 
 impl Entry {
-    /// The entry for what was done. Errors: [`Wrong`].
+    /// Computes the entry for `used`. Errors: [`Wrong`].
     pub fn new(used: Used) -> Result<Self, Wrong> {
         let most = u64::from(used.slots.0) * EPOCH_MS;
         if used.slot_ms > most {
@@ -152,7 +156,7 @@ impl Entry {
         })
     }
 
-    /// Whether price, time and counts make these amounts. Errors: [`Wrong`].
+    /// Checks the amounts against price, time and counts. Errors: [`Wrong`].
     pub(super) fn check(&self) -> Result<(), Wrong> {
         let due = Self::new(self.used)?;
         if due == *self {
@@ -160,16 +164,16 @@ impl Entry {
         }
         Err(Wrong::Charge {
             lease: self.used.lease,
-            said: self.charge - self.refund,
+            charged: self.charge - self.refund,
             due: due.charge - due.refund,
         })
     }
 }
 
-/// What `slot_ms` milliseconds of slots cost at `price` for a slot and second.
+/// The cost of `slot_ms` milliseconds of slot time at `price` per slot and second.
 ///
-/// Whole millionths, rounded down: nobody pays for more than was there. `None` for a price below
-/// zero, and if price or charge are beyond [`Money::MOST`].
+/// Rounded down to whole millionths, in favour of the payer. `None` if the price is negative, or if
+/// price or charge exceed [`Money::MOST`].
 pub fn charge(price: Money, slot_ms: u64) -> Option<Money> {
     if price < Money::ZERO || price > Money::MOST {
         return None;
@@ -179,8 +183,8 @@ pub fn charge(price: Money, slot_ms: u64) -> Option<Money> {
     charge.filter(|charge| *charge <= Money::MOST)
 }
 
-/// What of a charge is given back: if the share in time is 10 points or more below the promise, the
-/// part of the promise that was not kept. Whole millionths, rounded down.
+/// The refund for a charge, rounded down to whole millionths. It is due if the fraction of requests
+/// in time is at least 10 points below the promise, and is proportional to the shortfall.
 pub fn refund(charge: Money, used: &Used) -> Money {
     let (served, in_time) = (u128::from(used.served), u128::from(used.in_time));
     let promised = u128::from(used.promised) * served;

@@ -1,4 +1,4 @@
-//! Which leases were charged up to when, and which are over.
+//! Tracks the last charged epoch of each lease, and the leases that have ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,24 +9,24 @@ use opus_core::{
 
 use super::{Used, Wrong};
 
-/// Leases that may be charged again. Overflow: the one charged longest ago is over.
+/// Leases that may be charged again. Overflow: the least recently charged counts as ended.
 const OPEN_MAX: usize = 4_096;
-/// Numbers of ended leases that are remembered. Overflow: all up to the lowest are over, but for
-/// those that are open.
+/// Remembered numbers of ended leases. Overflow: all leases up to the lowest number count as ended,
+/// unless they are open.
 const OVER_MAX: usize = 1_024;
 
-/// See the module.
+/// The billing state of all leases.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Leases {
-    /// By number, the last epoch that was charged.
+    /// The last charged epoch, by lease number.
     open: BTreeMap<u64, u64>,
     over: BTreeSet<u64>,
-    /// Leases below this that are not open are over.
+    /// Leases below this number have ended unless they are open.
     floor: u64,
 }
 
 impl Leases {
-    /// Whether this may be charged. Errors: [`Wrong::Over`], [`Wrong::Twice`].
+    /// Checks that `used` may be charged. Errors: [`Wrong::Over`], [`Wrong::Twice`].
     pub(super) fn admit(&self, used: &Used) -> Result<(), Wrong> {
         let (lease, epoch) = (used.lease, used.epoch);
         match self.open.get(&lease) {
@@ -36,7 +36,7 @@ impl Leases {
         }
     }
 
-    /// It was charged.
+    /// Records a charge.
     pub(super) fn charged(&mut self, used: &Used) {
         if used.ended {
             self.open.remove(&used.lease);
@@ -53,7 +53,7 @@ impl Leases {
         }
     }
 
-    /// No lease was charged after `epoch`.
+    /// Caps the last charged epoch of all leases at `epoch`.
     pub(super) fn set_back(&mut self, epoch: u64) {
         for last in self.open.values_mut() {
             *last = (*last).min(epoch);

@@ -1,4 +1,4 @@
-//! Records: signed, and each tied to the one before.
+//! Signed records, each linked to its predecessor by a hash.
 
 use ed25519_dalek::{Signature, Signer as _, SigningKey, VerifyingKey};
 use opus_core::{
@@ -9,36 +9,38 @@ use opus_core::{
 
 use super::{Books, Entry, Hash, Head, Wrong};
 
-/// Entries of one record; more go into the next.
+/// Entries per record. Further entries go into the next record.
 pub const ENTRIES_MAX: usize = 256;
-/// Longest packed record, bytes: books of 1,024 accounts and 5,120 leases, all numbers at their
-/// largest.
+/// Maximum size of a packed record: books with 1,024 accounts and 5,120 leases, with all numbers at
+/// their maximum.
 pub const RECORD_BYTES_MAX: usize = 256 << 10;
 
-/// Keeps a signature under a record from being one under anything else.
+/// Domain separator for record signatures.
 const DOMAIN: &[u8] = b"opus/ledger/1";
-/// The same of an agent under a head.
+/// Domain separator for seals.
 const SEAL_DOMAIN: &[u8] = b"opus/ledger-seal/1";
 
-/// What a record says.
+/// The content of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
+// RENAME-PUB Body RecordBody
 pub enum Body {
-    /// The books as they are at this point: a reader may begin here.
+    /// A snapshot of the books, at which a reader may start.
     Opened(Box<Books>),
-    /// What leases did.
+    /// Usage of leases.
     Used(Few<Entry, ENTRIES_MAX>),
     /// An agent signed the head before this record.
     Sealed(Seal),
-    /// So many bytes were damaged and are lost; it goes on from the last whole record.
+    /// This number of corrupt bytes was dropped. The chain continues from the last complete record.
+    // RENAME-PUB Mended Repaired
     Mended(u64),
 }
 
 /// One record of a chain.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Of the record before.
+    /// The hash of the previous record.
     pub before: Hash,
-    /// What it says.
+    /// The content.
     pub body: Body,
     signature: [u8; 64],
 }
@@ -49,14 +51,14 @@ packed!(Record {
     signature
 });
 
-/// An agent's word that a chain ended here when an epoch did.
+/// An agent's signed statement that a chain had this head at the end of an epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seal {
-    /// Which; no entry of it, or of an earlier one, can follow.
+    /// The sealed epoch. No entry for it or an earlier epoch may follow.
     pub epoch: u64,
-    /// Where the chain ended.
+    /// The end of the chain.
     pub head: Head,
-    /// Who says so. That it led the cell at that time, a reader has to know from elsewhere.
+    /// The signer. A reader must verify separately that it was the cell's agent.
     pub agent: NodeId,
     signature: [u8; 64],
 }
@@ -76,7 +78,7 @@ pub struct Signer {
 }
 
 impl Signer {
-    /// Of the node with this ed25519 `secret` (32 bytes, the seed).
+    /// Creates a signer from the node's ed25519 `secret` (32 bytes, the seed).
     pub fn new(secret: &[u8; 32], network: &str) -> Self {
         Self {
             key: SigningKey::from_bytes(secret),
@@ -84,31 +86,31 @@ impl Signer {
         }
     }
 
-    /// Whose signatures these are.
+    /// The signing node.
     pub fn node(&self) -> NodeId {
         NodeId(self.key.verifying_key().to_bytes())
     }
 
-    /// For which network.
+    /// The name of the network.
     pub fn network(&self) -> &str {
         &self.network
     }
 
-    /// As the agent of `node`'s cell: its chain ends at `head`, and so does the epoch, by the
-    /// agent's own clock.
+    /// As the agent of `node`'s cell, signs that its chain ends at `head` and that `epoch` is over
+    /// by the agent's clock.
     pub fn seal(&self, node: &NodeId, epoch: u64, head: Head) -> Seal {
         let agent = self.node();
-        let said = to_bytes(&(*node, (epoch, head)));
+        let signed_bytes = to_bytes(&(*node, (epoch, head)));
         Seal {
             epoch,
             head,
             agent,
-            signature: self.sign(SEAL_DOMAIN, &said),
+            signature: self.sign(SEAL_DOMAIN, &signed_bytes),
         }
     }
 
     pub(super) fn record(&self, before: Hash, body: Body) -> Record {
-        let signature = self.sign(DOMAIN, &said(&before, &body));
+        let signature = self.sign(DOMAIN, &signed_bytes(&before, &body));
         Record {
             before,
             body,
@@ -123,32 +125,32 @@ impl Signer {
 }
 
 impl Seal {
-    /// Whether the agent signed this of `node`'s chain. Errors: [`Wrong::Signature`].
+    /// Verifies the agent's signature for the chain of `node`. Errors: [`Wrong::Signature`].
     pub fn verify(&self, node: &NodeId, network: &str) -> Result<(), Wrong> {
-        let said = to_bytes(&(*node, (self.epoch, self.head)));
-        let message = message(SEAL_DOMAIN, network, &said);
+        let signed_bytes = to_bytes(&(*node, (self.epoch, self.head)));
+        let message = message(SEAL_DOMAIN, network, &signed_bytes);
         verify(&self.agent, &message, &self.signature)
     }
 }
 
 impl Record {
-    /// Whether `node` signed it, and the agent a seal in it. Since it holds the hash of the one
-    /// before, `node`'s word covers *all records up to here*. Errors: [`Wrong::Signature`].
+    /// Verifies the signature of `node`, and the agent's signature if the record is a seal. Through
+    /// the hash chain, the signature covers all earlier records. Errors: [`Wrong::Signature`].
     pub fn verify(&self, node: &NodeId, network: &str) -> Result<(), Wrong> {
         if let Body::Sealed(seal) = &self.body {
             seal.verify(node, network)?;
         }
-        let message = message(DOMAIN, network, &said(&self.before, &self.body));
+        let message = message(DOMAIN, network, &signed_bytes(&self.before, &self.body));
         verify(node, &message, &self.signature)
     }
 
-    /// What the next record names.
+    /// The hash that the next record refers to.
     pub fn hash(&self) -> Hash {
         Hash(*blake3::hash(&to_bytes(self)).as_bytes())
     }
 }
 
-fn said(before: &Hash, body: &Body) -> Vec<u8> {
+fn signed_bytes(before: &Hash, body: &Body) -> Vec<u8> {
     let mut writer = Writer::default();
     before.pack(&mut writer);
     body.pack(&mut writer);
@@ -160,7 +162,7 @@ fn message(domain: &[u8], network: &str, bytes: &[u8]) -> Vec<u8> {
     [domain, &[0], network.as_bytes(), &[0], bytes].concat()
 }
 
-/// Strictly: one lawful form per signature.
+/// Verifies strictly, so that each signature has only one valid form.
 fn verify(signer: &NodeId, message: &[u8], signature: &[u8; 64]) -> Result<(), Wrong> {
     let key = VerifyingKey::from_bytes(&signer.0).map_err(|_| Wrong::Signature)?;
     let signature = Signature::from_bytes(signature);
@@ -196,7 +198,7 @@ impl Pack for Body {
             1 => Pack::unpack(from).map(Self::Used),
             2 => Pack::unpack(from).map(Self::Sealed),
             3 => Pack::unpack(from).map(Self::Mended),
-            _ => Err(Malformed::Invalid("no kind of record")),
+            _ => Err(Malformed::Invalid("unknown record kind")),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The books beside a plain list of entries, and chains that somebody changed.
+//! Tests of the books against a reference model, and of tampered chains.
 
 use opus_core::{
     OverlayId,
@@ -25,7 +25,7 @@ fn pair(app: u64, cell: u64) -> Pair {
     }
 }
 
-/// Two slots for a whole epoch at 0.25 a second: 5 credits.
+/// Two slots for a whole epoch at 0.25 per second: 5 credits.
 fn used(lease: u64, epoch: u64) -> Used {
     Used {
         lease,
@@ -42,7 +42,7 @@ fn used(lease: u64, epoch: u64) -> Used {
     }
 }
 
-/// A chain of so many epochs with seals, and its books.
+/// A sealed chain of `epochs` epochs, and its books.
 fn chain(epochs: u64) -> (Vec<Record>, Books) {
     let (node, agent) = (signer(1), signer(2));
     let mut books = Books::new(node.node());
@@ -58,14 +58,14 @@ fn chain(epochs: u64) -> (Vec<Record>, Books) {
 }
 
 #[test]
-fn an_epoch_is_as_long_as_the_market_s() {
+fn epoch_length_matches_the_exchange() {
     let config = crate::exchange::Config::default();
     let epoch = config.round.as_millis() * u128::from(config.epoch_rounds);
     assert_eq!(epoch, u128::from(EPOCH_MS));
 }
 
 #[test]
-fn a_charge_is_price_by_time_and_never_more() {
+fn charge_is_price_times_time_rounded_down() {
     assert_eq!(charge(Money(250_000), 20_000), Some(Money(5_000_000)));
     assert_eq!(charge(Money(1), 999), Some(Money(0)));
     assert_eq!(charge(Money(1), 2_999), Some(Money(2)));
@@ -75,7 +75,7 @@ fn a_charge_is_price_by_time_and_never_more() {
 }
 
 #[test]
-fn ten_points_below_the_promise_are_given_back_by_their_part() {
+fn refunds_shortfall_from_ten_points_below_promise() {
     let refunded = |promised, in_time| {
         let used = Used {
             promised,
@@ -85,7 +85,7 @@ fn ten_points_below_the_promise_are_given_back_by_their_part() {
         refund(Money(9_000_000), &used)
     };
     assert_eq!(refunded(900, 801), Money::ZERO);
-    // 90 % promised, 80 % came: a ninth.
+    // 90% were promised and 80% delivered, so a ninth is refunded.
     assert_eq!(refunded(900, 800), Money(1_000_000));
     assert_eq!(refunded(900, 0), Money(9_000_000));
     assert_eq!(refunded(0, 0), Money::ZERO);
@@ -98,7 +98,7 @@ fn ten_points_below_the_promise_are_given_back_by_their_part() {
 }
 
 #[test]
-fn what_cannot_be_is_refused_with_its_lease_and_all_else_is_charged() {
+fn rejects_invalid_usage_and_charges_the_rest() {
     let node = signer(1);
     let mut books = Books::new(node.node());
     let long = Used {
@@ -119,15 +119,15 @@ fn what_cannot_be_is_refused_with_its_lease_and_all_else_is_charged() {
     };
     let all = [used(1, 1), used(1, 1), long, many, free, last, used(1, 3)];
     let (records, refused) = books.charge(&all, &node);
-    let why: Vec<String> = refused.iter().map(|(_, wrong)| wrong.to_string()).collect();
+    let why: Vec<String> = refused.iter().map(|(_, error)| error.to_string()).collect();
     assert_eq!(
         why,
         [
-            "lease 1 was charged for epoch 1 or a later one already",
-            "lease 3 was active for 20001 ms of slots, and 20000 ms is all there is",
-            "lease 4 has counts of requests that cannot be",
-            "lease 5 has a price that is none",
-            "lease 1 is over",
+            "lease 1: already charged for epoch 1 or later",
+            "lease 3: slot time of 20001 ms exceeds the maximum of 20000 ms",
+            "lease 4: invalid request counts",
+            "lease 5: invalid price",
+            "lease 1 has ended",
         ]
     );
     assert_eq!(records.len(), 1);
@@ -135,7 +135,7 @@ fn what_cannot_be_is_refused_with_its_lease_and_all_else_is_charged() {
 }
 
 #[test]
-fn a_sealed_epoch_takes_no_entry_and_a_seal_fits_one_head_of_one_node() {
+fn seal_closes_epoch_and_matches_only_one_head() {
     let (node, agent) = (signer(1), signer(2));
     let (_, mut books) = chain(5);
     let (records, refused) = books.charge(&[used(3, 5)], &node);
@@ -153,15 +153,15 @@ fn a_sealed_epoch_takes_no_entry_and_a_seal_fits_one_head_of_one_node() {
             Wrong::Signature,
         ),
     ];
-    for (seal, wrong) in seals {
+    for (seal, error) in seals {
         let before = books.clone();
-        assert_eq!(books.sealed(seal, &node), Err(wrong));
+        assert_eq!(books.sealed(seal, &node), Err(error));
         assert_eq!(books, before);
     }
 }
 
 #[test]
-fn a_chain_proves_its_books_and_no_changed_byte_of_it_does() {
+fn audit_detects_any_changed_byte() {
     let (records, books) = chain(2);
     let node = signer(1).node();
     assert_eq!(Books::audit(&records, &node, NET), Ok(books.clone()));
@@ -177,7 +177,7 @@ fn a_chain_proves_its_books_and_no_changed_byte_of_it_does() {
             let mut forged = records.clone();
             forged[number] = record;
             let found = Books::audit(&forged, &node, NET).unwrap_err();
-            // The first one says itself which it is.
+            // The first record contains its own index, which may be the corrupted byte.
             let record = found.map(|broken| broken.record).filter(|_| number > 0);
             assert_eq!(record.unwrap_or(0), number as u64, "byte {at}: {found:?}");
         }
@@ -185,13 +185,13 @@ fn a_chain_proves_its_books_and_no_changed_byte_of_it_does() {
 }
 
 #[test]
-fn records_left_out_doubled_or_swapped_are_named() {
+fn audit_locates_missing_duplicated_or_swapped_records() {
     let (records, _) = chain(5);
     let node = signer(1).node();
     let link = |record| {
         Err(Some(Broken {
             record,
-            wrong: Wrong::Link,
+            error: Wrong::Link,
         }))
     };
     let mut fewer = records.clone();
@@ -204,13 +204,13 @@ fn records_left_out_doubled_or_swapped_are_named() {
     other.swap(5, 6);
     assert_eq!(Books::audit(&other, &node, NET), link(5));
     let foreign = Books::audit(&records, &signer(3).node(), NET);
-    assert_eq!(foreign.unwrap_err().unwrap().wrong, Wrong::Signature);
+    assert_eq!(foreign.unwrap_err().unwrap().error, Wrong::Signature);
     assert!(Books::audit(&records, &node, "other").is_err());
     assert_eq!(Books::audit(&records[1..], &node, NET), Err(None));
 }
 
 #[test]
-fn a_node_that_signs_wrong_amounts_is_found_by_who_reads_its_chain() {
+fn audit_detects_signed_wrong_amounts() {
     let node = signer(1);
     let mut books = Books::new(node.node());
     let opened = books.carry(&node);
@@ -222,11 +222,11 @@ fn a_node_that_signs_wrong_amounts_is_found_by_who_reads_its_chain() {
     let text = found.unwrap().to_string();
     assert_eq!(
         text,
-        "record 1: lease 1 is charged 5.000001, and price and time make 5.000000"
+        "record 1: lease 1: charged 5.000001, but price and time give 5.000000"
     );
 }
 
-/// Books as full as they get, with the largest numbers that still add up.
+/// Books at their size limits, with the largest numbers that do not overflow.
 fn full(node: &Signer) -> Books {
     let mut books = Books::new(node.node());
     let far = u64::MAX - 100_000;
@@ -262,7 +262,7 @@ fn books_that_do_not_balance_are_not_opened() {
     let node = signer(1);
     let (_, books) = chain(5);
     let mut more = to_bytes(&books);
-    // The node's side begins behind identity, head and open epoch.
+    // The income follows the node ID, the head and the first open epoch.
     let earned = 32 + to_bytes(&books.head()).len() + 1;
     more[earned] += 1;
     let mut more: Books = from_bytes(&more).unwrap();
@@ -271,7 +271,7 @@ fn books_that_do_not_balance_are_not_opened() {
     assert_eq!(Books::open(&more.carry(&node)), None);
 }
 
-/// What the rules say of a list of entries, in the plainest way.
+/// Reference model: the entries that the rules accept.
 fn expected(all: &[Used]) -> Vec<Used> {
     let mut taken: Vec<Used> = Vec::new();
     for used in all {
@@ -299,7 +299,7 @@ prop_compose! {
 
 proptest! {
     #[test]
-    fn books_are_those_of_a_plain_list(
+    fn books_match_the_reference_model(
         all in prop::collection::vec(any_used(), 0..60), batch in 1_usize..20,
     ) {
         let node = signer(1);
@@ -330,14 +330,14 @@ proptest! {
     }
 
     #[test]
-    fn time_in_two_parts_costs_at_most_a_millionth_less(price in 0_i64..1 << 24, a: u32, b: u32) {
+    fn splitting_time_saves_at_most_a_millionth(price in 0_i64..1 << 24, a: u32, b: u32) {
         let of = |ms: u64| charge(Money(price), ms).unwrap().0;
         let (whole, parts) = (of(u64::from(a) + u64::from(b)), of(a.into()) + of(b.into()));
         prop_assert!(parts <= whole && whole <= parts + 1);
     }
 
     #[test]
-    fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..300), kind in 0_u8..4) {
+    fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..300), kind in 0_u8..4) {
         let mut bytes = bytes;
         if let Some(byte) = bytes.get_mut(32) {
             *byte = kind;
@@ -349,10 +349,13 @@ proptest! {
 }
 
 #[test]
-fn books_go_on_after_a_clock_far_ahead_is_corrected() {
+fn charging_resumes_after_large_clock_correction() {
     let node = signer(1);
     let (_, mut books) = chain(20);
-    assert!(!books.set_back(21 - SET_BACK), "a minute is waited for");
+    assert!(
+        !books.set_back(21 - SET_BACK),
+        "a correction of one minute is waited out"
+    );
     assert!(!books.charge(&[used(1, 15)], &node).1.is_empty());
     let before = *books.earned();
     assert!(books.set_back(10));

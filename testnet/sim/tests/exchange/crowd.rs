@@ -2,7 +2,7 @@
 
 use opus_sim::market::replay::Scene;
 
-/// Ten times the demand in two regions: ten times as many slots are worth as much as one was.
+/// Multiplies the demand of two regions by ten, by repeating each marginal value ten times.
 pub(crate) fn flash(scene: &Scene) -> Scene {
     let mut crowded = scene.clone();
     for demand in crowded.pairs.iter_mut().filter(|demand| demand.home < 2) {

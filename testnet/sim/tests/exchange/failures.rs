@@ -1,5 +1,4 @@
-//! Agents die in the middle of trades, and networks part: no slot is sold twice, and the market
-//! finds back.
+//! Agent crashes and partitions during trades: no slot is sold twice, and the market recovers.
 
 use std::time::Duration;
 
@@ -24,7 +23,7 @@ fn network(scene: &Scene, seed: u64) -> Network {
     Network::new(scene, &prices, &Config::default(), weather)
 }
 
-/// Runs, and looks ten times a second whether a cell has more tenants than slots.
+/// Runs the network and checks ten times per second that no cell is oversold.
 fn run(network: &mut Network, scene: &Scene, rounds: u32) {
     for _ in 0..rounds * 10 {
         network.run_until(network.now() + Duration::from_millis(100));
@@ -40,7 +39,7 @@ fn run(network: &mut Network, scene: &Scene, rounds: u32) {
     }
 }
 
-/// In the end both sides know the same, and it is nearly the best there is.
+/// Asserts that regions and cells agree on a nearly optimal allotment.
 fn agrees(network: &mut Network, scene: &Scene) {
     network.finish();
     let differ = difference(&network.held(), &network.books());
@@ -50,11 +49,11 @@ fn agrees(network: &mut Network, scene: &Scene) {
 }
 
 #[test]
-fn a_dead_agent_in_the_middle_of_trades_loses_no_lease_and_sells_no_slot_twice() {
+fn agent_crash_during_trades_neither_loses_nor_oversells_slots() {
     for seed in 0..8 {
         let scene = scene(seed, 10, 4);
         let mut network = network(&scene, seed);
-        // Trades are under way: the first round began at 0 to 300 ms.
+        // Trades are in progress, since the first round began at 0 to 300 ms.
         let now = network.now();
         network.run_until(now + Duration::from_millis(350 + 25 * seed));
         let dead = [1, 5];
@@ -65,7 +64,7 @@ fn a_dead_agent_in_the_middle_of_trades_loses_no_lease_and_sells_no_slot_twice()
         for at in dead {
             network.succeed(at, &scene);
         }
-        // While anybody is in doubt, cells and regions compare their counts each round.
+        // After a change of agent, cells and regions reconcile their counts each round.
         run(&mut network, &scene, 10);
         network.finish();
         let differ = difference(&network.held(), &network.books());
@@ -79,14 +78,14 @@ fn a_dead_agent_in_the_middle_of_trades_loses_no_lease_and_sells_no_slot_twice()
 }
 
 #[test]
-fn both_sides_of_a_partition_trade_on_and_are_one_market_once_it_heals() {
+fn partitioned_market_keeps_trading_and_merges_again() {
     let scene = scene(3, 10, 4);
     let mut network = network(&scene, 3);
     run(&mut network, &scene, 8);
     let before = worth(&scene, &network.held());
     network.part((0..10).map(|at| u8::from(at % 5 < 2)).collect());
     run(&mut network, &scene, 50);
-    assert!(network.counts().silent > 0, "the other side is missed");
+    assert!(network.counts().silent > 0, "cells on the other side time out");
     network.part(vec![0; 10]);
     run(&mut network, &scene, 40);
     agrees(&mut network, &scene);
@@ -94,7 +93,7 @@ fn both_sides_of_a_partition_trade_on_and_are_one_market_once_it_heals() {
 }
 
 #[test]
-fn a_network_may_part_at_any_moment_of_a_trade() {
+fn counts_agree_after_partition_at_any_trade_step() {
     for seed in 0..30 {
         let scene = scene(seed, 10, 4);
         let mut network = network(&scene, seed);
@@ -112,7 +111,7 @@ fn a_network_may_part_at_any_moment_of_a_trade() {
 }
 
 #[test]
-fn who_never_comes_back_keeps_no_slot_and_no_promise() {
+fn slots_of_permanently_failed_region_expire() {
     for seed in 0..30 {
         let scene = scene(seed, 10, 4);
         let mut network = network(&scene, seed);
@@ -122,7 +121,7 @@ fn who_never_comes_back_keeps_no_slot_and_no_promise() {
         for at in dead {
             network.crash(at);
         }
-        // Their leases last for 30 rounds, and cells look for such once an epoch.
+        // Their slots expire after 30 rounds, and cells check for that once per epoch.
         run(&mut network, &scene, 50);
         let lives = |at: usize| !dead.contains(&at);
         let kept = network.books().into_iter();
@@ -133,7 +132,7 @@ fn who_never_comes_back_keeps_no_slot_and_no_promise() {
     }
 }
 
-/// As agents have it: cells are named by their places.
+/// The ID of a bidder of the scene. Cell IDs are indices.
 fn pair_of(scene: &Scene, pair: usize) -> Pair {
     let demand = &scene.pairs[pair];
     Pair {
@@ -146,13 +145,13 @@ fn pair_of(scene: &Scene, pair: usize) -> Pair {
 }
 
 #[test]
-fn an_order_for_slots_that_are_not_there_is_given_up_soon() {
+fn transfer_of_missing_slots_is_abandoned_quickly() {
     const GIVE: usize = 3;
     let mut scene = scene(2, 6, 3);
     let prices: Vec<_> = scene.cells.iter().map(|&(_, reserve)| reserve).collect();
-    // Nobody uses it, so that its agent gives back what it takes for its own.
+    // The bidder has no demand, so its agent releases any slots that it believes it holds.
     scene.pairs[0].marginals = [].into();
-    // Whoever waits for an answer until a cell counts as silent waits long.
+    // A long silence timeout shows that the transfer is abandoned for another reason.
     let patient = Config {
         silent_rounds: 30,
         ..Config::default()
@@ -171,13 +170,13 @@ fn an_order_for_slots_that_are_not_there_is_given_up_soon() {
     let before = network.counts().kinds[GIVE];
     run(&mut network, &scene, 15);
     let gives = network.counts().kinds[GIVE] - before;
-    // Ten a second, for two rounds, and once more should the cell count later.
+    // Ten per second for two rounds, and once more if the cell's count arrives late.
     assert!((1..60).contains(&gives), "{gives}");
     agrees(&mut network, &scene);
 }
 
 #[test]
-fn a_region_hears_at_once_of_slots_that_are_gone_with_their_node() {
+fn region_learns_of_lost_slots_immediately() {
     let scene = scene(2, 10, 4);
     let mut network = network(&scene, 2);
     run(&mut network, &scene, 20);
@@ -185,19 +184,19 @@ fn a_region_hears_at_once_of_slots_that_are_gone_with_their_node() {
     let rows = network.books().into_iter();
     let away = rows.filter(|&(pair, cell, _)| scene.pairs[pair].home != cell);
     let away: Vec<_> = away.collect();
-    assert!(!away.is_empty(), "nobody has slots elsewhere");
+    assert!(!away.is_empty(), "no bidder has remote slots");
     for &(at, cell, slots) in &away {
         let pair = pair_of(&scene, at);
         network.command(cell, Command::Lost { pair, slots });
     }
-    // What is lost comes again after 100 ms.
+    // Lost messages are repeated after 100 ms.
     run(&mut network, &scene, 1);
     let differ = difference(&network.held(), &network.books());
     assert_eq!(differ, [Vec::new(), Vec::new()]);
 }
 
 #[test]
-fn a_cell_whose_agent_speaks_for_another_one_now_is_no_more() {
+fn cell_is_written_off_when_its_agent_changes_cells() {
     let scene = scene(4, 10, 4);
     let mut network = network(&scene, 4);
     run(&mut network, &scene, 20);
@@ -206,7 +205,7 @@ fn a_cell_whose_agent_speaks_for_another_one_now_is_no_more() {
         let rows = rows.filter(|&(pair, cell, _)| scene.pairs[pair].home != cell);
         rows.map(|(_, cell, _)| cell).collect::<Vec<_>>()
     };
-    let renamed = *away(&network).first().expect("some have slots elsewhere");
+    let renamed = *away(&network).first().expect("some bidders have remote slots");
     let lead = Lead {
         cell: Cell(100),
         clock_ms: 20_000,
@@ -216,5 +215,5 @@ fn a_cell_whose_agent_speaks_for_another_one_now_is_no_more() {
     network.command(renamed, Command::Lead(lead));
     run(&mut network, &scene, 20);
     let counted = away(&network).contains(&renamed);
-    assert!(!counted, "others count slots that are not there");
+    assert!(!counted, "other regions still count slots in the old cell");
 }

@@ -1,4 +1,4 @@
-//! Peers that say anything at any time: the machine stays within its limits and its contract.
+//! Arbitrary messages at arbitrary times: the machine keeps its limits and its contract.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,7 +20,7 @@ use opus_market::{
 };
 use rand::RngExt;
 
-type Heard = (Time, Input<Command, Message>);
+type TimedInput = (Time, Input<Command, Message>);
 
 const CELLS: u64 = 4;
 const SLOTS: u32 = 12;
@@ -50,13 +50,13 @@ fn slots(rng: &mut Rng) -> Slots {
     Slots(if odd { 1 << 24 } else { rng.random_range(0..6) })
 }
 
-/// Whatever may come: cells twice, in any order, and as many as there may be.
+/// Arbitrary savings: duplicate cells, any order, and up to the maximum length.
 fn savings(rng: &mut Rng) -> Savings {
     let count = rng.random_range(0..=SAVINGS_MAX);
     let cells =
         (0..count).flat_map(|_| [rng.random_range(1..=u8::MAX), rng.random(), rng.random()]);
     let bytes: Vec<u8> = cells.chain([0]).collect();
-    pack::from_bytes(&bytes).expect("it ends")
+    pack::from_bytes(&bytes).expect("the list is terminated")
 }
 
 fn prices(rng: &mut Rng) -> Prices {
@@ -97,7 +97,7 @@ fn vote(rng: &mut Rng) -> Vote {
             leaves: rng.random_bool(0.5).then(|| pair(rng)),
             liked: savings(rng),
         }),
-        exits: rng.random_bool(0.5).then(|| prices(rng)),
+        release_prices: rng.random_bool(0.5).then(|| prices(rng)),
     }
 }
 
@@ -106,10 +106,10 @@ fn body(rng: &mut Rng) -> Body {
     let counts = |rng: &mut Rng| (pair(rng), rng.random_bool(0.8).then(|| slots(rng)));
     match rng.random_range(0..13) {
         0 => Body::Exits(Exits {
-            wish: money(rng),
-            exits: Few(vec![Exit {
+            unserved_bid: money(rng),
+            offers: Few(vec![Exit {
                 pair: pair(rng),
-                exits: prices(rng),
+                release_prices: prices(rng),
                 liked: Few(vec![(Cell(rng.random_range(0..CELLS)), money(rng))]),
             }]),
         }),
@@ -132,7 +132,7 @@ fn body(rng: &mut Rng) -> Body {
         6 | 7 => Body::Vote(Box::new(vote(rng))),
         8 => Body::Commit(Commit {
             slots: slots(rng),
-            exits: prices(rng),
+            release_prices: prices(rng),
         }),
         9 => Body::Done(Few(vec![(pair(rng), slots(rng))])),
         10 => Body::Abort,
@@ -147,7 +147,7 @@ fn body(rng: &mut Rng) -> Body {
     }
 }
 
-/// Numbers that the machine itself uses, as a rule: it counts from its first term on.
+/// Mostly returns numbers in the range that the machine uses in its first term.
 fn serial(rng: &mut Rng) -> u64 {
     let near = (1 << 32) + rng.random_range(0..400);
     if rng.random_bool(0.9) {
@@ -157,7 +157,7 @@ fn serial(rng: &mut Rng) -> u64 {
     }
 }
 
-fn said(rng: &mut Rng) -> Input<Command, Message> {
+fn random_message(rng: &mut Rng) -> Input<Command, Message> {
     let cell = rng.random_range(1..CELLS);
     let message = Message {
         cell: Cell(cell),
@@ -165,7 +165,7 @@ fn said(rng: &mut Rng) -> Input<Command, Message> {
         floor: if rng.random_bool(0.9) { 0 } else { serial(rng) },
         body: body(rng),
     };
-    let message = decode_wire(&encode(&message)).expect("it is lawful, if mad");
+    let message = decode_wire(&encode(&message)).expect("the message is well-formed");
     let from = node(cell);
     Input::Received { from, message }
 }
@@ -187,8 +187,8 @@ fn price(rng: &mut Rng, cell: u64, version: u64) -> Price {
     }
 }
 
-/// An agent with pairs, neighbours that it knows, and then whatever they say.
-fn inputs(seed: u64, many: usize) -> Vec<Heard> {
+/// Sets up an agent with bidders and neighbours, followed by `many` random inputs.
+fn inputs(seed: u64, many: usize) -> Vec<TimedInput> {
     let mut rng = Seed::new(seed).derive("hostile", 0).rng();
     let lead = Lead {
         cell: Cell(0),
@@ -215,7 +215,7 @@ fn inputs(seed: u64, many: usize) -> Vec<Heard> {
             costs: (0..CELLS).map(|cell| (Cell(cell), Money(10))).collect(),
         });
     }
-    let mut inputs: Vec<Heard> = (1..CELLS)
+    let mut inputs: Vec<TimedInput> = (1..CELLS)
         .map(|at| (Time::ZERO, Input::Connected(node(at))))
         .collect();
     inputs.extend(
@@ -233,7 +233,7 @@ fn inputs(seed: u64, many: usize) -> Vec<Heard> {
             }
             1 => Input::Disconnected(node(rng.random_range(1..CELLS))),
             2 => Input::Connected(node(rng.random_range(1..CELLS))),
-            _ => said(&mut rng),
+            _ => random_message(&mut rng),
         };
         inputs.push((now, input));
     }
@@ -245,16 +245,16 @@ fn machine(seed: u64) -> Market {
 }
 
 #[test]
-fn whatever_peers_say_the_contract_holds() {
+fn random_messages_keep_the_machine_contract() {
     let first = test_seed(0);
     for seed in first..first + 20 {
         let log = contract::check(|| machine(seed), &inputs(seed, 600));
-        assert!(log.len() > 100, "seed {seed}: it answers");
+        assert!(log.len() > 100, "seed {seed}: the machine replies");
     }
 }
 
 #[test]
-fn whatever_peers_say_no_slot_is_sold_twice() {
+fn random_messages_never_oversell() {
     let first = test_seed(100);
     for seed in first..first + 20 {
         let mut market = machine(seed);
@@ -269,7 +269,7 @@ fn whatever_peers_say_no_slot_is_sold_twice() {
                 outputs += 1;
                 assert!(!matches!(output, Output::Event(Event::Refused { .. })));
             }
-            assert!(outputs < 400, "seed {seed}: {outputs} answers to one input");
+            assert!(outputs < 400, "seed {seed}: {outputs} outputs for one input");
             let sold: u32 = market.book().map(|(_, slots)| slots).sum();
             assert!(
                 sold <= SLOTS,
@@ -280,7 +280,7 @@ fn whatever_peers_say_no_slot_is_sold_twice() {
 }
 
 #[test]
-fn whoever_was_to_be_given_what_is_not_there_hears_that_it_never_comes() {
+fn failed_transfer_notifies_its_recipient() {
     let mut market = machine(1);
     for (now, input) in inputs(1, 0) {
         market.handle(now, input);
@@ -305,7 +305,7 @@ fn whoever_was_to_be_given_what_is_not_there_hears_that_it_never_comes() {
     };
     let from = node(1);
     market.handle(Time::ZERO, Input::Received { from, message });
-    let mut told = Vec::new();
+    let mut notices = Vec::new();
     while let Some(due) = market
         .poll_timeout()
         .filter(|due| due.at < Time::from_secs(4))
@@ -315,7 +315,7 @@ fn whoever_was_to_be_given_what_is_not_there_hears_that_it_never_comes() {
             if let Output::Send { to, message, .. } = output
                 && let Body::Gone(gone) = message.body
             {
-                told.push((to, gone));
+                notices.push((to, gone));
             }
         }
     }
@@ -324,11 +324,11 @@ fn whoever_was_to_be_given_what_is_not_there_hears_that_it_never_comes() {
         slots,
         given: Some(pair.home()),
     };
-    assert_eq!(told.first(), Some(&(node(2), gone)));
+    assert_eq!(notices.first(), Some(&(node(2), gone)));
 }
 
 #[test]
-fn nobody_takes_slots_away_by_not_giving_any() {
+fn failed_transfer_cannot_remove_unrelated_slots() {
     let mut market = machine(1);
     let pair = Pair {
         region: Region::default(),
@@ -354,6 +354,6 @@ fn nobody_takes_slots_away_by_not_giving_any() {
         market.held().map(|(.., slots)| slots).sum::<u32>()
     };
     let first = 1 << 32;
-    assert_eq!(left(first, Some(Cell(2))), 5, "it promised nothing");
-    assert_eq!(left(first + 1, None), 2, "the cell itself has lost them");
+    assert_eq!(left(first, Some(Cell(2))), 5, "that region promised no slots");
+    assert_eq!(left(first + 1, None), 2, "the cell itself lost the slots");
 }

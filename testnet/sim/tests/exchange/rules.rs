@@ -1,4 +1,4 @@
-//! Rules without which a market stalled while the protocol was designed.
+//! Protocol rules that keep the market from stalling or losing value.
 
 use std::time::Duration;
 
@@ -10,8 +10,7 @@ use opus_sim::market::{
 
 const RESERVE: Money = Money(1_000);
 
-/// A pair of region `home` with these marginals; a slot in the cell at home costs nothing, and one
-/// in each other cell `away`.
+/// A bidder of region `home`. Its delay cost is zero in the home cell and `away` in all others.
 fn pair(home: usize, cells: usize, marginals: &[i64], away: i64) -> Demand {
     let cost = |cell| Money(if cell == home { 0 } else { away });
     Demand {
@@ -39,9 +38,9 @@ fn begin(scene: &Scene, config: &Config) -> Network {
     Network::new(scene, &prices, config, Weather::default())
 }
 
-/// What the allotment is worth after each round.
+/// The utility of the allotment after each round.
 fn utilities(network: &Network, scene: &Scene, rounds: usize) -> Vec<i128> {
-    let mut replay = Replay::new(scene).expect("the scene is possible");
+    let mut replay = Replay::new(scene).expect("the scene is feasible");
     let mut utilities = vec![replay.utility(); rounds];
     for mut deed in network.deeds(network.now()) {
         replay.apply(&mut deed).expect("no trade loses");
@@ -52,8 +51,8 @@ fn utilities(network: &Network, scene: &Scene, rounds: usize) -> Vec<i128> {
 }
 
 #[test]
-fn full_cells_whose_prices_lean_on_each_other_ask_at_once_what_a_slot_is_worth() {
-    // Everybody would rather move than give up; but there is nowhere to move to.
+fn full_cells_reach_true_price_without_counting_to_infinity() {
+    // All bidders prefer moving to giving up a slot, but no cell has room.
     let pairs = (0..4)
         .map(|home| pair(home, 4, &[900_000; 8], 10_000))
         .collect();
@@ -67,7 +66,7 @@ fn full_cells_whose_prices_lean_on_each_other_ask_at_once_what_a_slot_is_worth()
 }
 
 #[test]
-fn two_pairs_in_each_others_cell_change_places_though_no_slot_is_free() {
+fn bidders_swap_cells_without_a_free_slot() {
     let pairs = vec![
         pair(0, 2, &[900_000; 4], 200_000),
         pair(1, 2, &[900_000; 4], 200_000),
@@ -81,7 +80,7 @@ fn two_pairs_in_each_others_cell_change_places_though_no_slot_is_free() {
 }
 
 #[test]
-fn who_holds_all_of_two_cells_cannot_starve_a_buyer_by_moving_between_them() {
+fn holder_of_two_cells_cannot_starve_a_buyer() {
     let marginals: Vec<_> = (1..=16).map(|nth| 500_000 - nth * 10_000).collect();
     let pairs = vec![
         pair(0, 3, &marginals, 1_000),
@@ -101,7 +100,7 @@ fn who_holds_all_of_two_cells_cannot_starve_a_buyer_by_moving_between_them() {
 }
 
 #[test]
-fn one_bid_and_one_holder_at_a_time_leave_more_behind() {
+fn parallel_bids_converge_faster_than_sequential_ones() {
     let rich = |home| pair(home, 6, &[3_000_000; 24], 20_000);
     let poor = |home| {
         let marginals: Vec<_> = (1..=12).map(|nth| 600_000 / nth).collect();
@@ -127,9 +126,9 @@ fn one_bid_and_one_holder_at_a_time_leave_more_behind() {
 }
 
 #[test]
-fn two_trades_at_once_do_not_both_count_on_the_last_slot_of_a_pair() {
-    // Whoever is first takes a slot of 0.1; then the other has to pay for one of 0.9. Whatever is
-    // decided first, `utilities` panics if a trade loses.
+fn concurrent_trades_do_not_share_a_holders_last_slot() {
+    // The first buyer takes a slot worth 0.1, and the second must pay for one worth 0.9. In either
+    // order, `utilities` panics if a trade loses value.
     for (other, utility) in [
         (500_000, 1_388_000),
         (950_000, 1_838_000),
@@ -153,7 +152,7 @@ fn two_trades_at_once_do_not_both_count_on_the_last_slot_of_a_pair() {
 }
 
 #[test]
-fn the_pairs_of_one_agent_do_not_run_for_the_same_slot() {
+fn local_bidders_do_not_compete_for_one_free_slot() {
     let mut pairs = vec![pair(0, 2, &[500_000], 10_000); 12];
     for (app, pair) in (0..).zip(&mut pairs) {
         pair.app = app;
@@ -168,7 +167,7 @@ fn the_pairs_of_one_agent_do_not_run_for_the_same_slot() {
 }
 
 #[test]
-fn a_market_in_equilibrium_is_calm() {
+fn market_in_equilibrium_makes_no_trades() {
     let marginals: Vec<_> = (1..=12).map(|nth| 900_000 / nth).collect();
     let pairs = (0..6)
         .map(|home| pair(home, 6, &marginals, 5_000))
@@ -184,13 +183,13 @@ fn a_market_in_equilibrium_is_calm() {
         trades,
         "no trade in a hundred rounds"
     );
-    let a_round = (after.trades - before.trades) / 100;
-    assert!(a_round <= 12, "{a_round} messages a round among 6 agents");
+    let per_round = (after.trades - before.trades) / 100;
+    assert!(per_round <= 12, "{per_round} messages per round among 6 agents");
     assert_eq!((after.mended, after.silent), (0, 0));
 }
 
 #[test]
-fn a_floor_is_met_before_others_are_served_and_a_toll_keeps_slots_where_they_are() {
+fn floor_takes_priority_and_move_cost_prevents_displacement() {
     let mut floor = pair(0, 1, &[100_000; 4], 0);
     (floor.floor, floor.raise) = (3, Money(1_000_000_000));
     let mut calm = pair(0, 1, &[500_000; 8], 0);
@@ -203,12 +202,12 @@ fn a_floor_is_met_before_others_are_served_and_a_toll_keeps_slots_where_they_are
     assert_eq!(
         network.held(),
         [(0, 0, 3), (1, 0, 5)],
-        "0.9 is not 0.5 and the toll of 0.6"
+        "a bid of 0.9 is below the value of 0.5 plus the move cost of 0.6"
     );
 }
 
 #[test]
-fn a_pair_is_told_what_a_slot_more_would_take_and_who_would_lose_it() {
+fn explanation_lists_next_price_and_displaced_holder() {
     let pairs = vec![
         pair(0, 3, &[900_000, 400_000, 300_000], 10_000),
         pair(1, 3, &[700_000, 350_000], 10_000),
@@ -217,19 +216,19 @@ fn a_pair_is_told_what_a_slot_more_would_take_and_who_would_lose_it() {
     let mut network = begin(&scene, &Config::default());
     network.run(6);
     network.finish();
-    let why = network.explain(&scene, 0).expect("it is known");
+    let why = network.explain(&scene, 0).expect("the bidder is known");
     assert_eq!((why.slots, why.next), (2, Money(300_000)));
     let rows = why.offers.iter();
     let rows: Vec<_> = rows
         .map(|row| (row.cell.0, row.held, row.delay, row.value, row.silent))
         .collect();
     let row = |cell, held, delay| (cell, held, Money(delay), Money(300_000 - delay), false);
-    assert_eq!(rows, [row(0, 1, 0), row(1, 1, 10_000)], "no dead cell");
-    // In cell 1 the pair itself would leave for less than the other: 0.39, not 0.7.
+    assert_eq!(rows, [row(0, 1, 0), row(1, 1, 10_000)], "a cell without slots is not listed");
+    // In cell 1 the bidder itself has the lowest release price: 0.39 against 0.7.
     let away = why.offers[1];
     assert_eq!(away.ask, Money(390_000));
     assert_eq!(away.displaced.map(|pair| pair.region.cell.0), Some(0));
-    let other = network.explain(&scene, 1).expect("it is known");
+    let other = network.explain(&scene, 1).expect("the bidder is known");
     assert_eq!(other.offers[1].displaced, away.displaced);
     assert!(other.offers.iter().all(|row| row.value < row.ask));
 }

@@ -1,4 +1,4 @@
-//! How many rounds it takes after a flash crowd until the market is near the best allotment.
+//! Convergence: the rounds that the market needs to approach the optimum after a flash crowd.
 
 use crate::common::{best, cycles::optimum, difference, scene, worth};
 use crate::crowd::flash;
@@ -8,19 +8,19 @@ use opus_sim::market::{
     replay::{Replay, bound},
 };
 
-/// What a flash crowd took.
+/// The result of one flash crowd.
 struct Run {
     /// Rounds until 99 and 99.9 % of the optimum.
     rounds: [usize; 2],
     messages: u64,
     /// Slots that changed their owner or their cell.
     moved: u64,
-    /// Of the last certificate, share of its bound.
+    /// The gap of the last certificate, as a fraction of its bound.
     gap: f64,
 }
 
-/// From the equilibrium before the crowd; each region may use so many of the nearest cells. Panics
-/// if a trade loses, or a certificate is wrong.
+/// Starts from the equilibrium before the crowd. Each region may use its `reach` nearest cells.
+/// Panics if a trade loses value or a certificate is wrong.
 fn run(cells: usize, reach: usize, seed: u64) -> Run {
     let mut calm = scene(seed, cells, 5);
     for demand in &mut calm.pairs {
@@ -47,7 +47,7 @@ fn run(cells: usize, reach: usize, seed: u64) -> Run {
     network.run(30);
     network.finish();
     let top = best(&scene, &network.held());
-    let mut replay = Replay::new(&scene).expect("the scene is possible");
+    let mut replay = Replay::new(&scene).expect("the scene is feasible");
     let (mut most, mut nearly, mut moved) = (usize::MAX, usize::MAX, 0);
     for mut deed in network.deeds(network.now()) {
         replay.apply(&mut deed).expect("no trade loses");
@@ -65,7 +65,7 @@ fn run(cells: usize, reach: usize, seed: u64) -> Run {
     let differ = difference(&network.held(), &network.books());
     assert_eq!(differ, [Vec::new(), Vec::new()], "regions and cells agree");
     let certificates = network.certificates();
-    assert!(certificates.len() >= 3, "all agents are in each");
+    assert!(certificates.len() >= 3, "three certificates cover all agents");
     let last = certificates.last();
     let gap = last.map_or(1.0, |&(_, utility, above, _)| {
         1.0 - utility as f64 / above as f64
@@ -77,7 +77,7 @@ fn run(cells: usize, reach: usize, seed: u64) -> Run {
         );
         assert!(
             above >= bound(&scene, &prices),
-            "no agent took a higher price than was named"
+            "no agent assumed a higher price than the cell fixed"
         );
         assert!(prices.iter().all(|&price| price >= Money::ZERO));
     }
@@ -89,9 +89,9 @@ fn run(cells: usize, reach: usize, seed: u64) -> Run {
     }
 }
 
-/// `OPUS_MARKET_SEEDS=20 OPUS_MARKET_CELLS=100` is what docs/performance.md tells.
+/// `docs/performance.md` uses `OPUS_MARKET_SEEDS=20 OPUS_MARKET_CELLS=100`.
 #[test]
-fn a_flash_crowd_is_served_nearly_as_well_as_can_be_within_rounds() {
+fn flash_crowd_converges_within_a_few_rounds() {
     let number = |name: &str, default: u64| {
         let text = std::env::var(name).ok();
         text.and_then(|text| text.parse().ok()).unwrap_or(default)
@@ -109,8 +109,8 @@ fn a_flash_crowd_is_served_nearly_as_well_as_can_be_within_rounds() {
     println!("rounds to 99 %: {most:?}, to 99.9 %: {nearly:?}");
     for run in &runs {
         let each = run.messages as f64 / run.moved as f64;
-        println!("{each:.1} messages a moved slot, gap {:.5}", run.gap);
-        assert!(each <= 16.0, "{each} messages a moved slot");
+        println!("{each:.1} messages per moved slot, gap {:.5}", run.gap);
+        assert!(each <= 16.0, "{each} messages per moved slot");
     }
     assert!(most[most.len() / 2] <= 3, "99 %: {most:?}");
     assert!(nearly[nearly.len() / 2] <= 7, "99.9 %: {nearly:?}");

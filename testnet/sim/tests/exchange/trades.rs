@@ -1,4 +1,4 @@
-//! A market of many agents: all trades replayed by who knows nothing of the protocol.
+//! Markets of many agents, checked by replaying all trades independently of the protocol.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -10,33 +10,33 @@ use opus_sim::market::{
     replay::{Replay, Scene},
 };
 
-/// Runs from what is held, and replays. Panics if a trade is not as it should be.
+/// Runs from the scene's allotment and replays the trades. Panics on an invalid trade.
 fn trade(scene: &Scene, weather: Weather) -> (i128, Network) {
     let prices: Vec<_> = scene.cells.iter().map(|&(_, reserve)| reserve).collect();
     let mut network = Network::new(scene, &prices, &Config::default(), weather);
     network.run(20);
     network.finish();
-    let mut replay = Replay::new(scene).expect("the scene is possible");
+    let mut replay = Replay::new(scene).expect("the scene is feasible");
     for mut deed in network.deeds(network.now()) {
         replay.apply(&mut deed).unwrap_or_else(|fault| {
             panic!("{fault}: {deed:?} with {weather:?}");
         });
-        assert!(deed.verified > Money::ZERO, "nobody trades for nothing");
+        assert!(deed.verified > Money::ZERO, "each trade has a gain");
     }
     let same = [Vec::new(), Vec::new()];
     let (held, counts) = (network.held(), network.counts());
-    let told = difference(&replay.held(), &held);
+    let differ = difference(&replay.held(), &held);
     assert_eq!(
-        told, same,
-        "regions know what they hold: {counts:?} {weather:?}"
+        differ, same,
+        "regions match the replay: {counts:?} {weather:?}"
     );
-    assert_eq!(difference(&held, &network.books()), same, "and so do cells");
-    assert_eq!((counts.mended, counts.silent), (0, 0), "nothing went wrong");
+    assert_eq!(difference(&held, &network.books()), same, "cells match regions");
+    assert_eq!((counts.mended, counts.silent), (0, 0), "no count was corrected and no cell timed out");
     (replay.utility(), network)
 }
 
 #[test]
-fn no_trade_loses_and_no_slot_is_sold_twice_whatever_the_weather() {
+fn trades_gain_and_never_oversell_on_a_lossy_network() {
     for seed in 0..6 {
         let scene = scene(seed, 12, 4);
         let still = Weather {
@@ -63,8 +63,8 @@ fn no_trade_loses_and_no_slot_is_sold_twice_whatever_the_weather() {
 }
 
 #[test]
-fn questions_do_not_keep_an_order_waiting_until_it_is_given_up() {
-    // With these seeds a cell asked for a slot again and again that its holder had given away.
+fn sales_do_not_starve_a_pending_transfer() {
+    // These seeds make a cell repeatedly request a slot that its holder has transferred.
     for seed in [242, 306] {
         let calm = scene(seed, 6, 16);
         let mut crowded = flash(&calm);
@@ -81,8 +81,8 @@ fn questions_do_not_keep_an_order_waiting_until_it_is_given_up() {
 }
 
 #[test]
-fn no_slot_arrives_in_a_cell_that_was_not_named_before() {
-    // One application, so that no two pairs of an agent exchange cells at once.
+fn slots_arrive_only_in_cells_announced_as_coming() {
+    // With one application, no two bidders of an agent swap cells directly.
     for seed in 0..4 {
         let scene = scene(seed, 10, 1);
         let prices: Vec<_> = scene.cells.iter().map(|&(_, reserve)| reserve).collect();
@@ -94,7 +94,7 @@ fn no_slot_arrives_in_a_cell_that_was_not_named_before() {
         let mut arrived = 0;
         for _ in 0..500 {
             known.extend(network.coming());
-            // Sooner than any answer.
+            // Shorter than any round trip.
             network.run_until(network.now() + Duration::from_millis(5));
             let held = network.held();
             let new = held.iter().filter_map(away);

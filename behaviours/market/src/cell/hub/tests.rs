@@ -1,4 +1,4 @@
-//! What a hub tells those below, without a clock or a network.
+//! Tests of a hub's boards, without a clock or network.
 
 use opus_model::Position;
 
@@ -35,12 +35,12 @@ fn id(cell: u64) -> NodeId {
     NodeId::from_index(u32::try_from(cell).unwrap())
 }
 
-fn report(cell: u64, version: u64, epoch: Option<u64>) -> Report {
-    Report {
+fn report(cell: u64, version: u64, epoch: Option<u64>) -> ClusterReport {
+    ClusterReport {
         level: 1,
-        begins: false,
+        is_new: false,
         cells: Few(vec![listed(cell, version)]),
-        sums: epoch.map(|epoch| Sums {
+        sums: epoch.map(|epoch| CertificateSums {
             epoch,
             utility: 2.0,
             bounds: [3.0; RATES],
@@ -56,13 +56,13 @@ fn report(cell: u64, version: u64, epoch: Option<u64>) -> Report {
     }
 }
 
-fn seats(cells: u8) -> Vec<(NodeId, u8)> {
+fn members(cells: u8) -> Vec<(NodeId, u8)> {
     (0..cells).map(|cell| (id(cell.into()), cell)).collect()
 }
 
 fn hub(cells: u8) -> Hub {
     let mut hub = Hub::new(2);
-    hub.seat(&seats(cells));
+    hub.set_children(&members(cells));
     for cell in 0..u64::from(cells) {
         hub.on_report(id(cell), report(cell, 1, None));
     }
@@ -70,11 +70,11 @@ fn hub(cells: u8) -> Hub {
 }
 
 #[test]
-fn each_hears_of_all_others_once_and_then_of_changes_alone() {
+fn sends_full_list_once_then_only_changes() {
     let mut hub = hub(40);
     let boards = hub.boards(|_| true);
     let to_first: Vec<_> = boards.iter().filter(|(to, _)| *to == id(0)).collect();
-    assert_eq!(to_first.len(), 2, "39 cells do not fit into one");
+    assert_eq!(to_first.len(), 2, "39 cells need two boards");
     assert!(to_first[0].1.fresh && !to_first[1].1.fresh);
     assert!(to_first.iter().all(|(_, board)| {
         let mut cells = board.cells.0.iter();
@@ -85,25 +85,25 @@ fn each_hears_of_all_others_once_and_then_of_changes_alone() {
     let boards = hub.boards(|_| true);
     assert_eq!(boards.len(), 39);
     assert!(boards.iter().all(|(_, board)| board.cells.0.len() == 1));
-    hub.seat(&seats(39));
+    hub.set_children(&members(39));
     let boards = hub.boards(|_| true);
     let over = |board: &Board| board.gone.0 == [Cell(39)] && board.ended.0 == [id(39)];
     assert!(boards.len() == 39 && boards.iter().all(|(_, board)| over(board)));
-    // Another agent speaks for the last one.
-    let heir = (id(50), 38);
-    hub.seat(&[&seats(38)[..], &[heir]].concat());
+    // The last cell gets a new agent.
+    let successor = (id(50), 38);
+    hub.set_children(&[&members(38)[..], &[successor]].concat());
     let boards = hub.boards(|_| true);
-    let mut others = boards.iter().filter(|(to, _)| *to != heir.0);
+    let mut others = boards.iter().filter(|(to, _)| *to != successor.0);
     let lives = |board: &Board| board.gone.0 == [Cell(38)] && board.ended.0.is_empty();
     assert!(others.all(|(_, board)| lives(board)));
-    // Who was away hears all again.
-    hub.greet_again(id(5));
+    // A child that reconnects receives the full list.
+    hub.resync(id(5));
     let boards = hub.boards(|_| true);
     assert!(boards.len() == 2 && boards[0].1.fresh);
 }
 
 #[test]
-fn prices_alone_change_no_distance() {
+fn price_change_does_not_count_as_a_move() {
     let board = |cells: &[Listed], gone: &[Cell]| Board {
         cells: Few(cells.to_vec()),
         gone: Few(gone.to_vec()),
@@ -114,16 +114,25 @@ fn prices_alone_change_no_distance() {
         ..listed(1, version)
     };
     let mut cells = BTreeMap::new();
-    assert!(take(&mut cells, &board(&[at(0, 1)], &[])), "a new cell");
-    assert!(!take(&mut cells, &board(&[at(0, 2)], &[])));
+    assert!(
+        apply_board(&mut cells, &board(&[at(0, 1)], &[])),
+        "a new cell"
+    );
+    assert!(!apply_board(&mut cells, &board(&[at(0, 2)], &[])));
     assert_eq!(cells[&Cell(1)].price.quote.version, 2);
-    assert!(take(&mut cells, &board(&[at(90, 3)], &[])), "it has moved");
-    assert!(take(&mut cells, &board(&[], &[Cell(1)])), "it is gone");
+    assert!(
+        apply_board(&mut cells, &board(&[at(90, 3)], &[])),
+        "the cell moved"
+    );
+    assert!(
+        apply_board(&mut cells, &board(&[], &[Cell(1)])),
+        "the cell was removed"
+    );
     assert!(cells.is_empty());
 }
 
 #[test]
-fn a_name_that_nobody_bears_any_more_has_ended() {
+fn announces_abandoned_cell_id_as_ended() {
     let ended = |hub: &mut Hub| -> Vec<Vec<NodeId>> {
         let boards = hub.boards(|_| true);
         boards.into_iter().map(|(_, board)| board.ended.0).collect()
@@ -135,22 +144,22 @@ fn a_name_that_nobody_bears_any_more_has_ended() {
     };
     let mut hub = hub(4);
     ended(&mut hub);
-    // The agent of the last cell died with most of its nodes: the others begin anew.
-    let heir = (id(50), 3);
-    hub.seat(&[&seats(3)[..], &[heir]].concat());
+    // The agent of the last cell crashed with most of its nodes. The rest form a new cell.
+    let successor = (id(50), 3);
+    hub.set_children(&[&members(3)[..], &[successor]].concat());
     assert!(ended(&mut hub).iter().all(Vec::is_empty));
-    hub.on_report(heir.0, renamed(50, 77));
+    hub.on_report(successor.0, renamed(50, 77));
     assert_eq!(ended(&mut hub), vec![vec![id(3)]; 4]);
-    // Of a cluster that parts the larger half keeps the name, and may say so later.
+    // After a split, the larger half keeps the ID and may report it later.
     let half = (id(60), 4);
-    hub.seat(&[&seats(3)[..], &[heir, half]].concat());
+    hub.set_children(&[&members(3)[..], &[successor, half]].concat());
     hub.on_report(id(2), renamed(2, 78));
     hub.on_report(half.0, renamed(60, 2));
     assert!(ended(&mut hub).iter().all(Vec::is_empty));
 }
 
 #[test]
-fn sums_tell_how_many_are_in_them() {
+fn sums_count_the_cells_they_cover() {
     let mut hub = hub(3);
     for cell in 0..2 {
         hub.on_report(id(cell), report(cell, 2, Some(4)));
@@ -168,29 +177,29 @@ fn sums_tell_how_many_are_in_them() {
         ..Verdict::default()
     };
     let replicas = (9, Few(vec![Cell(1)]));
-    hub.judge(verdict, vec![(9, Slots(5))], vec![replicas.clone()]);
+    hub.set_results(verdict, vec![(9, Slots(5))], vec![replicas.clone()]);
     let boards = hub.boards(|id| id != self::id(0));
     let before = boards.iter().map(|(_, board)| board.demand.0[0].1);
     let total = 4.5;
-    let among = |before| Among {
+    let ranges = |before| Among {
         before,
         end: before + 1.5,
         total,
     };
-    assert_eq!(before.collect::<Vec<_>>(), [among(1.5), among(3.0)]);
-    let mut fits = boards.iter().map(|(_, board)| &board.fits.0);
-    assert!(fits.all(|fits| *fits == [(9, Slots(5))]));
+    assert_eq!(before.collect::<Vec<_>>(), [ranges(1.5), ranges(3.0)]);
+    let mut affordable = boards.iter().map(|(_, board)| &board.affordable.0);
+    assert!(affordable.all(|affordable| *affordable == [(9, Slots(5))]));
     let mut told = boards.iter().map(|(_, board)| &board.replicas.0);
     assert!(told.all(|told| *told == [replicas.clone()]));
-    // The last cell is gone: the others share the row at once.
-    assert!(hub.seat(&seats(2)));
-    hub.deal_again();
+    // When the last cell dissolves, the others get new demand ranges immediately.
+    assert!(hub.set_children(&members(2)));
+    hub.redistribute_shares();
     let boards = hub.boards(|_| true);
     let mut ends = boards.iter().map(|(_, board)| board.demand.0[0].1.total);
     assert!(boards.len() == 2 && ends.all(|total| (total - 3.0).abs() < 1e-6));
 }
 
-/// Cells elsewhere that all ask the same.
+/// Remote cells with equal prices.
 fn equal(cells: std::ops::Range<u64>, ask: i64, version: u64) -> Vec<Listed> {
     let equal = cells.map(|cell| {
         let mut listed = listed(cell, version);
@@ -200,7 +209,7 @@ fn equal(cells: std::ops::Range<u64>, ask: i64, version: u64) -> Vec<Listed> {
     equal.collect()
 }
 
-/// Who hears of which cells elsewhere.
+/// The remote cells sent to each child.
 fn far(boards: &[(NodeId, Board)]) -> BTreeMap<NodeId, Vec<Cell>> {
     let mut far: BTreeMap<_, Vec<Cell>> = BTreeMap::new();
     for (to, board) in boards {
@@ -213,7 +222,7 @@ fn far(boards: &[(NodeId, Board)]) -> BTreeMap<NodeId, Vec<Cell>> {
 }
 
 #[test]
-fn of_equal_cells_elsewhere_each_hears_of_others() {
+fn children_get_different_samples_of_equal_cells() {
     let mut hub = hub(8);
     let board = |cells| Board {
         cells: Few(cells),
@@ -227,10 +236,10 @@ fn of_equal_cells_elsewhere_each_hears_of_others() {
     let all: std::collections::BTreeSet<_> = first.values().flatten().collect();
     assert!(
         all.len() > 2 * FAR_MAX,
-        "{} of 60 are known to anybody",
+        "only {} of 60 cells were sent to any child",
         all.len()
     );
-    // Who asks a little less is no reason to hear of others; who asks half is.
+    // A slightly lower price does not change the sample. Half the price does.
     hub.on_board(&board(equal(130..160, 800, 2)));
     let knows = |to: &NodeId, cell: &Cell| first[to].contains(cell);
     let news = far(&hub.boards(|_| true));

@@ -1,4 +1,5 @@
-//! Traders whose places a test gives by hand: cells part, merge, and change agents and hubs.
+//! Tests of several traders in a scripted hierarchy: cells split, merge, and change agents and
+//! hubs.
 
 use std::rc::Rc;
 
@@ -8,7 +9,7 @@ use super::*;
 
 const SLOTS: u32 = 4;
 
-/// Nodes that are all connected; each offers [`SLOTS`].
+/// Fully connected nodes that each offer [`SLOTS`] slots.
 pub(super) struct Cells {
     pub(super) net: Net<Trader>,
     epoch: u32,
@@ -18,7 +19,7 @@ pub(super) fn id(index: u32) -> NodeId {
     NodeId::from_index(index)
 }
 
-/// A cluster: its number, and who sits there, the agent first.
+/// A cluster ID and its members, agent first.
 pub(super) type Cluster<'a> = (u64, &'a [u32]);
 
 pub(super) fn terms(consistency: Consistency) -> AppTerms {
@@ -42,8 +43,8 @@ impl Cells {
         Self { net, epoch: 1 }
     }
 
-    /// Each node hears its place; `hub` leads the cluster of all these cells.
-    pub(super) fn stand(&mut self, cells: &[Cluster<'_>], hub: Option<u32>) {
+    /// Sends each node its position. `hub` is the agent of the parent cluster of all `cells`.
+    pub(super) fn set_hierarchy(&mut self, cells: &[Cluster<'_>], hub: Option<u32>) {
         self.epoch += 1;
         let seats = cells.iter().map(|&(cluster, nodes)| {
             let seat = u8::try_from(cluster % 48).unwrap();
@@ -55,7 +56,7 @@ impl Cells {
             mates.sort_unstable();
             for &node in nodes {
                 let leads = node == nodes[0];
-                let post = Post {
+                let role = Post {
                     level: 2,
                     seats: seats.clone(),
                     hub: None,
@@ -69,7 +70,7 @@ impl Cells {
                     size: u32::try_from(nodes.len()).unwrap(),
                     mates: if leads { mates.clone() } else { Vec::new() },
                     hub: hub.filter(|_| leads).map(id),
-                    posts: (hub == Some(node)).then_some(post).into_iter().collect(),
+                    posts: (hub == Some(node)).then_some(role).into_iter().collect(),
                     place: Place::default(),
                 };
                 self.place(node, standing);
@@ -82,14 +83,14 @@ impl Cells {
         self.net.command(id(node), command);
     }
 
-    /// All know an application, and users at `node` could use so many slots of it.
-    pub(super) fn want(&mut self, node: u32, app: u64, slots: f64) {
+    /// Deploys `app` everywhere and sets its demand at `node`.
+    pub(super) fn set_demand(&mut self, node: u32, app: u64, slots: f64) {
         self.deploy(app, Consistency::None);
         let app = OverlayId(app);
         self.net.command(id(node), Command::Demand { app, slots });
     }
 
-    /// All know an application whose replicas agree so.
+    /// Deploys `app` on all nodes.
     fn deploy(&mut self, app: u64, consistency: Consistency) {
         let app = OverlayId(app);
         for id in self.net.ids() {
@@ -98,7 +99,7 @@ impl Cells {
         }
     }
 
-    /// A node's clock is so far ahead of its own before.
+    /// Shifts the shared clock of `node` by `ahead_ms`.
     fn set_ahead(&mut self, node: u32, ahead_ms: i64) {
         let machine = self.net.crash(id(node)).unwrap();
         self.run_ms(100);
@@ -118,7 +119,7 @@ impl Cells {
         self.net.machine(id(node))
     }
 
-    /// Slots of all nodes that an application has.
+    /// Total slots of `app` on all nodes.
     pub(super) fn has(&self, app: u64) -> u32 {
         let ids = self.net.ids().into_iter();
         let tenants = ids.flat_map(|id| self.net.machine(id).tenants());
@@ -137,8 +138,8 @@ impl Cells {
             .collect()
     }
 
-    /// Runs for so long, and says which is the least that the application had meanwhile.
-    pub(super) fn least(&mut self, app: u64, seconds: u32) -> u32 {
+    /// Runs for `seconds` and returns the minimum number of slots that `app` held.
+    pub(super) fn min_slots_during(&mut self, app: u64, seconds: u32) -> u32 {
         let had = (0..seconds * 4).map(|_| {
             self.run_ms(250);
             self.has(app)
@@ -148,110 +149,117 @@ impl Cells {
 }
 
 #[test]
-fn applications_that_nobody_wants_any_more_make_room_for_others() {
+fn idle_applications_make_room_for_new_ones() {
     let mut config = Config::default();
     config.market.pairs_max = 3;
     let mut cells = Cells::start(2, &config);
-    cells.stand(&[(1, &[0, 1])], None);
+    cells.set_hierarchy(&[(1, &[0, 1])], None);
     cells.run_ms(10_000);
     for app in 1..9 {
-        cells.want(1, app, 2.0);
+        cells.set_demand(1, app, 2.0);
         cells.run_ms(5_000);
         assert_eq!(cells.has(app), 2, "application {app}");
-        cells.want(1, app, 0.0);
+        cells.set_demand(1, app, 0.0);
         cells.run_ms(30_000);
         assert_eq!(cells.has(app), 0, "application {app}");
     }
 }
 
 #[test]
-fn another_hub_or_none_for_a_while_costs_no_slot() {
+fn hub_change_or_outage_loses_no_slot() {
     let mut cells = Cells::start(4, &Config::default());
     let both: [Cluster<'_>; 2] = [(1, &[0, 1]), (2, &[2, 3])];
-    cells.stand(&both, Some(0));
+    cells.set_hierarchy(&both, Some(0));
     cells.run_ms(20_000);
-    cells.want(1, 1, 13.0);
+    cells.set_demand(1, 1, 13.0);
     cells.run_ms(10_000);
     assert_eq!(cells.has(1), 13);
-    cells.stand(&both, None);
-    assert_eq!(cells.least(1, 5), 13, "without a hub");
-    cells.stand(&both, Some(2));
-    assert_eq!(cells.least(1, 40), 13, "with another one");
+    cells.set_hierarchy(&both, None);
+    assert_eq!(cells.min_slots_during(1, 5), 13, "without a hub");
+    cells.set_hierarchy(&both, Some(2));
+    assert_eq!(cells.min_slots_during(1, 40), 13, "with a new hub");
 }
 
 #[test]
-fn a_cell_that_becomes_part_of_another_leaves_it_its_slots_everywhere() {
+fn merged_cell_hands_all_slots_to_successor() {
     let mut cells = Cells::start(9, &Config::default());
-    cells.stand(
+    cells.set_hierarchy(
         &[(1, &[0, 1, 2]), (2, &[3, 4]), (3, &[5, 6, 7, 8])],
         Some(0),
     );
     cells.run_ms(20_000);
-    // More than the cell of its users has: the rest is in the others.
-    cells.want(4, 1, 20.0);
+    // The demand exceeds the local cell, so the rest is bought in the other cells.
+    cells.set_demand(4, 1, 20.0);
     cells.run_ms(10_000);
     assert_eq!(cells.has(1), 20);
-    cells.stand(&[(1, &[0, 1, 2, 3, 4]), (3, &[5, 6, 7, 8])], Some(0));
-    assert_eq!(cells.least(1, 60), 20);
-    let heir = cells.trader(0).cell();
+    cells.set_hierarchy(&[(1, &[0, 1, 2, 3, 4]), (3, &[5, 6, 7, 8])], Some(0));
+    assert_eq!(cells.min_slots_during(1, 60), 20);
+    let successor = cells.trader(0).cell();
     let ids = cells.net.ids().into_iter();
     let mut tenants = ids.flat_map(|id| cells.net.machine(id).tenants());
-    assert!(tenants.all(|(pair, _)| Some(pair.home()) == heir));
+    assert!(tenants.all(|(pair, _)| Some(pair.home()) == successor));
 }
 
 #[test]
-fn slots_in_a_cell_that_died_are_bought_elsewhere_within_seconds() {
+fn slots_of_failed_cell_are_replaced_within_seconds() {
     let mut cells = Cells::start(9, &Config::default());
     let (one, two): (Cluster<'_>, Cluster<'_>) = ((1, &[0, 1, 2]), (2, &[3, 4]));
     let late: Cluster<'_> = (3, &[5, 6, 7, 8]);
-    cells.stand(&[one, two], Some(0));
+    cells.set_hierarchy(&[one, two], Some(0));
     cells.run_ms(20_000);
-    cells.want(1, 1, 20.0);
+    cells.set_demand(1, 1, 20.0);
     cells.run_ms(10_000);
     assert_eq!(cells.hosts(1), [0, 1, 2, 3, 4]);
-    cells.stand(&[one, two, late], Some(0));
+    cells.set_hierarchy(&[one, two, late], Some(0));
     cells.run_ms(20_000);
     cells.net.crash(id(3));
     cells.net.crash(id(4));
-    cells.stand(&[one, late], Some(0));
+    cells.set_hierarchy(&[one, late], Some(0));
     cells.run_ms(8_000);
     let left = [0, 1, 2, 5, 6, 7, 8].map(|node| cells.trader(node).slots().1);
     assert_eq!(left.iter().sum::<u32>(), 20);
 }
 
 #[test]
-fn an_agent_that_loses_its_post_for_a_moment_goes_on_with_the_same_leases() {
+fn agent_keeps_leases_after_briefly_losing_its_role() {
     let mut cells = Cells::start(4, &Config::default());
     let both: [Cluster<'_>; 2] = [(1, &[0, 1, 2]), (2, &[3])];
-    cells.stand(&both, Some(3));
+    cells.set_hierarchy(&both, Some(3));
     cells.run_ms(10_000);
-    cells.want(1, 1, 9.0);
+    cells.set_demand(1, 1, 9.0);
     cells.run_ms(5_000);
     let name = cells.trader(0).cell();
-    // The others never hear of it.
+    // The other nodes do not notice.
     cells.place(0, Standing::default());
     cells.run_ms(300);
-    cells.stand(&both, Some(3));
-    assert_eq!(cells.least(1, 4), 9);
-    assert_eq!(cells.trader(0).listed().count(), 1, "with no news");
-    assert_eq!((cells.least(1, 60), cells.trader(0).cell()), (9, name));
-    cells.want(1, 1, 12.0);
+    cells.set_hierarchy(&both, Some(3));
+    assert_eq!(cells.min_slots_during(1, 4), 9);
+    assert_eq!(
+        cells.trader(0).listed().count(),
+        1,
+        "without a price change"
+    );
+    assert_eq!(
+        (cells.min_slots_during(1, 60), cells.trader(0).cell()),
+        (9, name)
+    );
+    cells.set_demand(1, 1, 12.0);
     cells.run_ms(5_000);
-    assert_eq!(cells.has(1), 12, "it sells as before");
+    assert_eq!(cells.has(1), 12, "the agent still sells");
 }
 
 #[test]
-fn who_joins_a_cell_does_not_rename_it() {
-    // A cell's name comes from the number of its cluster: higher or lower than the other.
+fn joining_nodes_do_not_change_cell_id() {
+    // The cell ID derives from the cluster ID. Cover both higher and lower IDs.
     for other in 2..12 {
         let mut cells = Cells::start(6, &Config::default());
-        cells.stand(&[(1, &[0, 1, 2, 3]), (other << 60, &[4, 5])], None);
+        cells.set_hierarchy(&[(1, &[0, 1, 2, 3]), (other << 60, &[4, 5])], None);
         cells.run_ms(70_000);
-        cells.want(1, 1, 9.0);
+        cells.set_demand(1, 1, 9.0);
         cells.run_ms(8_000);
         let name = cells.trader(0).cell();
         for nodes in [&[0, 1, 2, 3, 4, 5][..], &[0, 1, 2, 4, 5]] {
-            cells.stand(&[(1, nodes)], None);
+            cells.set_hierarchy(&[(1, nodes)], None);
             cells.run_ms(2_000);
             assert_eq!(cells.trader(0).cell(), name, "{other}, {nodes:?}");
         }
@@ -259,9 +267,9 @@ fn who_joins_a_cell_does_not_rename_it() {
 }
 
 #[test]
-fn a_stranger_speaks_for_no_cell_that_the_hub_vouches_for() {
+fn introduction_cannot_override_agent_listed_by_hub() {
     let mut cells = Cells::start(5, &Config::default());
-    cells.stand(&[(1, &[0, 1]), (2, &[2, 3])], Some(0));
+    cells.set_hierarchy(&[(1, &[0, 1]), (2, &[2, 3])], Some(0));
     cells.run_ms(20_000);
     let mut price = cells.trader(0).listed().next().unwrap().price;
     price.agent = id(4);
@@ -269,18 +277,18 @@ fn a_stranger_speaks_for_no_cell_that_the_hub_vouches_for() {
     let message = Message::Introduce(price);
     let from = id(4);
     cells.net.input(id(0), Input::Received { from, message });
-    cells.want(1, 1, 13.0);
+    cells.set_demand(1, 1, 13.0);
     cells.run_ms(10_000);
     assert_eq!(cells.has(1), 13);
 }
 
 #[test]
-fn a_stranger_cannot_fill_the_list_of_cells() {
+fn introductions_cannot_fill_the_cell_list() {
     let mut config = Config::default();
     config.market.cells_max = 64;
     let mut cells = Cells::start(5, &config);
     let both: [Cluster<'_>; 2] = [(1, &[0, 1]), (2, &[2, 3])];
-    cells.stand(&both, None);
+    cells.set_hierarchy(&both, None);
     cells.run_ms(20_000);
     let mut price = price(&mut Seed::new(1).rng());
     price.agent = id(4);
@@ -289,17 +297,17 @@ fn a_stranger_cannot_fill_the_list_of_cells() {
         let (from, message) = (id(4), Message::Introduce(price));
         cells.net.input(id(0), Input::Received { from, message });
     }
-    cells.stand(&both, Some(0));
+    cells.set_hierarchy(&both, Some(0));
     cells.run_ms(10_000);
-    cells.want(1, 1, 13.0);
+    cells.set_demand(1, 1, 13.0);
     cells.run_ms(10_000);
     assert_eq!(cells.has(1), 13);
 }
 
 #[test]
-fn questions_without_an_answer_do_not_end_all_others() {
+fn unanswered_queries_do_not_block_new_ones() {
     let mut cells = Cells::start(2, &Config::default());
-    cells.stand(&[(1, &[0, 1])], None);
+    cells.set_hierarchy(&[(1, &[0, 1])], None);
     cells.run_ms(10_000);
     let ask = |cells: &mut Cells, number| {
         let app = OverlayId(1);
@@ -331,7 +339,7 @@ fn questions_without_an_answer_do_not_end_all_others() {
 }
 
 #[test]
-fn who_wants_nothing_for_idle_slots_gets_them_back_all_the_same() {
+fn unused_slots_are_released_with_zero_reserve() {
     let mut cells = Cells::start(
         1,
         &Config {
@@ -339,28 +347,28 @@ fn who_wants_nothing_for_idle_slots_gets_them_back_all_the_same() {
             ..Config::default()
         },
     );
-    cells.stand(&[(1, &[0])], None);
+    cells.set_hierarchy(&[(1, &[0])], None);
     cells.run_ms(10_000);
-    cells.want(0, 1, 3.0);
+    cells.set_demand(0, 1, 3.0);
     cells.run_ms(5_000);
     assert_eq!(cells.has(1), 3);
-    cells.want(0, 1, 0.0);
+    cells.set_demand(0, 1, 0.0);
     cells.run_ms(60_000);
     assert_eq!(cells.has(1), 0);
 }
 
 #[test]
-fn an_epoch_is_billed_once_whatever_the_clock_does() {
+fn epoch_is_billed_once_despite_clock_jump() {
     let config = Config {
         clock_ms: 1_000_000_000,
         ..Config::default()
     };
     let mut cells = Cells::start(2, &config);
-    cells.stand(&[(1, &[0, 1])], None);
+    cells.set_hierarchy(&[(1, &[0, 1])], None);
     cells.run_ms(10_000);
-    cells.want(1, 1, 8.0);
+    cells.set_demand(1, 1, 8.0);
     cells.run_ms(17_000);
-    // The agent heard another clock, which is late by more than two epochs.
+    // The agent adopted a clock that is more than two epochs behind.
     let ahead = cells.trader(0).clock_ms().saturating_sub(22_000);
     let from = id(0);
     let agent = cells.trader(0);
@@ -370,7 +378,7 @@ fn an_epoch_is_billed_once_whatever_the_clock_does() {
         cell,
         size,
         clock_ms: ahead,
-        seats: Few(tenants),
+        assigned: Few(tenants),
         ..Tenants::default()
     }));
     cells.net.input(id(1), Input::Received { from, message });
@@ -395,9 +403,9 @@ fn leases_after_a_restart_have_new_numbers() {
             ..Config::default()
         };
         let mut cells = Cells::start(1, &config);
-        cells.stand(&[(1, &[0])], None);
+        cells.set_hierarchy(&[(1, &[0])], None);
         cells.run_ms(10_000);
-        cells.want(0, 1, 3.0);
+        cells.set_demand(0, 1, 3.0);
         cells.run_ms(5_000);
         let leased = cells.net.events.iter().find_map(|(_, _, event)| {
             let Event::Leased(signed) = event else {
@@ -407,21 +415,21 @@ fn leases_after_a_restart_have_new_numbers() {
         });
         numbers.push(leased.unwrap());
     }
-    // The ledger charges nothing to a number that has ended.
+    // The ledger rejects charges for the number of an ended lease.
     assert!(numbers[0] < numbers[1], "{numbers:?}");
 }
 
 #[test]
-fn a_hub_that_begins_anew_hears_of_all_cells() {
+fn restarted_hub_receives_all_prices() {
     let mut cells = Cells::start(5, &Config::default());
     let three: [Cluster<'_>; 3] = [(1, &[0, 1]), (2, &[2, 3]), (3, &[4])];
-    cells.stand(&three, Some(4));
+    cells.set_hierarchy(&three, Some(4));
     cells.run_ms(30_000);
     assert_eq!(cells.trader(0).listed().count(), 2);
-    // The others never hear of it.
+    // The other nodes do not notice.
     cells.place(4, Standing::default());
     cells.run_ms(300);
-    cells.stand(&three, Some(4));
+    cells.set_hierarchy(&three, Some(4));
     cells.run_ms(30_000);
     assert_eq!(cells.trader(0).listed().count(), 2);
     let verdict = cells.trader(0).verdict().unwrap();
@@ -429,9 +437,9 @@ fn a_hub_that_begins_anew_hears_of_all_cells() {
 }
 
 #[test]
-fn an_epoch_is_sealed_for_a_node_whose_clock_is_a_little_ahead() {
+fn seals_epoch_for_member_with_slightly_fast_clock() {
     let mut cells = Cells::start(2, &Config::default());
-    cells.stand(&[(1, &[0, 1])], None);
+    cells.set_hierarchy(&[(1, &[0, 1])], None);
     cells.run_ms(10_000);
     cells.set_ahead(1, 400);
     cells.run_ms(10_000);
@@ -452,11 +460,11 @@ fn an_epoch_is_sealed_for_a_node_whose_clock_is_a_little_ahead() {
 }
 
 #[test]
-fn a_cell_that_hears_another_clock_keeps_its_tenants() {
+fn clock_jump_keeps_tenants() {
     let mut cells = Cells::start(5, &Config::default());
-    cells.stand(&[(1, &[0, 1]), (2, &[2, 3]), (3, &[4])], Some(4));
+    cells.set_hierarchy(&[(1, &[0, 1]), (2, &[2, 3]), (3, &[4])], Some(4));
     cells.run_ms(20_000);
-    cells.want(0, 1, 7.0);
+    cells.set_demand(0, 1, 7.0);
     cells.run_ms(12_000);
     assert_eq!(cells.has(1), 7);
     let message = Message::Board(Box::new(Board {
@@ -466,13 +474,13 @@ fn a_cell_that_hears_another_clock_keeps_its_tenants() {
     }));
     let from = id(4);
     cells.net.input(id(0), Input::Received { from, message });
-    assert_eq!(cells.least(1, 60), 7);
+    assert_eq!(cells.min_slots_during(1, 60), 7);
 }
 
 #[test]
-fn all_nodes_know_their_cell_as_soon_as_it_has_an_agent() {
+fn members_learn_cell_id_promptly() {
     let mut cells = Cells::start(4, &Config::default());
-    cells.stand(&[(1, &[0, 1, 2, 3])], None);
+    cells.set_hierarchy(&[(1, &[0, 1, 2, 3])], None);
     cells.run_ms(2_000);
     for node in 0..4 {
         assert!(cells.trader(node).cell().is_some(), "node {node}");
@@ -481,33 +489,33 @@ fn all_nodes_know_their_cell_as_soon_as_it_has_an_agent() {
 }
 
 #[test]
-fn no_two_cells_have_one_name_though_one_grew_and_parted_at_once() {
+fn cell_ids_stay_unique_after_growth_and_split() {
     let mut cells = Cells::start(9, &Config::default());
-    cells.stand(&[(1, &[0, 1, 2])], None);
+    cells.set_hierarchy(&[(1, &[0, 1, 2])], None);
     cells.run_ms(76_000);
-    cells.stand(&[(1, &[0, 1, 2, 3, 4, 5, 6, 7, 8])], None);
+    cells.set_hierarchy(&[(1, &[0, 1, 2, 3, 4, 5, 6, 7, 8])], None);
     cells.run_ms(12_000);
-    cells.stand(&[(1, &[0, 3, 4, 5, 6, 7, 8]), (2, &[1, 2])], None);
+    cells.set_hierarchy(&[(1, &[0, 3, 4, 5, 6, 7, 8]), (2, &[1, 2])], None);
     cells.run_ms(10_000);
     assert_ne!(cells.trader(0).cell(), cells.trader(1).cell());
 }
 
 #[test]
-fn a_node_that_offers_often_has_its_wishes_valued_once_a_round() {
+fn frequent_offers_are_valued_once_per_round() {
     let mut cells = Cells::start(2, &Config::default());
-    cells.stand(&[(1, &[0, 1])], None);
+    cells.set_hierarchy(&[(1, &[0, 1])], None);
     cells.run_ms(10_000);
-    cells.want(1, 1, 1.0);
+    cells.set_demand(1, 1, 1.0);
     cells.run_ms(1_500);
     let mut tables = BTreeSet::new();
     for slots in 1..100_u16 {
-        let message = Message::Offer(Box::new(Offer {
+        let message = Message::Offer(Box::new(MemberOffer {
             slots: Slots(SLOTS),
             demand: Few(vec![Demand {
                 app: 1,
                 slots: 2.0 * f32::from(slots),
             }]),
-            ..Offer::default()
+            ..MemberOffer::default()
         }));
         let from = id(1);
         cells.net.input(id(0), Input::Received { from, message });
@@ -519,9 +527,9 @@ fn a_node_that_offers_often_has_its_wishes_valued_once_a_round() {
 }
 
 #[test]
-fn replicas_that_have_to_agree_gather_in_one_cell_and_move_when_it_is_gone() {
+fn consistent_replicas_share_one_cell_and_survive_its_failure() {
     let mut cells = Cells::start(3, &Config::default());
-    cells.stand(&[(1, &[0]), (2, &[1]), (3, &[2])], Some(2));
+    cells.set_hierarchy(&[(1, &[0]), (2, &[1]), (3, &[2])], Some(2));
     cells.run_ms(20_000);
     for (app, consistency) in [(1, Consistency::None), (2, Consistency::All)] {
         cells.deploy(app, consistency);
@@ -534,7 +542,7 @@ fn replicas_that_have_to_agree_gather_in_one_cell_and_move_when_it_is_gone() {
     assert_eq!((cells.hosts(1), cells.has(1)), (vec![0, 1, 2], 3));
     let host = cells.hosts(2);
     assert_eq!((host.len(), cells.has(2)), (1, 3), "{host:?}");
-    // Who asks why there is none elsewhere hears it.
+    // The explanation names consistency as the reason for the other cells.
     let other = (host[0] + 1) % 3;
     let app = OverlayId(2);
     cells.net.command(id(other), Command::Ask { id: 7, app });
@@ -548,10 +556,10 @@ fn replicas_that_have_to_agree_gather_in_one_cell_and_move_when_it_is_gone() {
     let rows = why::explain(&terms(Consistency::All), &offers.unwrap());
     let words: Vec<_> = rows.iter().map(why::Row::word).collect();
     assert_eq!(words, ["held", "consistency", "consistency"]);
-    // The cell is gone, and the hub with it perhaps.
+    // The cell fails, possibly together with the hub.
     let left: Vec<u32> = (0..3).filter(|&node| node != host[0]).collect();
     cells.net.crash(id(host[0]));
-    cells.stand(&[(8, &left[..1]), (9, &left[1..])], Some(left[0]));
+    cells.set_hierarchy(&[(8, &left[..1]), (9, &left[1..])], Some(left[0]));
     cells.run_ms(150_000);
     let has = |node: u32| {
         cells
@@ -565,9 +573,9 @@ fn replicas_that_have_to_agree_gather_in_one_cell_and_move_when_it_is_gone() {
 }
 
 #[test]
-fn replicas_that_have_to_agree_take_a_second_cell_where_one_has_no_room() {
+fn consistent_replicas_use_second_cell_when_first_is_full() {
     let mut cells = Cells::start(3, &Config::default());
-    cells.stand(&[(1, &[0]), (2, &[1]), (3, &[2])], Some(2));
+    cells.set_hierarchy(&[(1, &[0]), (2, &[1]), (3, &[2])], Some(2));
     cells.run_ms(20_000);
     cells.deploy(1, Consistency::All);
     let (app, slots) = (OverlayId(1), 2.0);
@@ -579,22 +587,22 @@ fn replicas_that_have_to_agree_take_a_second_cell_where_one_has_no_room() {
 }
 
 #[test]
-fn a_cell_that_parts_wants_no_more_than_before() {
+fn cell_split_does_not_double_demand() {
     let mut cells = Cells::start(8, &Config::default());
     let parted: [Cluster<'_>; 3] = [(1, &[0, 1, 2]), (2, &[3, 4, 5]), (3, &[6, 7])];
-    cells.stand(&[(1, &[0, 1, 2, 3, 4, 5]), (3, &[6, 7])], Some(0));
+    cells.set_hierarchy(&[(1, &[0, 1, 2, 3, 4, 5]), (3, &[6, 7])], Some(0));
     cells.run_ms(20_000);
     for node in 0..6 {
-        cells.want(node, 1, 2.0);
+        cells.set_demand(node, 1, 2.0);
     }
     cells.run_ms(10_000);
     assert_eq!(cells.has(1), 12);
-    cells.stand(&parted, Some(0));
+    cells.set_hierarchy(&parted, Some(0));
     let had = (0..60).map(|_| {
         cells.run_ms(250);
         cells.has(1)
     });
-    // What changes hands is on its way for a moment.
+    // Slots in transfer may count twice for a moment.
     let most = had.max();
     assert!(most <= Some(14), "{most:?}");
 }

@@ -15,8 +15,8 @@ fn shared_ms(cells: &Cells, node: u32) -> u64 {
 #[test]
 fn corrected_clock_of_the_top_agent_reaches_all() {
     let mut cells = Cells::start(3, &Config::default());
-    cells.stand(&[(1, &[0, 1]), (2, &[2])], Some(2));
-    cells.want(1, 1, 12.0);
+    cells.set_hierarchy(&[(1, &[0, 1]), (2, &[2])], Some(2));
+    cells.set_demand(1, 1, 12.0);
     cells.run_ms(30_000);
     let now_ms = 1_800_000_000_000;
     cells.net.command(id(2), Command::Clock(now_ms));
@@ -38,7 +38,7 @@ fn corrected_clock_of_the_top_agent_reaches_all() {
 #[test]
 fn corrected_clock_of_a_member_leaves_the_shared_one() {
     let mut cells = Cells::start(2, &Config::default());
-    cells.stand(&[(1, &[0, 1])], None);
+    cells.set_hierarchy(&[(1, &[0, 1])], None);
     cells.run_ms(10_000);
     let before = shared_ms(&cells, 1);
     cells.net.command(id(1), Command::Clock(1_800_000_000_000));
@@ -58,7 +58,7 @@ fn clock_that_was_never_set_misleads_no_member() {
     };
     let mut cells = Cells::start(2, &config);
     cells.net.command(id(0), Command::Clock(0));
-    cells.stand(&[(1, &[0, 1])], None);
+    cells.set_hierarchy(&[(1, &[0, 1])], None);
     cells.run_ms(70_000);
     assert_eq!(shared_ms(&cells, 1), now_ms);
     cells.net.command(id(0), Command::Clock(now_ms + 60_000));

@@ -1,4 +1,4 @@
-//! Certificates as they are added up on their way to the top, and what comes back.
+//! Certificate sums, which travel to the root hub, and the optimality gap that it returns.
 
 use opus_core::{
     Malformed,
@@ -8,18 +8,19 @@ use opus_core::{
 
 use crate::exchange::wire::RATES;
 
-/// How far the allotment is from the best at most, over all cells.
+/// A bound on the distance between the global allotment and the optimum.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
+// RENAME-PUB Verdict OptimalityGap
 pub struct Verdict {
-    /// Which epoch.
+    /// The epoch of the certificate.
     pub epoch: u64,
-    /// What all slots are worth a second, less delay and reserves.
+    /// The value per second of all slots, minus delay costs and reserves.
     pub utility: f64,
-    /// What no allotment exceeds.
+    /// Upper bound of the utility of any allotment.
     pub bound: f64,
-    /// Cells that are in both sums.
+    /// Number of cells that both sums cover.
     pub cells: u32,
-    /// Cells that there are.
+    /// Total number of cells.
     pub of: u32,
 }
 
@@ -32,7 +33,8 @@ packed!(Verdict {
 });
 
 impl Verdict {
-    /// The largest distance to the best, as a share of it. `None`: not all cells are in it.
+    /// The maximum distance to the optimum as a fraction of the bound. `None` if some cells are
+    /// missing.
     pub fn gap(&self) -> Option<f64> {
         let whole = self.cells == self.of;
         let gap = if self.bound > 0.0 {
@@ -44,14 +46,14 @@ impl Verdict {
     }
 }
 
-/// The parts of a certificate that one cluster adds up.
+/// The certificate sums of one cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Sums {
-    /// Which epoch.
+pub struct CertificateSums {
+    /// The epoch of the certificate.
     pub epoch: u64,
     /// See [`crate::exchange::Certificate`].
     pub utility: f64,
-    /// At each of the epoch's prices.
+    /// The bound at each of the epoch's prices.
     pub bounds: [f64; RATES],
     /// Cells in the sums.
     pub cells: u32,
@@ -59,7 +61,7 @@ pub struct Sums {
     pub of: u32,
 }
 
-impl Pack for Sums {
+impl Pack for CertificateSums {
     fn pack(&self, to: &mut Writer) {
         self.epoch.pack(to);
         self.utility.pack(to);
@@ -87,14 +89,14 @@ impl Pack for Sums {
     }
 }
 
-impl Sums {
-    /// Nothing is traded: neither is anything worth anything, nor can it become so at these prices.
+impl CertificateSums {
+    /// Returns whether the cluster has no utility and could gain none at these prices.
     pub(in crate::cell) fn is_idle(&self) -> bool {
         self.utility == 0.0 && self.bounds.iter().all(|bound| *bound == 0.0)
     }
 
-    /// Whether it says something of `epoch`: what was idle is so until it says otherwise.
-    pub(in crate::cell) fn is_of(&self, epoch: u64) -> bool {
+    /// Returns whether the sums apply to `epoch`. An idle report stays valid until it is replaced.
+    pub(in crate::cell) fn covers(&self, epoch: u64) -> bool {
         self.epoch == epoch || (self.epoch < epoch && self.is_idle())
     }
 }

@@ -1,4 +1,4 @@
-//! What a pair would pay, and for how much it leaves.
+//! Tests of a bidder's values and release prices.
 
 use opus_core::{NodeId, Time};
 use proptest::prelude::*;
@@ -9,7 +9,7 @@ use crate::exchange::wire::{PRICES, Price, Quote};
 const HERE: Cell = Cell(1);
 const THERE: Cell = Cell(2);
 
-/// Two cells; a slot in the second loses 10 more by delay. Both ask `asks`.
+/// Two cells with the given `asks`. The delay cost of the second is 10 higher.
 fn holding(marginals: &[i64], asks: [i64; 2]) -> (Holding, Views) {
     let mut views = Views::new(4);
     for (cell, ask) in [HERE, THERE].into_iter().zip(asks) {
@@ -33,7 +33,7 @@ fn holding(marginals: &[i64], asks: [i64; 2]) -> (Holding, Views) {
         );
     }
     let costs = vec![(HERE, Money(5)), (THERE, Money(15))];
-    let table = Table {
+    let table = MarginalValues {
         marginals: marginals.into(),
         floor: 0,
         raise: Money::ZERO,
@@ -42,63 +42,67 @@ fn holding(marginals: &[i64], asks: [i64; 2]) -> (Holding, Views) {
 }
 
 #[test]
-fn a_pair_leaves_for_what_its_last_slot_is_worth_or_for_the_way_elsewhere() {
+fn release_price_is_last_value_or_cost_of_moving() {
     let (mut holding, views) = holding(&[100, 80, 60], [1, 20]);
     holding.buy(2);
     holding.arrive(HERE, 2);
     // The second slot is worth 80 less a delay of 5; a slot there costs 20 and 10 more delay.
     assert_eq!(
-        holding.exits(HERE, &views),
+        holding.release_prices(HERE, &views),
         Prices([Money(75), Money(30), Money(30)])
     );
-    holding.toll = Money(7);
+    holding.move_cost = Money(7);
     assert_eq!(
-        holding.exits(HERE, &views),
+        holding.release_prices(HERE, &views),
         Prices([Money(82), Money(37), Money(37)])
     );
 }
 
 #[test]
-fn beside_a_pending_drop_the_next_slot_is_priced() {
+fn pending_drop_prices_the_next_slot() {
     let (mut holding, views) = holding(&[100, 80], [1, 20]);
     holding.buy(2);
     holding.arrive(HERE, 2);
     holding.dropping = 1;
     assert_eq!(
-        holding.exits(HERE, &views),
+        holding.release_prices(HERE, &views),
         Prices([Money(95), Money(30), Money(30)])
     );
     holding.bind(HERE, 2);
-    assert_eq!(holding.exits(HERE, &views), Prices::NEVER, "all are bound");
+    assert_eq!(
+        holding.release_prices(HERE, &views),
+        Prices::NEVER,
+        "all slots are reserved"
+    );
 }
 
 #[test]
-fn who_said_that_it_gives_nothing_says_so_when_it_does_again() {
+fn reports_release_price_again_after_a_refusal() {
     let (mut holding, views) = holding(&[100, 80], [1, 20]);
-    let least = Change::any();
+    let least = PriceThreshold::any();
     holding.buy(1);
     holding.arrive(HERE, 1);
-    assert_eq!(holding.news(&views, least).len(), 1);
+    assert_eq!(holding.take_price_changes(&views, least).len(), 1);
     holding.bind(HERE, 1);
-    holding.has_told(HERE, Prices::NEVER);
-    assert_eq!(holding.news(&views, least), []);
+    holding.mark_sent(HERE, Prices::NEVER);
+    assert_eq!(holding.take_price_changes(&views, least), []);
     holding.unbind(HERE, 1);
-    assert_eq!(holding.news(&views, least).len(), 1);
+    assert_eq!(holding.take_price_changes(&views, least).len(), 1);
 }
 
 #[test]
-fn what_is_bought_counts_at_once_and_can_be_moved_once_it_is_there() {
+fn bought_slots_count_immediately_but_move_only_after_handover() {
     let (mut holding, views) = holding(&[100, 80, 60], [1, 20]);
     holding.buy(2);
     assert_eq!(holding.slots(), 2);
-    assert_eq!(holding.exits(HERE, &views), Prices::NEVER);
+    assert_eq!(holding.release_prices(HERE, &views), Prices::NEVER);
     holding.arrive(HERE, 1);
     holding.miss(1);
     assert_eq!((holding.slots(), holding.held_in(HERE)), (1, 1));
 }
 
 #[test]
-fn who_breaks_a_promise_takes_no_more_than_it_promised_and_only_for_a_while() {
+fn failed_transfer_removes_only_recently_promised_slots() {
     let (mut holding, _) = holding(&[100, 80, 60], [1, 20]);
     let (by, other) = (Cell(7), Cell(8));
     holding.begin_round(10, 7);
@@ -113,14 +117,22 @@ fn who_breaks_a_promise_takes_no_more_than_it_promised_and_only_for_a_while() {
     holding.begin_round(10 + PROMISE_ROUNDS, 13);
     assert_eq!(holding.break_promise((HERE, by), 1), 1);
     holding.begin_round(11 + PROMISE_ROUNDS, 14);
-    assert_eq!(holding.break_promise((HERE, by), 1), 0, "it stands by now");
+    assert_eq!(
+        holding.break_promise((HERE, by), 1),
+        0,
+        "the transfer is final by now"
+    );
     holding.arrive_by_promise((HERE, by), 1);
     holding.end_promises(HERE);
-    assert_eq!(holding.break_promise((HERE, by), 1), 0, "the cell has told");
+    assert_eq!(
+        holding.break_promise((HERE, by), 1),
+        0,
+        "the cell has reported its count"
+    );
 }
 
 #[test]
-fn nearer_cells_are_liked_and_a_cell_out_of_reach_is_never_worth_it() {
+fn prefers_closer_cells_and_rejects_unreachable_ones() {
     let (holding, _) = holding(&[100], [1, 1]);
     assert_eq!(holding.liked(THERE), [(HERE, Money(10))]);
     assert!(holding.liked(HERE).is_empty());
@@ -129,7 +141,7 @@ fn nearer_cells_are_liked_and_a_cell_out_of_reach_is_never_worth_it() {
 
 proptest! {
     #[test]
-    fn utility_changes_by_what_each_step_says(
+    fn utility_matches_the_sum_of_all_steps(
         mut marginals in proptest::collection::vec(0..1_000_000_i64, 1..20),
         steps in proptest::collection::vec((0..3_u8, any::<bool>()), 1..40),
     ) {

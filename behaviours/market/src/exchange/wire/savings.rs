@@ -1,5 +1,5 @@
-//! Where the holders of a cell's slots would rather be: so that a move into a full cell asks only
-//! where somebody would swap.
+//! The cells that a cell's holders would prefer. A bidder uses them to request a move into a full
+//! cell only if a swap is likely.
 
 use std::cmp::Reverse;
 
@@ -10,63 +10,65 @@ use opus_core::{
 
 use crate::{Cell, Money};
 
-/// Most cells of [`Savings`].
+/// Maximum number of cells in [`Savings`].
 pub const SAVINGS_MAX: usize = 42;
-/// The first step of a saving: a ten-thousandth.
-const LEAST: i64 = 100;
+/// The smallest saving: one ten-thousandth.
+const SAVING_MIN: i64 = 100;
 /// Steps for each doubling of a saving, as a power of two.
 const STEPS: u32 = 3;
 
-/// The cells that holders would rather be in, and how much delay cost that would save them at most:
-/// the greatest savings, in steps of an eighth.
+/// The cells that holders would prefer, each with the maximum delay cost saved. Only the largest
+/// savings are listed, rounded up to steps of an eighth.
 ///
-/// Cells go by a short name. Who could swap by a lesser saving does not try: that costs some delay,
-/// and never a slot. *Where this says too much, somebody bids in vain*: when it named all
-/// cells, but by 128 places that several share, more than half of the refused bids after a crowd
-/// among 3,000 nodes were such moves.
+/// Cells are identified by a 16-bit hash. An omitted saving prevents a swap, which costs some delay
+/// but never a slot. A false entry causes a useless bid, so the hash must rarely collide: with 128
+/// shared buckets, such moves make up more than half of the refused bids after a flash crowd among
+/// 3,000 nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Savings {
-    /// Of the greatest saving first.
-    names: [u16; SAVINGS_MAX],
-    /// 0: no further cell.
+    /// Cell hashes, largest saving first.
+    hashes: [u16; SAVINGS_MAX],
+    /// The encoded savings; 0 ends the list.
     steps: [u8; SAVINGS_MAX],
 }
 
 impl Savings {
-    /// Fibonacci hashing: neighbours in number have different names.
-    const fn name(cell: Cell) -> u16 {
+    /// Fibonacci hashing, which separates consecutive IDs.
+    const fn hash(cell: Cell) -> u16 {
         (cell.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48) as u16
     }
 
-    /// Nobody would save more in `cell`; `None`: nobody would save much, as far as this says.
+    /// An upper bound of the saving of any holder in `cell`. `None` if the cell is not listed.
+    // RENAME-PUB most max_in
     pub fn most(&self, cell: Cell) -> Option<Money> {
-        let name = Self::name(cell);
-        let at = self.names.iter().position(|&known| known == name)?;
+        let name = Self::hash(cell);
+        let at = self.hashes.iter().position(|&known| known == name)?;
         let step = self.steps[at];
         (step > 0).then(|| Self::saving(step))
     }
 
-    /// The first step that is not less than `saved`, which is above 0.
+    /// The lowest step that is at least `saved`, which must be positive.
     fn step(saved: Money) -> u8 {
-        let doublings = (saved.0 / LEAST).max(1).ilog2();
+        let doublings = (saved.0 / SAVING_MIN).max(1).ilog2();
         let first = u8::try_from(doublings << STEPS).unwrap_or(u8::MAX).max(1);
         let step = (first..u8::MAX).find(|&step| Self::saving(step) >= saved);
         step.unwrap_or(u8::MAX)
     }
 
-    /// From [`LEAST`] on each eighth step is twice as much; the last one is any.
+    /// Decodes a step. The saving starts at [`SAVING_MIN`] and doubles every eight steps; the last step
+    /// is unbounded.
     const fn saving(step: u8) -> Money {
         if step == u8::MAX {
             return Money::MOST;
         }
         let step = step as u32 - 1;
         let eighths = (1 << STEPS) + (step & ((1 << STEPS) - 1)) as i64;
-        Money(((LEAST * eighths) << (step >> STEPS)) >> STEPS)
+        Money(((SAVING_MIN * eighths) << (step >> STEPS)) >> STEPS)
     }
 
     fn from_steps(greatest: impl Iterator<Item = (u16, u8)>) -> Self {
         let mut savings = Self::default();
-        let places = savings.names.iter_mut().zip(&mut savings.steps);
+        let places = savings.hashes.iter_mut().zip(&mut savings.steps);
         for ((name, step), known) in places.zip(greatest) {
             (*name, *step) = known;
         }
@@ -74,16 +76,16 @@ impl Savings {
     }
 
     fn iter(&self) -> impl Iterator<Item = (u16, u8)> {
-        let all = self.names.into_iter().zip(self.steps);
+        let all = self.hashes.into_iter().zip(self.steps);
         all.take_while(|&(_, step)| step > 0)
     }
 }
 
 impl FromIterator<(Cell, Money)> for Savings {
-    /// Of holders: in which cell one would save how much.
+    /// Collects the savings of individual holders.
     fn from_iter<T: IntoIterator<Item = (Cell, Money)>>(all: T) -> Self {
         let saved = all.into_iter().filter(|&(_, saved)| saved > Money::ZERO);
-        let steps = saved.map(|(cell, saved)| (Self::name(cell), Reverse(Self::step(saved))));
+        let steps = saved.map(|(cell, saved)| (Self::hash(cell), Reverse(Self::step(saved))));
         let mut steps: Vec<_> = steps.collect();
         steps.sort_unstable();
         steps.dedup_by_key(|&mut (name, _)| name);
@@ -95,7 +97,7 @@ impl FromIterator<(Cell, Money)> for Savings {
 impl Default for Savings {
     fn default() -> Self {
         Self {
-            names: [0; SAVINGS_MAX],
+            hashes: [0; SAVINGS_MAX],
             steps: [0; SAVINGS_MAX],
         }
     }

@@ -1,4 +1,4 @@
-//! Messages survive the way, and bytes of a hostile peer harm nobody.
+//! Tests of message encoding and of invalid input.
 
 use opus_core::{
     OverlayId,
@@ -48,7 +48,7 @@ fn message(body: Body) -> Message {
     }
 }
 
-/// One of each kind, as long as it may be.
+/// The longest message of each kind.
 fn longest() -> Vec<Message> {
     let all = Few(vec![Money::MOST; SLOTS_MAX]);
     let prices = Prices::NEVER;
@@ -62,16 +62,16 @@ fn longest() -> Vec<Message> {
     };
     let exit = |app| Exit {
         pair: pair(app),
-        exits: prices,
+        release_prices: prices,
         liked: Few(vec![(Cell(u64::MAX), Money::MOST); LIKED_MAX]),
     };
     let many = PAIRS_MAX as u64;
-    let exits = (0..EXITS_MAX as u64).map(exit).collect();
+    let offers = (0..EXITS_MAX as u64).map(exit).collect();
     let slots = Slots(COUNT_MAX);
     let bodies = [
         Body::Exits(Exits {
-            wish: Money::NEVER,
-            exits: Few(exits),
+            unserved_bid: Money::NEVER,
+            offers: Few(offers),
         }),
         Body::Bid(Box::new(bid(all.0.clone(), 1))),
         Body::Prepare(Box::new(Prepare {
@@ -93,11 +93,11 @@ fn longest() -> Vec<Message> {
             costs: all,
             why: Why::Epoch,
             quote: Some(quote),
-            exits: Some(prices),
+            release_prices: Some(prices),
         })),
         Body::Commit(Commit {
             slots,
-            exits: prices,
+            release_prices: prices,
         }),
         Body::Done(Few(vec![(pair(3), slots); SLOTS_MAX])),
         Body::Abort,
@@ -112,7 +112,7 @@ fn longest() -> Vec<Message> {
 }
 
 #[test]
-fn every_message_survives_and_fits_however_long_it_is() {
+fn longest_messages_round_trip_within_size_limit() {
     for message in longest() {
         let bytes = encode(&message);
         assert!(
@@ -125,14 +125,14 @@ fn every_message_survives_and_fits_however_long_it_is() {
 }
 
 #[test]
-fn values_that_rise_and_costs_that_fall_are_refused() {
+fn rejects_ascending_values_and_descending_costs() {
     let rising = bid(vec![Money(1), Money(2)], 0);
     let deep = bid(vec![Money(1)], 2);
     let falling = Vote {
         costs: Few(vec![Money(2), Money(1)]),
         why: Why::Short,
         quote: None,
-        exits: None,
+        release_prices: None,
     };
     for body in [
         Body::Bid(Box::new(rising)),
@@ -146,7 +146,7 @@ fn values_that_rise_and_costs_that_fall_are_refused() {
 
 proptest! {
     #[test]
-    fn bytes_of_a_peer_are_a_lawful_message_or_none(
+    fn corrupt_bytes_decode_to_a_valid_message_or_fail(
         which in 0..10_usize,
         at in any::<prop::sample::Index>(),
         byte: u8,
@@ -166,31 +166,31 @@ proptest! {
 }
 
 #[test]
-fn a_path_without_room_for_those_who_are_asked_next_is_refused() {
+fn rejects_path_without_room_for_next_holders() {
     let mut bid = bid(vec![Money(1)], 1);
     assert!(message(Body::Bid(Box::new(bid.clone()))).check().is_ok());
     bid.path.0.push(pair(99));
     let mut offered = message(Body::Bid(Box::new(bid.clone())));
     assert!(offered.check().is_err());
     let holder = pair(1);
-    for (hops, lawful) in [(1, false), (0, true)] {
+    for (hops, valid) in [(1, false), (0, true)] {
         bid.hops = hops;
         let prepare = Prepare {
             bid: bid.clone(),
             holder,
         };
         let mut asked = message(Body::Prepare(Box::new(prepare)));
-        assert_eq!(asked.check().is_ok(), lawful, "{hops}");
+        assert_eq!(asked.check().is_ok(), valid, "{hops}");
     }
 }
 
-/// So many different cells, each the best for somebody.
+/// Maximum savings in `cells` different cells.
 fn savings(cells: u64) -> Savings {
     (0..cells).map(|cell| (Cell(cell), Money::MOST)).collect()
 }
 
 #[test]
-fn savings_say_an_eighth_too_much_at_most() {
+fn savings_overestimate_by_at_most_an_eighth() {
     let here = Cell(7);
     for saved in [
         1,
@@ -220,19 +220,19 @@ fn savings_say_an_eighth_too_much_at_most() {
 }
 
 #[test]
-fn of_many_savings_the_greatest_are_named() {
+fn keeps_only_the_largest_savings() {
     let all = (0..3 * SAVINGS_MAX as u64).zip((1..).map(|saved: i64| Money(saved << 20)));
     let all: Vec<_> = all.map(|(cell, saved)| (Cell(cell), saved)).collect();
     let savings: Savings = all.iter().copied().collect();
     let named = all.iter().map(|&(cell, _)| savings.most(cell).is_some());
     let named: Vec<bool> = named.collect();
     assert_eq!(named.iter().filter(|&&named| named).count(), SAVINGS_MAX);
-    // Those of one step are alike, so that some of the middle may be named.
+    // Savings in the same step are equal, so some cells of the middle third may be listed.
     assert!(!named[..SAVINGS_MAX].contains(&true), "{named:?}");
 }
 
 #[test]
-fn more_savings_than_there_may_be_are_refused() {
+fn rejects_too_many_savings() {
     let bytes = pack::to_bytes(&savings(SAVINGS_MAX as u64));
     assert_eq!(bytes.len(), 3 * SAVINGS_MAX + 1);
     assert_eq!(pack::from_bytes(&bytes), Ok(savings(SAVINGS_MAX as u64)));

@@ -1,13 +1,13 @@
-//! The best allotment by cancelling cycles: slow, plain, and it knows nothing of trades.
+//! A slow, simple reference solver that finds the optimal allotment by cycle cancelling.
 
 use opus_market::Money;
 use opus_sim::market::replay::Scene;
 
-/// Improves `held` until no exchange along any cycle gains anything; gives pair, cell, slots.
+/// Improves `held` until no cycle has a gain. Returns rows of bidder, cell and slots.
 ///
-/// Nodes are the cells, and one for all that is idle or unserved. A slot that changes its tenant is
-/// an edge; what the change costs is its length. Source: Klein 1967, "A primal method for minimal
-/// cost flows".
+/// The graph has one node per cell and one for idle slots and unserved demand. An edge reassigns a
+/// slot, and its length is the cost of that change. Source: Klein 1967, "A primal method for
+/// minimal cost flows".
 pub(crate) fn optimum(scene: &Scene, held: &[(usize, usize, u32)]) -> Vec<(usize, usize, u32)> {
     let mut market = State::new(scene, held);
     while market.improve() {}
@@ -21,15 +21,15 @@ pub(crate) fn optimum(scene: &Scene, held: &[(usize, usize, u32)]) -> Vec<(usize
 
 struct State<'a> {
     scene: &'a Scene,
-    /// By pair and cell.
+    /// Slots by bidder and cell.
     held: Vec<Vec<u32>>,
     slots: Vec<u32>,
     used: Vec<u32>,
-    /// By pair and cell; `None`: out of reach.
+    /// Delay costs by bidder and cell; `None` if out of reach.
     costs: Vec<Vec<Option<i64>>>,
 }
 
-/// An edge: its length, and who moves.
+/// The length of an edge and the bidder that moves.
 type Edge = Option<(i64, Option<usize>)>;
 
 impl<'a> State<'a> {
@@ -59,10 +59,10 @@ impl<'a> State<'a> {
     fn edges(&self) -> Vec<Vec<Edge>> {
         let cells = self.scene.cells.len();
         let mut edges: Vec<Vec<Edge>> = vec![vec![None; cells + 1]; cells + 1];
-        let mut offer = |from: usize, to: usize, length: i64, who: Option<usize>| {
+        let mut offer = |from: usize, to: usize, length: i64, mover: Option<usize>| {
             let edge = &mut edges[from][to];
-            if edge.is_none_or(|(least, _)| length < least) {
-                *edge = Some((length, who));
+            if edge.is_none_or(|(shortest, _)| length < shortest) {
+                *edge = Some((length, mover));
             }
         };
         for (cell, &(slots, Money(reserve))) in self.scene.cells.iter().enumerate() {
@@ -83,9 +83,9 @@ impl<'a> State<'a> {
                     continue;
                 }
                 offer(cell, cells, marginal(slots - 1) - cost, Some(pair));
-                for (other, way) in reach().filter_map(|(other, &way)| Some((other, way?))) {
+                for (other, weight) in reach().filter_map(|(other, &weight)| Some((other, weight?))) {
                     if other != cell {
-                        offer(cell, other, way - cost, Some(pair));
+                        offer(cell, other, weight - cost, Some(pair));
                     }
                 }
             }
@@ -104,10 +104,10 @@ impl<'a> State<'a> {
             last = None;
             for (from, row) in edges.iter().enumerate() {
                 for (to, edge) in row.iter().enumerate() {
-                    if let Some((way, _)) = edge
-                        && length[from] + way < length[to]
+                    if let Some((weight, _)) = edge
+                        && length[from] + weight < length[to]
                     {
-                        length[to] = length[from] + way;
+                        length[to] = length[from] + weight;
                         before[to] = from;
                         last = Some(to);
                     }
@@ -124,8 +124,8 @@ impl<'a> State<'a> {
         let begin = at;
         loop {
             let from = before[at];
-            let (_, who) = edges[from][at].expect("it was walked");
-            self.shift(who, from, at);
+            let (_, mover) = edges[from][at].expect("the edge is on the cycle");
+            self.shift(mover, from, at);
             at = from;
             if at == begin {
                 return true;
@@ -133,9 +133,9 @@ impl<'a> State<'a> {
         }
     }
 
-    fn shift(&mut self, who: Option<usize>, from: usize, to: usize) {
+    fn shift(&mut self, mover: Option<usize>, from: usize, to: usize) {
         let cells = self.scene.cells.len();
-        let Some(pair) = who else {
+        let Some(pair) = mover else {
             return;
         };
         if from < cells {

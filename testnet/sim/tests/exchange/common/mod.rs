@@ -1,4 +1,4 @@
-//! Markets to trade in, and the best allotment there is.
+//! Generated markets and their optimal allotments.
 
 use opus_market::Money;
 use opus_sim::market::replay::{Demand, Replay, Scene};
@@ -45,20 +45,20 @@ pub(crate) fn scene(seed: u64, cells: usize, apps: usize) -> Scene {
     }
 }
 
-/// What an allotment is worth, millionths.
+/// The utility of an allotment, in millionths.
 pub(crate) fn worth(scene: &Scene, held: &[(usize, usize, u32)]) -> i128 {
     let mut scene = scene.clone();
     scene.held = held.to_vec();
-    let replay = Replay::new(&scene).expect("it is possible");
+    let replay = Replay::new(&scene).expect("the allotment is feasible");
     replay.utility()
 }
 
-/// What the best allotment is worth; `held` is where the search begins.
+/// The utility of the optimal allotment. The search starts from `held`.
 pub(crate) fn best(scene: &Scene, held: &[(usize, usize, u32)]) -> i128 {
     worth(scene, &cycles::optimum(scene, held))
 }
 
-/// Rows of `one` that `other` has not, and the reverse.
+/// The rows that are only in `one`, and the rows that are only in `other`.
 pub(crate) fn difference(
     one: &[(usize, usize, u32)],
     other: &[(usize, usize, u32)],

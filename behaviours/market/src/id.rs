@@ -1,38 +1,39 @@
-//! Who trades: cells, regions, and pairs of an application and a region.
+//! Identifiers of cells, regions and bidders.
 
 use std::fmt;
 
 use opus_core::{OverlayId, packed};
 
-/// A cluster of nodes near each other as supply: it sells the slots of its nodes.
+/// A cluster of nearby nodes in its role as a seller of slots.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Cell(pub u64);
 
-/// The same cluster as demand: whose requests arise there.
+/// The same cluster as a source of demand: the users whose requests arrive there.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Region {
-    /// Its cell, whose agent trades for it.
+    /// The cell whose agent trades for the region.
     pub cell: Cell,
-    /// Which of the regions of this cell; 0 unless one agent speaks for several.
+    /// The index of the region within the cell; 0 unless one agent trades for several.
     pub part: u32,
 }
 
-/// One application in one region: who buys and holds slots.
+/// One application in one region. Bidders buy and hold slots.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+// RENAME-PUB Pair Bidder
 pub struct Pair {
-    /// Where its users are.
+    /// The region of the users.
     pub region: Region,
-    /// Which application.
+    /// The application.
     pub app: OverlayId,
 }
 
 impl Pair {
-    /// The cell whose agent owns this pair.
+    /// The cell whose agent manages this bidder.
     pub const fn home(&self) -> Cell {
         self.region.cell
     }
 
-    /// The same application, for users whose cell is `home` from here on.
+    /// The bidder of the same application in cell `home`.
     #[must_use]
     pub const fn moved(mut self, home: Cell) -> Self {
         self.region.cell = home;
@@ -61,7 +62,7 @@ impl fmt::Debug for Pair {
 }
 
 mod pack {
-    //! Names on the wire.
+    //! Wire encoding of the identifiers.
 
     use opus_core::{
         Malformed, OverlayId,

@@ -1,18 +1,19 @@
-//! Nodes that serve some applications alone: their operators say so, or their programs are missing.
+//! Placement on nodes that serve only some applications, by the operator's choice or because a
+//! program is missing.
 //!
-//! The market sells slots of a cell as if all were alike. So it hears how many of them each
-//! application can have, and who has those that it could have. Tenants who could sit anywhere make
-//! room for those who cannot.
+//! The exchange treats all slots of a cell as equal. It therefore receives a [`Limit`] for each
+//! restricted application: the slots open to it, and the applications that occupy them.
+//! Unrestricted tenants move to make room for restricted ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use opus_core::{NodeId, OverlayId};
 
-use super::{Desk, Desked};
+use super::{MemberNode, Placement};
 use crate::{Pair, exchange::Limit};
 
-impl Desk {
-    /// What each of `apps` can have here, if some nodes do not serve it.
+impl Placement {
+    /// Returns the limit of each of `apps` that some nodes do not serve.
     pub(in crate::cell) fn limits<'a>(
         &self,
         apps: impl Iterator<Item = &'a OverlayId>,
@@ -20,7 +21,7 @@ impl Desk {
         if self.serve_all() {
             return BTreeMap::new();
         }
-        let apps = apps.filter(|&&app| self.nodes.values().any(|node| !node.choice.lets(app)));
+        let apps = apps.filter(|&&app| self.nodes.values().any(|node| !node.choice.allows(app)));
         apps.map(|&app| (app, self.limit(app))).collect()
     }
 
@@ -29,18 +30,18 @@ impl Desk {
     }
 
     fn limit(&self, app: OverlayId) -> Limit {
-        let serving = |node: &&Desked| node.choice.lets(app);
+        let serving = |node: &&MemberNode| node.choice.allows(app);
         let nodes = self.nodes.values();
         let (inside, outside): (Vec<_>, Vec<_>) = nodes.partition(serving);
         let tenants = || inside.iter().flat_map(|node| &node.tenants);
         let ours = tenants().filter(|(pair, _)| pair.app == app);
         let has: u32 = ours.map(|(_, slots)| slots).sum();
         let free: u32 = inside.iter().map(|node| node.free()).sum();
-        // Who could as well sit outside makes room.
+        // Count the slots that other tenants could free by moving to the remaining nodes.
         let outside: Vec<_> = outside.into_iter().filter(|it| it.free() > 0).collect();
         let others = tenants().filter(|(pair, _)| pair.app != app && !outside.is_empty());
         let leave = others.map(|(&pair, &slots)| {
-            let open = outside.iter().filter(|node| node.takes(pair));
+            let open = outside.iter().filter(|node| node.has_room_for(pair));
             slots.min(open.map(|node| node.free()).sum())
         });
         let elsewhere: u32 = outside.iter().map(|node| node.free()).sum();
@@ -51,38 +52,42 @@ impl Desk {
         }
     }
 
-    /// Tenants leave nodes that do not serve them.
-    pub(super) fn clear_refused(&mut self, changed: &mut BTreeSet<NodeId>) {
+    /// Evicts tenants from nodes that do not serve them.
+    pub(super) fn evict_rejected(&mut self, changed: &mut BTreeSet<NodeId>) {
         for (&id, node) in &mut self.nodes {
             let (before, choice) = (node.tenants.len(), &node.choice);
-            node.tenants.retain(|pair, _| choice.lets(pair.app));
+            node.tenants.retain(|pair, _| choice.allows(pair.app));
             if node.tenants.len() < before {
                 changed.insert(id);
             }
         }
     }
 
-    /// Where all nodes that serve `pair` are full, somebody there moves to one that does not:
-    /// *never back*, so that this ends. `false`: nobody can.
+    /// Frees a slot for `pair` by moving another tenant to a node that does not serve `pair`. Moves
+    /// go in this direction only, so repeated calls terminate. Returns `false` if no tenant can
+    /// move.
     pub(super) fn make_room(&mut self, pair: Pair, changed: &mut BTreeSet<NodeId>) -> bool {
         if self.serve_all() {
             return false;
         }
         let nodes = self.nodes.iter();
         let (inside, mut outside): (Vec<_>, Vec<_>) =
-            nodes.partition(|(_, node)| node.choice.lets(pair.app));
+            nodes.partition(|(_, node)| node.choice.allows(pair.app));
         outside.retain(|(_, node)| node.free() > 0);
         if outside.is_empty() {
             return false;
         }
-        let way = inside.iter().find_map(|(from, node)| {
+        let candidate = inside.iter().find_map(|(from, node)| {
             let mut others = node.tenants.keys().filter(|it| it.app != pair.app);
             others.find_map(|&tenant| {
-                let to = outside.iter().find(|(_, node)| node.takes(tenant))?.0;
+                let to = outside
+                    .iter()
+                    .find(|(_, node)| node.has_room_for(tenant))?
+                    .0;
                 Some((**from, *to, tenant))
             })
         });
-        let Some((from, to, tenant)) = way else {
+        let Some((from, to, tenant)) = candidate else {
             return false;
         };
         if let Some(node) = self.nodes.get_mut(&from) {
@@ -101,83 +106,86 @@ mod tests {
     use opus_core::pack::Few;
 
     use super::{
-        super::tests::{HERE, pair, seated},
+        super::tests::{HERE, pair, placed},
         *,
     };
     use crate::{
-        cell::wire::{Choice, Offer, TENANTS_MAX},
+        cell::wire::{Choice, MemberOffer, TENANTS_MAX},
         exchange::wire::Slots,
     };
 
-    /// Two nodes of two slots; only the first one serves applications 1 and 3.
-    fn choosy() -> Desk {
-        let mut desk = Desk::default();
+    /// Two nodes with two slots each. Only the first serves applications 1 and 3.
+    fn restricted() -> Placement {
+        let mut placement = Placement::default();
         for (index, serves) in [(0, true), (1, false)] {
             let known = [1, 3].map(|app| (OverlayId(app), serves));
-            let offer = Offer {
+            let offer = MemberOffer {
                 slots: Slots(2),
                 choice: Choice::new(&known.into(), false),
-                ..Offer::default()
+                ..MemberOffer::default()
             };
-            desk.on_offer(NodeId::from_index(index), &offer);
+            placement.on_offer(NodeId::from_index(index), &offer);
         }
-        desk
+        placement
     }
 
-    fn slots(desk: &Desk, app: u64) -> Option<(u32, Vec<u64>)> {
-        let mut limits = desk.limits([OverlayId(app)].iter());
+    fn slots(placement: &Placement, app: u64) -> Option<(u32, Vec<u64>)> {
+        let mut limits = placement.limits([OverlayId(app)].iter());
         let limit = limits.remove(&OverlayId(app))?;
         Some((limit.slots, limit.rivals.iter().map(|app| app.0).collect()))
     }
 
     #[test]
-    fn who_can_sit_anywhere_makes_room_for_who_cannot() {
-        let mut desk = choosy();
-        desk.seat(&BTreeMap::from([(pair(2), 2)]), HERE);
-        assert_eq!(seated(&desk), [1, 1]);
-        assert_eq!(slots(&desk, 1), Some((2, vec![2])));
+    fn unrestricted_tenant_makes_room_for_restricted_one() {
+        let mut placement = restricted();
+        placement.place(&BTreeMap::from([(pair(2), 2)]), HERE);
+        assert_eq!(placed(&placement), [1, 1]);
+        assert_eq!(slots(&placement, 1), Some((2, vec![2])));
         let book = BTreeMap::from([(pair(1), 2), (pair(2), 2)]);
-        desk.seat(&book, HERE);
-        assert_eq!(desk.tenants(NodeId::from_index(0)), [(pair(1), Slots(2))]);
-        assert_eq!(desk.unseated(&book), []);
+        placement.place(&book, HERE);
+        assert_eq!(
+            placement.tenants(NodeId::from_index(0)),
+            [(pair(1), Slots(2))]
+        );
+        assert_eq!(placement.unplaced(&book), []);
         let more = BTreeMap::from([(pair(1), 3)]);
-        desk.seat(&more, HERE);
-        assert_eq!(desk.unseated(&more), [(pair(1), 1)]);
+        placement.place(&more, HERE);
+        assert_eq!(placement.unplaced(&more), [(pair(1), 1)]);
     }
 
     #[test]
-    fn the_market_hears_what_is_left_for_whom_and_who_has_the_rest() {
-        let mut desk = choosy();
+    fn limits_list_available_slots_and_rivals() {
+        let mut placement = restricted();
         assert_eq!(
-            (slots(&desk, 1), slots(&desk, 2)),
+            (slots(&placement, 1), slots(&placement, 2)),
             (Some((2, vec![])), None)
         );
-        desk.seat(&BTreeMap::from([(pair(1), 2)]), HERE);
-        assert_eq!(slots(&desk, 1), Some((2, vec![1])));
+        placement.place(&BTreeMap::from([(pair(1), 2)]), HERE);
+        assert_eq!(slots(&placement, 1), Some((2, vec![1])));
         assert_eq!(
-            slots(&desk, 3),
+            slots(&placement, 3),
             Some((0, vec![1])),
-            "two are free, not there"
+            "the two free slots are on the other node"
         );
         assert_eq!(
-            Desk::default().limits([OverlayId(1)].iter()),
+            Placement::default().limits([OverlayId(1)].iter()),
             BTreeMap::new()
         );
     }
 
     #[test]
-    fn a_node_with_as_many_tenants_as_it_may_have_takes_no_other() {
-        let mut desk = Desk::default();
+    fn node_at_tenant_limit_takes_no_new_tenant() {
+        let mut placement = Placement::default();
         let tenants = (0..TENANTS_MAX as u64).map(|app| (pair(app), Slots(1)));
-        let offer = Offer {
+        let offer = MemberOffer {
             slots: Slots(100),
             tenants: Few(tenants.collect()),
-            ..Offer::default()
+            ..MemberOffer::default()
         };
-        desk.on_offer(NodeId::from_index(0), &offer);
-        let mut book = desk.book();
+        placement.on_offer(NodeId::from_index(0), &offer);
+        let mut book = placement.book();
         book.insert(pair(99), 1);
-        desk.seat(&book, HERE);
-        assert_eq!(desk.unseated(&book), [(pair(99), 1)]);
+        placement.place(&book, HERE);
+        assert_eq!(placement.unplaced(&book), [(pair(99), 1)]);
     }
 }

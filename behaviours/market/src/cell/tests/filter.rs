@@ -5,7 +5,7 @@ use super::{
     *,
 };
 
-/// Slots of these nodes are not for applications 1 and 2.
+/// Bars applications 1 and 2 from `nodes`.
 fn refuse(cells: &mut Cells, nodes: &[u32]) {
     let known = BTreeMap::from([1, 2].map(|app| (OverlayId(app), false)));
     let serve = Command::Serve(Choice::new(&known, false));
@@ -15,41 +15,41 @@ fn refuse(cells: &mut Cells, nodes: &[u32]) {
 }
 
 #[test]
-fn slots_are_bought_where_somebody_serves_the_application() {
+fn buys_slots_only_on_nodes_that_serve_the_application() {
     let mut cells = Cells::start(4, &Config::default());
     let both: [Cluster<'_>; 2] = [(1, &[0, 1]), (2, &[2, 3])];
-    cells.stand(&both, Some(0));
+    cells.set_hierarchy(&both, Some(0));
     refuse(&mut cells, &[0, 1, 2]);
     cells.run_ms(20_000);
-    cells.want(1, 1, 6.0);
+    cells.set_demand(1, 1, 6.0);
     cells.run_ms(10_000);
-    // The cell of its users is free, and so is half of the other one.
+    // The users' own cell stays empty, and so does half of the other cell.
     assert_eq!(cells.hosts(1), [3]);
-    assert_eq!(cells.least(1, 30), 4);
+    assert_eq!(cells.min_slots_during(1, 30), 4);
 }
 
 #[test]
-fn who_is_not_served_any_more_moves_and_gets_back_as_many() {
+fn barred_tenant_moves_and_keeps_its_slot_count() {
     let mut cells = Cells::start(3, &Config::default());
     let one: [Cluster<'_>; 1] = [(1, &[0, 1, 2])];
-    cells.stand(&one, None);
+    cells.set_hierarchy(&one, None);
     cells.run_ms(10_000);
-    cells.want(1, 1, 6.0);
+    cells.set_demand(1, 1, 6.0);
     cells.run_ms(10_000);
     assert_eq!(cells.hosts(1), [0, 1, 2]);
     refuse(&mut cells, &[1]);
     cells.run_ms(10_000);
     assert_eq!(cells.hosts(1), [0, 2]);
-    assert_eq!(cells.least(1, 30), 6);
+    assert_eq!(cells.min_slots_during(1, 30), 6);
 }
 
 #[test]
-fn applications_that_one_node_serves_alone_compete_for_its_slots() {
+fn restricted_applications_compete_for_their_only_node() {
     let mut cells = Cells::start(3, &Config::default());
-    cells.stand(&[(1, &[0, 1, 2])], None);
+    cells.set_hierarchy(&[(1, &[0, 1, 2])], None);
     refuse(&mut cells, &[0, 1]);
     cells.run_ms(10_000);
-    cells.want(1, 1, 4.0);
+    cells.set_demand(1, 1, 4.0);
     cells.run_ms(10_000);
     assert_eq!((cells.hosts(1), cells.has(1)), (vec![2], 4));
     let mut half = terms(Consistency::None);
@@ -58,9 +58,9 @@ fn applications_that_one_node_serves_alone_compete_for_its_slots() {
         let (app, terms) = (OverlayId(1), Some(Box::new(half.clone())));
         cells.net.command(id(node), Command::App { app, terms });
     }
-    cells.want(1, 2, 3.0);
+    cells.set_demand(1, 2, 3.0);
     cells.run_ms(20_000);
-    // The other nodes are free, and no use to either.
+    // The other nodes are free, but serve neither application.
     assert_eq!((cells.has(1), cells.has(2)), (1, 3));
-    assert_eq!(cells.least(2, 30), 3);
+    assert_eq!(cells.min_slots_during(2, 30), 3);
 }

@@ -1,8 +1,8 @@
-//! The slots of this node, and who has them.
+//! The lease table: the slots of this node and their tenants.
 //!
-//! The agent of the cell says what they are for. Whoever loses one hears that ahead, and keeps it
-//! until then; the next tenant waits. *There are never more leases than slots*, whatever agents
-//! believe. A lease that no agent renews ends by itself.
+//! The agent of the cell assigns the slots. A tenant that loses a slot gets notice and keeps the
+//! slot until the notice period ends; the next tenant waits. The node never leases more slots than
+//! it has, regardless of the assignment. A lease expires unless an agent renews it.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -16,58 +16,59 @@ use crate::{
     ledger::{EPOCH_MS, SET_BACK, Used},
 };
 
-/// Slots that end at different moments. Overflow: the later ones end together.
-const ENDS_MAX: usize = 8;
-/// Leases that ended in this epoch. Overflow: free of charge: no honest agent changes so many.
-const OVER_MAX: usize = 4_096;
+/// Distinct notice deadlines per tenant. Overflow: the latest ones are merged.
+const NOTICES_MAX: usize = 8;
+/// Ended leases awaiting their bill. Overflow: further ones are not billed; an honest agent stays
+/// far below the limit.
+const ENDED_MAX: usize = 4_096;
 
-/// See the module.
+/// The slots of this node and their leases.
 #[derive(Debug, Default)]
-pub(super) struct Host {
+pub(super) struct LeaseTable {
     slots: u32,
-    /// The most that there were in this epoch.
-    most: u32,
+    /// Peak number of slots in this epoch.
+    slots_peak: u32,
     pub(super) reserve: Money,
-    /// Who has slots here, or is to have some. At most [`TENANTS_MAX`], and those who leave.
+    /// Current and waiting tenants. At most [`TENANTS_MAX`], plus the tenants under notice.
     tenants: BTreeMap<Pair, Tenant>,
-    /// Of the last lease.
+    /// The number of the latest lease.
     last: u64,
     /// Leases that ended in this epoch.
-    over: Vec<Used>,
-    /// Requests answered in this epoch, and those in time, of applications that have slots here.
+    ended: Vec<Used>,
+    /// Requests per local application in this epoch: answered, and answered in time.
     served: BTreeMap<OverlayId, (u64, u64)>,
 }
 
 #[derive(Debug, Default)]
 struct Tenant {
-    /// 0: it has none yet.
+    /// The number of the lease; 0 until one is granted.
     lease: u64,
-    /// As many as the agent wants it to have.
+    /// Slots that the agent assigned.
     wanted: u32,
-    /// As many as it has.
+    /// Slots that are leased, excluding slots under notice.
     slots: u32,
-    /// The most that it had in this epoch.
-    most: u32,
-    /// Of which it heard that they end, and when they do.
-    ends: Vec<(u32, Time)>,
-    /// What a slot costs now.
+    /// Peak of `slots` in this epoch.
+    slots_peak: u32,
+    /// Slots under notice and their deadlines.
+    notices: Vec<(u32, Time)>,
+    /// The current price per slot.
     price: Money,
-    /// What it cost when the epoch began, or the lease: that is what the epoch is paid by.
+    /// The price at the start of the epoch or of the lease. The epoch is billed at this price.
     rate: Money,
     renewed: Time,
-    /// When the lease was signed last.
+    /// Time of the last signature.
     signed: Time,
-    /// Since when `slots` is what it is.
+    /// Time up to which `used_us` is accumulated.
     counted: Time,
-    /// Slots times microseconds of this epoch, until `counted`.
+    /// Slot time in this epoch, in microseconds.
     used_us: u64,
     /// The last epoch that was billed.
     billed: u64,
 }
 
-/// What became of somebody's slots.
+/// A change to a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Change {
+pub(super) struct LeaseChange {
     pub(super) pair: Pair,
     pub(super) lease: u64,
     pub(super) slots: u32,
@@ -77,23 +78,24 @@ pub(super) struct Change {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ChangeKind {
-    /// So many are its own from now on.
+    /// The lease now covers `slots` slots.
     Holds,
-    /// So many end after this.
+    /// `slots` slots end after this period.
     Notice(Duration),
-    /// The same, since no agent renewed the lease.
+    /// Like `Notice`, but because no agent renewed the lease.
     Lapsed(Duration),
-    /// It has none any more.
+    /// The lease has ended.
     Ended,
 }
 
 impl Tenant {
     fn leaving(&self) -> u32 {
-        self.ends.iter().map(|(slots, _)| slots).sum()
+        self.notices.iter().map(|(slots, _)| slots).sum()
     }
 
-    /// So many slots more are its own: the lease is signed, or signed again. `last`: of all leases.
-    fn gain(&mut self, now: Time, pair: Pair, slots: u32, last: &mut u64) -> Change {
+    /// Adds slots to the lease, which is then signed again. `last` is the latest lease number of
+    /// the node.
+    fn gain(&mut self, now: Time, pair: Pair, slots: u32, last: &mut u64) -> LeaseChange {
         self.signed = now;
         self.count(now);
         if self.lease == 0 {
@@ -102,7 +104,7 @@ impl Tenant {
             self.rate = self.price;
         }
         self.slots += slots;
-        self.most = self.most.max(self.slots);
+        self.slots_peak = self.slots_peak.max(self.slots);
         self.change(pair, self.slots, ChangeKind::Holds)
     }
 
@@ -114,8 +116,8 @@ impl Tenant {
     }
 }
 
-impl Host {
-    /// Its leases have numbers above `last`.
+impl LeaseTable {
+    /// Creates a table whose lease numbers start above `last`.
     pub(super) fn new(last: u64) -> Self {
         Self {
             last,
@@ -123,41 +125,41 @@ impl Host {
         }
     }
 
-    /// The next leases have numbers above `last`.
+    /// Makes all future lease numbers greater than `last`.
     pub(super) fn number_above(&mut self, last: u64) {
         self.last = self.last.max(last);
     }
 
-    /// Slots that are offered.
+    /// Number of slots on offer.
     pub(super) const fn slots(&self) -> u32 {
         self.slots
     }
 
-    /// The operator offers another number of slots.
+    /// Changes the number of slots on offer and their reserve price.
     pub(super) fn resize(&mut self, slots: u32, reserve: Money) {
         self.slots = slots;
-        self.most = self.most.max(slots);
+        self.slots_peak = self.slots_peak.max(slots);
         self.reserve = reserve;
     }
 
-    /// Slots that somebody has, notice given or not.
+    /// Number of slots in use, including slots under notice.
     pub(super) fn taken(&self) -> u32 {
         self.running().map(|(_, slots)| slots).sum()
     }
 
-    /// Whose the slots are, without those that end.
+    /// The tenants and their slots, excluding slots under notice.
     pub(super) fn tenants(&self) -> impl Iterator<Item = (Pair, Slots)> {
         let tenants = self.tenants.iter().filter(|(_, tenant)| tenant.slots > 0);
         tenants.map(|(&pair, tenant)| (pair, Slots(tenant.slots)))
     }
 
-    /// The same with those that end.
+    /// The tenants and their slots, including slots under notice.
     pub(super) fn running(&self) -> impl Iterator<Item = (Pair, u32)> {
         let tenants = self.tenants.iter();
         tenants.map(|(&pair, tenant)| (pair, tenant.slots + tenant.leaving()))
     }
 
-    /// What the agent wants the slots to be for. Who is not named leaves.
+    /// Applies the agent's assignment. Tenants that are not listed lose their slots.
     pub(super) fn on_tenants(&mut self, now: Time, price: Money, tenants: &[(Pair, Slots)]) {
         for tenant in self.tenants.values_mut() {
             tenant.wanted = 0;
@@ -170,14 +172,14 @@ impl Host {
         }
     }
 
-    /// All leave: nothing is offered any more.
+    /// Unassigns all slots.
     pub(super) fn clear(&mut self) {
         for tenant in self.tenants.values_mut() {
             tenant.wanted = 0;
         }
     }
 
-    /// The tenants of these applications leave, whatever the agent wants.
+    /// Unassigns the slots of barred applications, overriding the agent.
     pub(super) fn dismiss(&mut self, is_barred: impl Fn(OverlayId) -> bool) {
         for (pair, tenant) in &mut self.tenants {
             if is_barred(pair.app) {
@@ -186,15 +188,15 @@ impl Host {
         }
     }
 
-    /// Carries out what is due: notices, ends, and new tenants where there is room.
+    /// Gives notice, ends leases, and grants free slots to waiting tenants.
     pub(super) fn settle(
         &mut self,
         now: Time,
         notice: impl Fn(OverlayId) -> Duration,
-    ) -> Vec<Change> {
-        let mut changes = self.pass_on(now);
+    ) -> Vec<LeaseChange> {
+        let mut changes = self.transfer_between_regions(now);
         for (&pair, tenant) in &mut self.tenants {
-            tenant.ends.retain(|(_, end)| *end > now);
+            tenant.notices.retain(|(_, end)| *end > now);
             let lapsed = now.since(tenant.renewed) >= Duration::from_millis(LIFE_MS);
             if lapsed {
                 tenant.wanted = 0;
@@ -205,7 +207,7 @@ impl Host {
                 let notice = notice(pair.app);
                 tenant.slots = tenant.wanted;
                 if !notice.is_zero() {
-                    tenant.end(lost, now + notice);
+                    tenant.give_notice(lost, now + notice);
                 }
                 let change = if lapsed {
                     ChangeKind::Lapsed(notice)
@@ -218,13 +220,13 @@ impl Host {
         let mut free = self.slots.saturating_sub(self.taken());
         for (&pair, tenant) in &mut self.tenants {
             let more = tenant.wanted.saturating_sub(tenant.slots);
-            // Who gets back what it was to lose need not move.
-            let kept = tenant.keep(more);
+            // Withdraw notices first, so that the tenant's programs keep running.
+            let kept = tenant.withdraw_notices(more);
             let new = (more - kept).min(free);
             free -= new;
-            // What stands is signed again while a third of its life has passed.
-            let stands = tenant.slots > 0 && tenant.renewed > tenant.signed;
-            let again = stands && now.since(tenant.signed) >= Duration::from_millis(LIFE_MS / 3);
+            // Sign a renewed lease again after a third of its lifetime.
+            let renewed = tenant.slots > 0 && tenant.renewed > tenant.signed;
+            let again = renewed && now.since(tenant.signed) >= Duration::from_millis(LIFE_MS / 3);
             if kept + new == 0 && !again {
                 continue;
             }
@@ -236,16 +238,16 @@ impl Host {
                 changes.push(tenant.change(pair, 0, ChangeKind::Ended));
                 let used = tenant
                     .bill(now, pair)
-                    .filter(|_| self.over.len() < OVER_MAX);
-                self.over.extend(used);
+                    .filter(|_| self.ended.len() < ENDED_MAX);
+                self.ended.extend(used);
             }
         }
         changes
     }
 
-    /// *Slots stay with their application when another region has them*: its programs go on, so
-    /// there is nothing to give notice of.
-    fn pass_on(&mut self, now: Time) -> Vec<Change> {
+    /// Transfers slots between regions of the same application. The programs keep running, so no
+    /// notice is needed.
+    fn transfer_between_regions(&mut self, now: Time) -> Vec<LeaseChange> {
         let mut changes = Vec::new();
         let givers = self.tenants.iter().filter(|(_, it)| it.slots > it.wanted);
         for from in givers.map(|(&pair, _)| pair).collect::<Vec<_>>() {
@@ -254,13 +256,13 @@ impl Host {
             };
             let had = giver.slots;
             giver.count(now);
-            let heirs = self.tenants.iter_mut();
-            for (&to, heir) in heirs.filter(|(to, _)| to.app == from.app) {
-                let lacks = heir.wanted.saturating_sub(heir.slots);
+            let receivers = self.tenants.iter_mut();
+            for (&to, receiver) in receivers.filter(|(to, _)| to.app == from.app) {
+                let lacks = receiver.wanted.saturating_sub(receiver.slots);
                 let some = lacks.min(giver.slots - giver.wanted);
                 if some > 0 {
                     giver.slots -= some;
-                    changes.push(heir.gain(now, to, some, &mut self.last));
+                    changes.push(receiver.gain(now, to, some, &mut self.last));
                 }
             }
             if giver.slots < had && giver.slots > 0 {
@@ -271,23 +273,27 @@ impl Host {
         changes
     }
 
-    /// When `settle` is due next.
+    /// The next time at which [`Self::settle`] has work to do.
     pub(super) fn due(&self) -> Option<Time> {
         let life = Duration::from_millis(LIFE_MS);
         let tenants = self.tenants.values();
         let due = tenants.flat_map(|tenant| {
             let lapses = (tenant.wanted > 0).then(|| tenant.renewed + life);
-            tenant.ends.iter().map(|(_, end)| *end).chain(lapses)
+            tenant.notices.iter().map(|(_, end)| *end).chain(lapses)
         });
         due.min()
     }
 
-    /// What each lease cost in the epoch that ends now. *No lease is billed twice for an epoch*: if
-    /// the clock was set back, the next bill comes when it has caught up. After a correction by
-    /// more than [`SET_BACK`] the earlier epochs were other ones, and bills go on at once. *Nor is
-    /// more time billed than the slots had*, though an epoch's end is told some milliseconds late.
+    /// Returns the usage of each lease in `epoch`, which ends now.
+    ///
+    /// A lease is billed at most once per epoch. If the clock was set back, billing pauses until it
+    /// has caught up. After a correction by more than [`SET_BACK`] epochs, billing continues
+    /// immediately.
+    ///
+    /// The billed time never exceeds the capacity of the slots, although the end of an epoch is
+    /// reported a few milliseconds late.
     pub(super) fn bill(&mut self, now: Time, epoch: u64) -> Vec<Used> {
-        let mut bills = std::mem::take(&mut self.over);
+        let mut bills = std::mem::take(&mut self.ended);
         let is_due = |billed: u64| billed < epoch || billed - epoch > SET_BACK;
         bills.retain(|bill| is_due(bill.epoch));
         for (&pair, tenant) in &mut self.tenants {
@@ -296,21 +302,21 @@ impl Host {
                 tenant.billed = epoch;
             }
         }
-        let mut left = u64::from(self.most) * EPOCH_MS;
+        let mut left = u64::from(self.slots_peak) * EPOCH_MS;
         for bill in &mut bills {
             bill.epoch = epoch;
             bill.slot_ms = bill.slot_ms.min(left);
             left -= bill.slot_ms;
         }
         bills.retain(|bill| bill.slot_ms > 0);
-        self.most = self.slots.max(self.taken());
+        self.slots_peak = self.slots.max(self.taken());
         for (app, counts) in std::mem::take(&mut self.served) {
             attribute(&mut bills, app, counts);
         }
         bills
     }
 
-    /// Programs of an application answered requests.
+    /// Records requests that an application's programs answered.
     pub(super) fn served(&mut self, app: OverlayId, [served, in_time]: [u64; 2]) {
         if self.tenants.keys().any(|pair| pair.app == app) {
             let (all, good) = self.served.entry(app).or_default();
@@ -320,7 +326,8 @@ impl Host {
     }
 }
 
-/// Slots of all regions answer together: each lease gets its part of the counts by its time.
+/// Splits an application's request counts over its leases in proportion to their slot time. The
+/// slots of all regions serve requests together.
 fn attribute(bills: &mut [Used], app: OverlayId, (served, in_time): (u64, u64)) {
     let ours = |bill: &&mut Used| bill.pair.app == app;
     let all: u128 = bills
@@ -342,13 +349,14 @@ fn attribute(bills: &mut [Used], app: OverlayId, (served, in_time): (u64, u64)) 
 }
 
 impl Tenant {
-    /// What was used since the last bill, whose epoch is in it: who asks fills in the present one.
+    /// Returns the usage since the last bill. Its `epoch` is the last billed one; the caller
+    /// replaces it.
     fn bill(&mut self, now: Time, pair: Pair) -> Option<Used> {
         self.count(now);
         let slot_ms = self.used_us / 1_000;
         self.used_us %= 1_000;
         let rate = std::mem::replace(&mut self.rate, self.price);
-        let most = std::mem::replace(&mut self.most, self.slots);
+        let most = std::mem::replace(&mut self.slots_peak, self.slots);
         (slot_ms > 0).then_some(Used {
             lease: self.lease,
             pair,
@@ -357,7 +365,7 @@ impl Tenant {
             slots: Slots(most),
             slot_ms: slot_ms.min(u64::from(most) * EPOCH_MS),
             price: rate.clamped().max(Money::ZERO),
-            // A program's own word is no ground for a refund.
+            // Counts that a program reports about itself do not justify a refund.
             promised: 0,
             served: 0,
             in_time: 0,
@@ -365,37 +373,37 @@ impl Tenant {
         })
     }
 
-    fn end(&mut self, slots: u32, at: Time) {
-        if self.ends.len() < ENDS_MAX {
-            self.ends.push((slots, at));
-        } else if let Some((more, end)) = self.ends.last_mut() {
+    fn give_notice(&mut self, slots: u32, at: Time) {
+        if self.notices.len() < NOTICES_MAX {
+            self.notices.push((slots, at));
+        } else if let Some((more, end)) = self.notices.last_mut() {
             *more += slots;
             *end = at.max(*end);
         }
     }
 
-    /// Takes back notices for up to `slots`, the latest first.
-    fn keep(&mut self, slots: u32) -> u32 {
+    /// Withdraws notices for up to `slots` slots, latest first.
+    fn withdraw_notices(&mut self, slots: u32) -> u32 {
         let mut kept = 0;
-        while let Some((ending, _)) = self.ends.last_mut()
+        while let Some((ending, _)) = self.notices.last_mut()
             && kept < slots
         {
             let some = (*ending).min(slots - kept);
             kept += some;
             *ending -= some;
             if *ending == 0 {
-                self.ends.pop();
+                self.notices.pop();
             }
         }
         kept
     }
 
     fn is_over(&self) -> bool {
-        self.wanted == 0 && self.slots == 0 && self.ends.is_empty()
+        self.wanted == 0 && self.slots == 0 && self.notices.is_empty()
     }
 
-    fn change(&self, pair: Pair, slots: u32, kind: ChangeKind) -> Change {
-        Change {
+    fn change(&self, pair: Pair, slots: u32, kind: ChangeKind) -> LeaseChange {
+        LeaseChange {
             pair,
             lease: self.lease,
             slots,
@@ -419,14 +427,14 @@ mod tests {
         }
     }
 
-    fn host(slots: u32) -> Host {
-        let mut host = Host::default();
+    fn host(slots: u32) -> LeaseTable {
+        let mut host = LeaseTable::default();
         host.resize(slots, Money(1));
         host
     }
 
-    /// The agent's word, then what becomes of it.
-    fn order(host: &mut Host, at_s: u64, tenants: &[(u64, u32)]) -> Vec<Change> {
+    /// Applies an assignment and returns the resulting changes.
+    fn order(host: &mut LeaseTable, at_s: u64, tenants: &[(u64, u32)]) -> Vec<LeaseChange> {
         let now = Time::from_secs(at_s);
         let tenants = tenants.iter();
         let tenants: Vec<_> = tenants.map(|&(app, n)| (pair(app), Slots(n))).collect();
@@ -434,13 +442,13 @@ mod tests {
         host.settle(now, |_| NOTICE)
     }
 
-    fn held(host: &Host) -> Vec<(u64, u32)> {
+    fn held(host: &LeaseTable) -> Vec<(u64, u32)> {
         let held = host.tenants();
         held.map(|(pair, slots)| (pair.app.0, slots.0)).collect()
     }
 
     #[test]
-    fn the_next_tenant_waits_until_the_last_has_had_its_notice() {
+    fn next_tenant_waits_for_notice_period() {
         let mut host = host(3);
         order(&mut host, 0, &[(1, 3)]);
         let changes = order(&mut host, 5, &[(1, 1), (2, 2)]);
@@ -452,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn who_gets_back_what_it_was_to_lose_keeps_it() {
+    fn reassigning_slots_withdraws_notice() {
         let mut host = host(3);
         order(&mut host, 0, &[(1, 3)]);
         order(&mut host, 5, &[(1, 1)]);
@@ -464,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_that_go_to_another_region_of_their_application_need_no_notice() {
+    fn transfer_between_regions_needs_no_notice() {
         let mut host = host(4);
         let now = Time::from_secs(1);
         order(&mut host, 0, &[(1, 3), (2, 1)]);
@@ -489,14 +497,14 @@ mod tests {
     }
 
     #[test]
-    fn more_than_there_is_is_promised_to_nobody() {
+    fn never_leases_more_slots_than_exist() {
         let mut host = host(3);
         order(&mut host, 0, &[(1, 2), (2, 9)]);
         assert_eq!(held(&host), [(1, 2), (2, 1)]);
     }
 
     #[test]
-    fn a_lease_that_no_agent_renews_ends_and_one_that_stands_is_signed_again() {
+    fn lease_is_signed_again_on_renewal_and_expires_otherwise() {
         let mut host = host(3);
         order(&mut host, 0, &[(1, 2)]);
         assert_eq!(order(&mut host, 5, &[(1, 2)]), []);
@@ -510,12 +518,12 @@ mod tests {
     }
 
     #[test]
-    fn no_more_time_is_billed_than_the_slots_had_though_the_epoch_ends_late() {
+    fn late_epoch_end_bills_no_more_than_capacity() {
         let mut host = host(4);
         order(&mut host, 0, &[(1, 4)]);
         host.bill(Time::from_secs(10), 1);
-        let heir = [(pair(1).moved(Cell(7)), Slots(4))];
-        host.on_tenants(Time::from_secs(15), Money(1), &heir);
+        let receiver = [(pair(1).moved(Cell(7)), Slots(4))];
+        host.on_tenants(Time::from_secs(15), Money(1), &receiver);
         host.settle(Time::from_secs(15), |_| NOTICE);
         let bills = host.bill(Time::from_millis(20_050), 2);
         let billed: Vec<_> = bills.iter().map(|bill| bill.slot_ms).collect();
@@ -523,7 +531,7 @@ mod tests {
     }
 
     #[test]
-    fn bills_go_on_after_a_clock_far_ahead_is_corrected() {
+    fn billing_resumes_after_large_clock_correction() {
         let mut host = host(4);
         order(&mut host, 0, &[(1, 4)]);
         assert_eq!(host.bill(Time::from_secs(10), 1_000).len(), 1);
@@ -534,7 +542,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bill_is_for_the_time_of_slots_without_what_was_under_notice() {
+    fn bill_excludes_time_under_notice() {
         let mut host = host(4);
         order(&mut host, 0, &[(1, 4)]);
         order(&mut host, 3, &[(1, 1)]);

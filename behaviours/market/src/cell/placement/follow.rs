@@ -1,0 +1,156 @@
+//! Moves slots between the nodes of a cell to follow their users, one slot per tenant at a time.
+
+use std::collections::BTreeSet;
+
+use opus_core::NodeId;
+
+use super::{Distances, MemberNode, Placement, crowd_ms};
+use crate::{Pair, cell::distance::UserDelays};
+
+/// Minimum delay gain that justifies starting a program on another node.
+const GAIN_MIN_MS: f32 = 25.0;
+
+/// A move of one slot between two nodes.
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct SlotMove {
+    from: usize,
+    to: usize,
+    gain_ms: f32,
+}
+
+impl Placement {
+    /// Moves one slot of each tenant closer to its users, if the gain justifies it. Returns the
+    /// nodes whose tenants changed.
+    pub(in crate::cell) fn follow_demand(&mut self, distances: Distances<'_>) -> BTreeSet<NodeId> {
+        let mut changed = BTreeSet::new();
+        if self.converged || self.wait_rounds > 0 {
+            self.wait_rounds = self.wait_rounds.saturating_sub(1);
+            return changed;
+        }
+        let Some(map) = self.map() else {
+            return changed;
+        };
+        let ids: Vec<NodeId> = self.nodes().collect();
+        for (pair, slots) in self.book() {
+            let user_delays = self.user_delays(Some(&map), distances, pair, slots);
+            let Some(step) = user_delays.and_then(|user_delays| self.best_move(pair, &user_delays))
+            else {
+                continue;
+            };
+            if let Some(node) = self.nodes.get_mut(&ids[step.from]) {
+                node.drop_some(pair, 1);
+            }
+            if let Some(node) = self.nodes.get_mut(&ids[step.to]) {
+                *node.tenants.entry(pair).or_default() += 1;
+            }
+            changed.extend([ids[step.from], ids[step.to]]);
+        }
+        self.converged = changed.is_empty();
+        changed
+    }
+
+    /// Returns the best move for a tenant. The target is always a free slot, so the new program
+    /// starts before the old one ends.
+    fn best_move(&self, pair: Pair, user_delays: &UserDelays) -> Option<SlotMove> {
+        let nodes: Vec<&MemberNode> = self.nodes.values().collect();
+        let occupied = user_delays.served_ms.iter().enumerate();
+        let occupied = occupied.filter_map(|(from, delays)| Some((from, delays.as_ref()?)));
+        let steps = occupied.flat_map(|(from, delays)| {
+            let free = nodes.iter().enumerate();
+            let free = free.filter(move |&(to, node)| to != from && node.has_room_for(pair));
+            let crowd = crowd_ms(nodes[from].has(pair));
+            free.map(move |(to, node)| {
+                let gain_ms = delays[from] - delays[to] + crowd - crowd_ms(node.has(pair) + 1);
+                SlotMove { from, to, gain_ms }
+            })
+        });
+        let steps = steps.filter(|step| step.gain_ms > GAIN_MIN_MS);
+        steps.max_by(|a, b| a.gain_ms.total_cmp(&b.gain_ms))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use opus_core::pack::Few;
+    use opus_model::{Place, Position};
+
+    use super::{
+        super::{
+            STABLE_ROUNDS,
+            tests::{HERE, pair, placed},
+        },
+        *,
+    };
+    use crate::{
+        cell::wire::{Demand, MemberOffer},
+        exchange::wire::Slots,
+    };
+
+    /// Two sites 200 ms apart with two nodes each. `users` is each node's demand for application 1.
+    fn wide(placement: &mut Placement, users: [f32; 4]) {
+        for (users, index) in users.into_iter().zip(0..) {
+            let x_us = if index < 2 { 0 } else { 200_000 };
+            let offer = MemberOffer {
+                slots: Slots(2),
+                place: Place::at(Position([x_us, 0, 0], 100, 10)),
+                demand: Few(vec![Demand {
+                    app: 1,
+                    slots: users,
+                }]),
+                ..MemberOffer::default()
+            };
+            placement.on_offer(NodeId::from_index(index), &offer);
+        }
+    }
+
+    #[test]
+    fn slots_follow_users_in_a_wide_cell() {
+        let mut placement = Placement::default();
+        wide(&mut placement, [2.0, 0.0, 0.1, 0.0]);
+        let book = BTreeMap::from([(pair(1), 2), (pair(2), 2)]);
+        placement.place(&BTreeMap::from([(pair(1), 2)]), HERE);
+        assert_eq!(placed(&placement), [1, 1, 0, 0]);
+        placement.place(&book, HERE);
+        for _ in 0..=STABLE_ROUNDS {
+            assert!(
+                placement.follow_demand(HERE).is_empty(),
+                "the placement is already optimal"
+            );
+        }
+        wide(&mut placement, [0.1, 0.0, 2.0, 0.0]);
+        // One slot moves at a time.
+        for left in [1, 0] {
+            assert_eq!(placement.follow_demand(HERE).len(), 2);
+            let has = placement.nodes.values().map(|node| node.has(pair(1)));
+            assert_eq!(has.take(2).sum::<u32>(), left);
+            assert_eq!(placement.book(), book);
+        }
+        assert!(placement.follow_demand(HERE).is_empty());
+    }
+
+    #[test]
+    fn slots_split_with_demand_and_unused_ones_go_first() {
+        let mut placement = Placement::default();
+        wide(&mut placement, [2.0, 0.0, 0.0, 0.0]);
+        placement.place(&BTreeMap::from([(pair(1), 4)]), HERE);
+        assert_eq!(placed(&placement), [2, 2, 0, 0]);
+        wide(&mut placement, [1.0, 0.0, 1.0, 0.0]);
+        for _ in 0..=STABLE_ROUNDS + 4 {
+            placement.follow_demand(HERE);
+        }
+        let sides = |placement: &Placement| {
+            placed(placement)
+                .chunks(2)
+                .map(|side| side.iter().sum())
+                .collect()
+        };
+        let both: Vec<u32> = sides(&placement);
+        assert_eq!(both, [2, 2]);
+        wide(&mut placement, [2.0, 0.0, 0.0, 0.0]);
+        placement.place(&BTreeMap::from([(pair(1), 2)]), HERE);
+        let both: Vec<u32> = sides(&placement);
+        assert_eq!(both, [2, 0]);
+    }
+}

@@ -1,0 +1,76 @@
+//! The filter for the applications that may lease a node's slots.
+
+use std::collections::BTreeMap;
+
+use opus_core::{OverlayId, pack::Few, packed};
+
+/// Applications in the list. Overflow: further ones are treated as unlisted.
+const APPS_MAX: usize = 64;
+
+/// An allow list or deny list of applications.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+// RENAME-PUB Choice AppFilter
+pub struct Choice {
+    /// Whether `apps` is an allow list.
+    only: bool,
+    /// Overlay IDs.
+    apps: Few<u64, APPS_MAX>,
+}
+
+packed!(Choice { only, apps });
+
+impl Choice {
+    /// Builds a filter from `known`, which maps applications to whether they are allowed. Unknown
+    /// applications are allowed unless `only` is set.
+    pub fn new(known: &BTreeMap<OverlayId, bool>, only: bool) -> Self {
+        let which = |may: bool| {
+            let apps = known.iter().filter(move |&(_, &it)| it == may);
+            apps.map(|(app, _)| app.0)
+        };
+        // Switch to an allow list if only the deny list would overflow.
+        let many = |may| which(may).nth(APPS_MAX).is_some();
+        let only = only || (many(false) && !many(true));
+        Self {
+            only,
+            apps: Few(which(only).take(APPS_MAX).collect()),
+        }
+    }
+
+    /// Returns whether `app` may lease slots.
+    pub fn allows(&self, app: OverlayId) -> bool {
+        self.apps.0.contains(&app.0) == self.only
+    }
+
+    /// Returns whether all applications are denied.
+    pub(in crate::cell) const fn is_none(&self) -> bool {
+        self.only && self.apps.0.is_empty()
+    }
+
+    /// Returns whether all applications are allowed.
+    pub(in crate::cell) const fn is_any(&self) -> bool {
+        !self.only && self.apps.0.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn uses_allow_list_if_required_or_deny_list_overflows() {
+        let known = |count: u64| (0..count).map(|app| (OverlayId(app), app < 2)).collect();
+        let allows = |choice: &Choice| [0, 3, 999].map(|app| choice.allows(OverlayId(app)));
+        let few = Choice::new(&known(10), false);
+        assert_eq!((allows(&few), few.only), ([true, false, true], false));
+        assert_eq!(allows(&Choice::new(&known(10), true)), [true, false, false]);
+        assert_eq!(
+            allows(&Choice::new(&known(99), false)),
+            [true, false, false]
+        );
+        assert!(Choice::new(&known(2), false).is_any());
+        // If both lists overflow, no allowed application is denied.
+        let half = (0..400).map(|app| (OverlayId(app), app % 2 == 0)).collect();
+        let choice = Choice::new(&half, false);
+        assert!((0..400).step_by(2).all(|app| choice.allows(OverlayId(app))));
+    }
+}
