@@ -1,4 +1,5 @@
-//! What an agent does most: folding its slots into the cluster's record, and taking a report.
+//! Benchmarks of an agent's hot paths: folding slots into the cluster's record, and applying a
+//! report.
 //!
 //! `cargo bench -p opus-dicast --bench fold`
 
@@ -20,10 +21,10 @@ fn main() {
 
 fn spec(function: Function) -> KeySpec {
     let spec = KeySpec::new(function, (0.0, 100.0), 0.01);
-    spec.checked().expect("a lawful key")
+    spec.checked().expect("the key spec is valid")
 }
 
-/// A cluster of 47 whose members have each reported once.
+/// Builds a cluster of 47 members that have each reported once.
 fn cluster(spec: &KeySpec) -> (Slots, Vec<Reporter>) {
     let mut slots = Slots::new();
     assert!(slots.learn(KEY));
@@ -90,7 +91,7 @@ fn fold_47_slots_quantiles(bencher: Bencher<'_, '_>) {
     fold(bencher, Function::Quantiles);
 }
 
-/// A beat with one change: packed, unpacked, taken.
+/// Packs, unpacks and applies a report with one change.
 #[divan::bench]
 fn take_a_report_with_a_change(bencher: Bencher<'_, '_>) {
     let spec = spec(Function::Mean);
@@ -100,7 +101,7 @@ fn take_a_report_with_a_change(bencher: Bencher<'_, '_>) {
         value = if value > 90.0 { 0.0 } else { value + 1.0 };
         let sample = Sample::Number(value);
         let report = reporters[3].compose(Time::ZERO, &[item(&spec, &sample)]);
-        let report = pack::from_bytes(&pack::to_bytes(&report)).expect("what is made is lawful");
+        let report = pack::from_bytes(&pack::to_bytes(&report)).expect("a composed report decodes");
         let term = Term::default();
         slots.apply(3, Time::ZERO, term, &report, Duration::ZERO, |_| {
             Some(&spec)

@@ -1,20 +1,21 @@
-//! Aggregation: values go up the tree as records, answers with bounds come down.
+//! Aggregation: values travel up the tree as records, and results with error bounds travel down.
 //!
-//! A node's value becomes a [`Record`]; an agent keeps the last record of each member ([`Slots`])
-//! and folds them into its cluster's own; a [`Reporter`] tells it upward when it has left its
-//! filter. The widths of the filters come from the key's tolerance ([`budget`]) and are granted by
-//! the parent ([`Grants`]). What the root and the siblings are comes down as [`Down`] records, and
-//! an [`Answer`] says what is known and how well.
+//! A node's value becomes a [`Record`]. An agent stores the last record of each member ([`Slots`])
+//! and folds them into the cluster's record. A [`Reporter`] sends that record upward when it leaves
+//! its filter. Filter widths derive from the key's tolerance ([`budget`]), and the parent grants
+//! them ([`Grants`]). The records of the root and of siblings return as [`Down`] values. An
+//! [`Answer`] states the result and its accuracy.
 //!
-//! The bound rests on four rules, each kept in one place:
+//! The error bound rests on four rules, each enforced in one place:
 //!
-//! 1. *Slots are replaced, never added to* (`slots`): loss, copies and disorder spoil no sum.
-//! 2. *The width in force, not the target* (`record`, `grants`): what a parent assumes of a child
-//!    is never below what the child uses.
-//! 3. *A report vouches for what it does not name* (`report`): it freshens a slot only if nothing
-//!    was lost and nothing left out.
-//! 4. *Rounding to the safe side* (`float`, `change`, `down`): what a number loses on the wire is
-//!    in the slack that travels with it.
+//! 1. Reports replace a slot's record and never add to it (`slots`). Loss, duplication and
+//!    reordering therefore cannot corrupt a sum.
+//! 2. Bounds use the width in force instead of the target (`record`, `grants`). A parent never
+//!    assumes a narrower filter than its child uses.
+//! 3. A report confirms the keys that it omits (`report`). It refreshes a slot only if no change
+//!    was lost or deferred.
+//! 4. Numbers round to the safe side (`float`, `change`, `down`). The error bound of a number
+//!    includes the precision lost in encoding.
 //!
 //! Source: Opus 3.3; Olston, Jiang, Widom 2003, "Adaptive filters for continuous queries"; Jain et
 //! al. 2007, "STAR"; 2008, "Network imprecision".

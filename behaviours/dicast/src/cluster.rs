@@ -1,7 +1,8 @@
-//! Clusters as values: their names, the seats in them, and what a member knows of its own.
+//! Clusters as plain data: their rosters, and a member's view of its cluster and its ancestors.
 //!
-//! A cluster of level 1 seats nodes; one of level `l` above seats clusters of level `l - 1`, each
-//! by its agent. A seat keeps its number for life, so that a message names its sender in one byte.
+//! The members of a level-1 cluster are nodes. The members of a cluster at level `l` are clusters
+//! of level `l - 1`, each represented by its agent. A member keeps its slot number while it stays,
+//! so a message can identify its sender in one byte.
 
 use std::collections::BTreeSet;
 
@@ -17,79 +18,79 @@ mod seat;
 
 pub use self::seat::{Seat, Standing};
 
-/// Seats of one cluster, including those taken while it splits: four times the least size.
+/// Maximum number of members, reached only during a split: four times the minimum size.
 pub const SEATS_MAX: usize = 64;
 
 /// Ranked deputies of a cluster of level 1.
 pub const DEPUTIES: usize = 3;
 
-/// Most rosters take less when they are packed.
+/// Initial buffer size for digests; most packed rosters are smaller.
 const DIGESTED_BYTES: usize = 2 << 10;
 
-// A roster has one bit for each.
+// A roster has one bit per slot.
 const _: () = assert!(SEATS_MAX <= 64);
 
-/// The numbers that seats may have.
+/// Iterates over all slot numbers.
 fn slots() -> impl DoubleEndedIterator<Item = u8> {
-    0..u8::try_from(SEATS_MAX).expect("seats are numbered in one byte")
+    0..u8::try_from(SEATS_MAX).expect("slot numbers fit one byte")
 }
 
-/// As many nodes as one seat of a cluster at `level` can stand for.
+/// Maximum number of nodes that one member of a cluster at `level` can represent.
 pub(crate) fn nodes_max(level: u8) -> u32 {
-    let seats = u32::try_from(SEATS_MAX).expect("seats are numbered in one byte");
+    let seats = u32::try_from(SEATS_MAX).expect("slot numbers fit one byte");
     seats.saturating_pow(u32::from(level.saturating_sub(1)))
 }
 
-/// The seats of a cluster, by number.
+/// The member entries of a cluster, by slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Roster {
-    /// The numbers that are taken, one bit each.
+    /// Bitmap of the occupied slots.
     taken: u64,
-    /// By rising number. A list, since every node holds one: a map takes half as much again.
+    /// Entries in slot order. Every node stores a roster, and a map would take 50 % more memory.
     seats: Vec<Seat>,
 }
 
 impl Roster {
-    /// Number of seats taken.
+    /// Number of members.
     pub fn len(&self) -> usize {
         self.seats.len()
     }
 
-    /// The numbers that are taken, one bit each.
+    /// Bitmap of the occupied slots.
     pub(crate) const fn taken(&self) -> u64 {
         self.taken
     }
 
-    /// Whether nobody sits there.
+    /// Whether the roster has no members.
     pub fn is_empty(&self) -> bool {
         self.seats.is_empty()
     }
 
-    /// The numbers of seats in which another node sits in `after`, or nobody any more.
+    /// Returns the occupied slots that are empty or hold another node in `after`.
     pub(crate) fn changed(&self, after: &Self) -> Vec<u8> {
         let same = |slot: u8, id| after.get(slot).is_some_and(|seat| seat.id() == id);
         let seats = self.iter().filter(|(slot, seat)| !same(*slot, seat.id()));
         seats.map(|(slot, _)| slot).collect()
     }
 
-    /// All seats, by number.
+    /// Iterates over the entries in slot order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (u8, &Seat)> {
         slots().filter_map(|slot| Some((slot, self.get(slot)?)))
     }
 
-    /// The seat of this number.
+    /// Returns the entry in `slot`.
     pub fn get(&self, slot: u8) -> Option<&Seat> {
         let at = self.position(slot).ok()?;
         self.seats.get(at)
     }
 
-    /// The seat of this number, to change.
+    /// Returns the entry in `slot` mutably.
     pub fn get_mut(&mut self, slot: u8) -> Option<&mut Seat> {
         let at = self.position(slot).ok()?;
         self.seats.get_mut(at)
     }
 
-    /// Where in the list the number stands, or would.
+    /// Returns the list index of `slot`, or its insertion point.
     fn position(&self, slot: u8) -> Result<usize, usize> {
         let bit = 1_u64.checked_shl(u32::from(slot)).unwrap_or(0);
         let below = self.taken & bit.wrapping_sub(1);
@@ -101,23 +102,24 @@ impl Roster {
         }
     }
 
-    /// Where one sits of whom this is true, the lowest number first.
+    /// Returns the lowest slot whose entry matches.
     fn place(&self, is_it: impl Fn(&Seat) -> bool) -> Option<u8> {
         let at = self.seats.iter().position(is_it)?;
         slots().find(|&slot| self.position(slot) == Ok(at))
     }
 
-    /// Where `id` sits.
+    /// Returns the slot of node `id`.
     pub fn find(&self, id: NodeId) -> Option<u8> {
         self.place(|seat| seat.id() == id)
     }
 
-    /// Where this cluster sits.
+    /// Returns the slot of a child cluster.
     pub fn find_child(&self, child: ClusterRef) -> Option<u8> {
         self.place(|seat| seat.child() == Some(child))
     }
 
-    /// Where whatever `seat` stands for sits: its cluster, or at level 1 the node.
+    /// Returns the slot of the member that the entry represents: its cluster, or the node at level
+    /// 1.
     pub fn find_seat(&self, seat: &Seat) -> Option<u8> {
         match seat.child() {
             None => self.find(seat.id()),
@@ -125,12 +127,13 @@ impl Roster {
         }
     }
 
-    /// Takes the lowest free number; `None` if all [`SEATS_MAX`] are taken.
+    /// Adds an entry in the lowest free slot. Returns `None` if all [`SEATS_MAX`] slots are
+    /// occupied.
     pub fn add(&mut self, seat: Seat) -> Option<u8> {
         self.add_but(seat, |_| false)
     }
 
-    /// The same, but a number that is `spared` only if no other is free.
+    /// Like [`Roster::add`], but uses a `spared` slot only if no other is free.
     pub fn add_but(&mut self, seat: Seat, spared: impl Fn(u8) -> bool) -> Option<u8> {
         let free = slots().filter(|&slot| self.position(slot).is_err());
         let slot = free.min_by_key(|&slot| (spared(slot), slot))?;
@@ -138,7 +141,7 @@ impl Roster {
         Some(slot)
     }
 
-    /// Puts a seat where the agent says it is. Numbers beyond [`SEATS_MAX`] are ignored.
+    /// Puts an entry into the given slot. Slots from [`SEATS_MAX`] on are ignored.
     pub fn put(&mut self, slot: u8, seat: Seat) {
         if usize::from(slot) >= SEATS_MAX {
             return;
@@ -146,7 +149,7 @@ impl Roster {
         match self.position(slot) {
             Ok(at) => self.seats[at] = seat,
             Err(at) => {
-                // Seats come seldom, and every node of a cluster has this list.
+                // Joins are rare and every member stores this list, so it has no spare capacity.
                 self.seats.reserve_exact(1);
                 self.seats.insert(at, seat);
                 self.taken |= 1 << slot;
@@ -154,15 +157,15 @@ impl Roster {
         }
     }
 
-    /// Frees a seat.
+    /// Removes and returns the entry in `slot`.
     pub fn remove(&mut self, slot: u8) -> Option<Seat> {
         let at = self.position(slot).ok()?;
         self.taken &= !(1 << slot);
         Some(self.seats.remove(at))
     }
 
-    /// Leaves each node its highest seat. A copy has some twice whose changes came late or not; and
-    /// who answers on one seat would never be missed on the other.
+    /// Keeps only the highest slot of each node. A member's copy can list a node twice after late
+    /// or lost updates, and the node's replies for one slot would keep the other from expiring.
     pub fn free_twice(&mut self) {
         let mut seen = BTreeSet::new();
         let again = |(_, seat): &(u8, &Seat)| !seen.insert(seat.id());
@@ -172,7 +175,7 @@ impl Roster {
         }
     }
 
-    /// Nodes below all seats.
+    /// Total number of nodes in the subtree.
     pub fn size(&self) -> u32 {
         let add = |sum: u32, (_, seat): (u8, &Seat)| sum.saturating_add(seat.size);
         self.iter().fold(0, add)
@@ -204,24 +207,24 @@ impl Pack for Roster {
         let rising = seats.windows(2).all(|pair| pair[0].0 < pair[1].0);
         let in_range = seats.iter().all(|(slot, _)| usize::from(*slot) < SEATS_MAX);
         if !rising || !in_range {
-            return Err(Malformed::Invalid("seats are not numbered in order"));
+            return Err(Malformed::Invalid("slots are out of order or range"));
         }
         Ok(seats.into_iter().collect())
     }
 }
 
-/// What members know of their cluster; the agent's copy is the true one.
+/// A member's knowledge of its cluster. The agent's copy is authoritative.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct View {
-    /// Which cluster, under which agent.
+    /// Name and epoch of the cluster.
     pub cluster: ClusterRef,
-    /// From 1.
+    /// Level of the cluster, from 1.
     pub level: u8,
-    /// Who holds the post. Above level 1 it need not sit in the cluster.
+    /// The agent. Above level 1 it need not be a member.
     pub agent: Contact,
-    /// The seats that take over, first come first.
+    /// Slots of the deputies, in order of succession.
     pub deputies: Few<u8, SEATS_MAX>,
-    /// Who sits there.
+    /// The members.
     pub roster: Roster,
 }
 
@@ -234,7 +237,7 @@ packed!(View {
 });
 
 impl View {
-    /// 16 bits that differ, very likely, if two views do.
+    /// Returns a 16-bit digest that very likely differs between different views.
     pub fn digest(&self) -> u16 {
         digest(|to| {
             self.cluster.pack(to);
@@ -246,13 +249,13 @@ impl View {
         })
     }
 
-    /// The place of `slot` among the deputies, from 0.
+    /// Returns the rank of `slot` among the deputies, from 0.
     pub fn rank(&self, slot: u8) -> Option<usize> {
         let Few(deputies) = &self.deputies;
         deputies.iter().position(|&deputy| deputy == slot)
     }
 
-    /// How this cluster stands in the paths of those below.
+    /// Returns this cluster's entry for the paths of its descendants.
     pub fn ancestor(&self) -> Ancestor {
         let Few(deputies) = &self.deputies;
         let seats = deputies.iter().filter_map(|&slot| self.roster.get(slot));
@@ -268,16 +271,16 @@ impl View {
     }
 }
 
-/// A cluster on the way to the root, and who to ask there.
+/// A cluster on the path to the root, with its contacts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ancestor {
     /// Its level.
     pub level: u8,
-    /// Which cluster.
+    /// Its name and epoch.
     pub cluster: ClusterRef,
     /// Its agent.
     pub agent: Contact,
-    /// Who else sits there.
+    /// Its first deputies.
     pub deputies: Few<Contact, DEPUTIES>,
 }
 
@@ -289,17 +292,17 @@ packed!(Ancestor {
 });
 
 impl Ancestor {
-    /// Its agent, and who else sits there.
+    /// Iterates over the agent and the deputies.
     pub fn posts(&self) -> impl Iterator<Item = &Contact> {
         std::iter::once(&self.agent).chain(&self.deputies.0)
     }
 }
 
-/// The clusters above, from the nearest to the root.
+/// The ancestors of a cluster, from its parent to the root.
 pub type Path = Few<Ancestor, { LEVELS_MAX as usize }>;
 
-/// 16 bits that differ, very likely, if two paths do. Of the deputies only the nearest ancestor's
-/// count: from them a lost agent's post is claimed, and those of a root change for all nodes.
+/// Returns a 16-bit digest of a path. It covers only the parent's deputies, which handle claims for
+/// a lost agent's role. Covering the root's deputies would send each change to all nodes.
 pub fn path_digest(path: &Path) -> u16 {
     digest(|to| {
         let Few(ancestors) = path;
@@ -313,8 +316,8 @@ pub fn path_digest(path: &Path) -> u16 {
     })
 }
 
-/// The upper bits of packed values, mixed eight bytes at a time: it finds differences, not
-/// forgeries. Each member does this for its cluster each second.
+/// Hashes packed values eight bytes at a time. It detects differences but not forgeries, and must
+/// be cheap: each member digests its view every second.
 pub(crate) fn digest(write: impl FnOnce(&mut Writer)) -> u16 {
     let mut writer = Writer::with_capacity(DIGESTED_BYTES);
     write(&mut writer);
@@ -346,7 +349,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_roster_gives_the_lowest_free_number_and_no_more_than_there_are() {
+    fn roster_assigns_lowest_free_slot_until_full() {
         let mut roster = Roster::default();
         for index in 0..SEATS_MAX {
             let slot = roster.add(seat(u32::try_from(index).unwrap()));
@@ -359,7 +362,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_spared_number_is_given_last() {
+    fn spared_slot_is_assigned_last() {
         let mut roster: Roster = [(0, seat(0))].into_iter().collect();
         for index in 1..SEATS_MAX {
             let next = (index + 1) % SEATS_MAX;
@@ -372,7 +375,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn who_sits_twice_keeps_the_highest_seat() {
+    fn duplicate_member_keeps_highest_slot() {
         let seats = [(0, seat(1)), (1, seat(2)), (4, seat(1)), (5, seat(3))];
         let mut roster: Roster = seats.into_iter().collect();
         roster.free_twice();
@@ -381,7 +384,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_view_digest_follows_who_sits_there_and_not_how_large_they_are() {
+    fn view_digest_covers_identity_but_not_size() {
         let mut view = View {
             cluster: ClusterRef { id: 1, epoch: 1 },
             level: 1,

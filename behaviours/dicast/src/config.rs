@@ -2,86 +2,84 @@
 
 use std::time::Duration;
 
-/// Settings of a machine. All nodes of a network should have equal ones.
+/// Settings of a machine. All nodes of a network should use the same values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Least size of a cluster that is not the root, called d: one below merges, and one of three
-    /// times as many splits. Opus 3.3 leaves it open; at 16 a tree of 10,000 nodes has height 3.
+    /// Minimum size of a non-root cluster, called d. A smaller cluster merges, and one of 3d
+    /// members splits. Opus 3.3 leaves d open; at 16 a tree of 10,000 nodes has height 3.
     pub size_min: usize,
-    /// Time between two beats of a member, and between two pulses to deputies.
+    /// Interval between a member's heartbeats, and between agent heartbeats to deputies.
     pub heartbeat: Duration,
-    /// An agent pulses each leaf once in so many heartbeats.
+    /// Heartbeat intervals between two agent heartbeats to a leaf.
     pub leaf_pulse: u32,
     /// Heartbeats that may be missed before an agent is suspected.
     pub missed_max: u32,
-    /// Added to every wait for a heartbeat: a late timer is no death.
+    /// Added to every heartbeat timeout, so that a late timer does not look like a crash.
     pub grace: Duration,
-    /// A timer that fires so much after it was due says that we are slow ourselves.
+    /// A timer that fires later than this indicates that this node is stalling.
     pub late_max: Duration,
-    /// Between two pings of a suspect, for who is healthy.
+    /// Interval between pings of a suspect, at full local health.
     pub ping_apart: Duration,
-    /// Between the claims of two deputies.
+    /// Delay between the claims of consecutive deputies.
     pub claim_apart: Duration,
-    /// How long a claim waits for its parent before it is made to another one there.
+    /// Timeout of a claim before it goes to the next contact in the parent cluster.
     pub claim_wait: Duration,
-    /// Claims without an answer after which a deputy acts without a grant.
+    /// Unanswered claims after which a deputy takes over without a grant.
     pub claims_max: u32,
-    /// Silence after which a member's agent is replaced without a deputy.
+    /// Silence after which a leaf that is not a deputy suspects its agent.
     pub agent_silence: Duration,
     /// Silence after which a member looks for another cluster.
     pub orphan_silence: Duration,
-    /// Silence after which a member is expelled, if pings fail too.
+    /// Silence after which a member is evicted, if pings fail too.
     pub member_silence: Duration,
-    /// The same for an agent that took over and has not heard the member since: all beat at once
-    /// when they hear of it.
+    /// The eviction timeout for a member that has not yet contacted its new agent. It is shorter,
+    /// because members send a heartbeat as soon as they learn of a takeover.
     pub member_silence_new: Duration,
-    /// Silence after which the seat of a cluster is given up: its agent and all deputies may have
-    /// died, and what is left of it has to find out, to claim the post and to speak again.
+    /// Silence after which a child cluster is evicted. If its agent and all deputies crashed, the
+    /// survivors need this time to notice, claim the role and report.
     pub cluster_silence: Duration,
-    /// How long before that the pings begin, by the agent and by another member.
+    /// Direct and indirect pings start this long before the eviction timeout.
     pub trial: Duration,
-    /// How long a joiner waits for an answer.
+    /// Timeout of a join request.
     pub join_wait: Duration,
-    /// A node that has come into the tree looks for a nearer cluster after so long, give or take a
-    /// half, and again after as long; ...
+    /// Interval between the first relocation attempts after a join, with 50 % jitter.
     pub scout_soon: Duration,
-    /// ... so often, and up to three times as often while looks still bring something; ...
+    /// Number of early relocation attempts. Promising results extend it up to threefold.
     pub scouts_soon: u32,
-    /// ... then as seldom as this.
+    /// Interval between later relocation attempts.
     pub scout: Duration,
-    /// How long a node seeks a tree before it is one of its own.
+    /// Duration of a join search before the node founds its own tree.
     pub seek_max: Duration,
-    /// Children whose delay a joiner measures before it goes on to the nearest.
+    /// Number of child clusters that a joining node measures on each level.
     pub measured_max: usize,
-    /// How long a measurement may take.
+    /// Timeout of a measurement.
     pub measure_wait: Duration,
-    /// How long a split or merge may take before it is given up.
+    /// Timeout of a split or merge.
     pub change_wait: Duration,
     /// Pause after a split or merge that failed.
     pub change_pause: Duration,
-    /// How long an agent holds two posts before it gives the lower one to a deputy.
+    /// How long an agent holds two roles before it transfers the lower one to a deputy.
     pub two_posts: Duration,
-    /// How long a new deputy must have been up to go before the others.
+    /// Uptime from which a member is preferred as a deputy.
     pub proven: Duration,
-    /// Time between two tries of a root to find another one.
+    /// Interval between a root's attempts to find other trees.
     pub hello: Duration,
-    /// Time between two looks of a root into the directory, and between two records there, give or
-    /// take a quarter. The first come soon, each after twice the pause before it, from `hello` on.
+    /// Interval between a root's directory queries and publications, with 25 % jitter. It starts at
+    /// `hello` and doubles up to this value.
     pub publish: Duration,
-    /// The directory is asked for the tree, and by a newcomer for its label, again after this at
-    /// the earliest.
+    /// Minimum interval between directory queries for the root, or for a joining node's label.
     pub want_apart: Duration,
-    /// How long a key lives of which nobody has a value.
+    /// Time after which a key without values expires.
     pub key_unused: Duration,
-    /// Messages that one peer may send a second, and at once: more are not read, and penalised. A
-    /// lawful agent of an eager key that never rests says twenty.
+    /// Messages per second, per peer. Excess messages are dropped and penalised. An honest agent
+    /// sends 20 per second for a constantly changing eager key.
     pub messages_per_s: u32,
-    /// See `messages_per_s`.
+    /// Burst size for `messages_per_s`.
     pub messages_burst: u32,
-    /// How often the first deputy of a cluster of level 1 looks whether its agent lies, others
-    /// far less often; nobody does if this is none.
+    /// Interval at which the first deputy of a level-1 cluster audits its agent; other deputies
+    /// audit far less often. `None` disables audits.
     pub audit: Option<Duration>,
-    /// Contacts from the command line and the directory. Overflow: the oldest goes.
+    /// Maximum number of seed contacts. Overflow: the oldest is dropped.
     pub seeds_max: usize,
 }
 
@@ -128,8 +126,8 @@ impl Default for Config {
 }
 
 impl Config {
-    /// How long a member at `level` may be silent before it is expelled: one that was heard, and
-    /// one that was not heard since we took over.
+    /// Returns the eviction timeouts at `level`: for a member that has contacted this agent, and
+    /// for one that has not.
     pub(crate) const fn silences(&self, level: u8) -> (Duration, Duration) {
         if level > 1 {
             (self.cluster_silence, self.cluster_silence)
@@ -138,13 +136,13 @@ impl Config {
         }
     }
 
-    /// Longest pause between two words of one who speaks each heartbeat, but for the words that may
-    /// be lost.
+    /// Longest expected gap between messages from a peer that sends every heartbeat, allowing for
+    /// tolerated losses.
     pub(crate) fn often(&self) -> Duration {
         self.heartbeat * self.missed_max + self.grace
     }
 
-    /// Seats from which a cluster splits.
+    /// Member count at which a cluster splits.
     pub const fn size_split(&self) -> usize {
         3 * self.size_min
     }

@@ -1,4 +1,4 @@
-//! Decisions over plain data: who follows an agent, where a cluster is cut in two, who is near.
+//! Decisions over plain data: ranking deputies, splitting a cluster and selecting nearby members.
 
 use std::{cmp::Reverse, collections::BTreeMap, ops::Range, time::Duration};
 
@@ -10,18 +10,18 @@ use crate::{
     label::{self, Label},
 };
 
-/// Fit members that each side of a split has at least, if there are enough: an agent and a deputy.
+/// Fit members that each half of a split gets if there are enough: an agent and a deputy.
 const FIT_SHARE: usize = 2;
 
 /// Rounds of 2-means. 8: with two centres over 48 points hardly anything moves after five.
 const ROUNDS: usize = 8;
 
-/// The seats that can hold an agent role, the best first: members up long enough go first, then
-/// those that need not follow others of their label elsewhere, then the least mean distance to all,
-/// then the smaller identity. Opus 3.3.
+/// Ranks the candidates for an agent role, best first. The criteria in order: sufficient uptime, no
+/// label that may force a move, smallest mean distance to all members, smallest id. Source: Opus
+/// 3.3.
 ///
-/// `may`: excludes seats, for example the present agent. *Unfit members hold agent roles only while
-/// there is no fit one*: if any remaining seat is fit, only fit seats are returned.
+/// `may` excludes entries such as the current agent. If any remaining member is fit, only fit
+/// members are returned.
 pub(crate) fn rank(roster: &Roster, proven: Duration, may: impl Fn(&Seat) -> bool) -> Vec<u8> {
     let own = label::common(roster).is_some();
     let candidates = || roster.iter().filter(|(_, seat)| may(seat));
@@ -39,9 +39,10 @@ pub(crate) fn rank(roster: &Roster, proven: Duration, may: impl Fn(&Seat) -> boo
     ranked.into_iter().map(|(_, slot)| slot).collect()
 }
 
-/// The deputies, the first successor first. Those `before` keep their order as long as they can
-/// hold the role, because each change is sent to all members below. Others follow by rank, and the
-/// best goes first if it is clearly better than the first of those before. `may`: see [`rank`].
+/// Returns the deputies in order of succession. The previous deputies `before` keep their order
+/// while eligible, because each change is sent to the whole subtree. Other members follow by rank,
+/// and the best one moves to the front if it is clearly better than the first deputy. For `may`,
+/// see [`rank`].
 pub(crate) fn deputies(
     before: &[u8],
     roster: &Roster,
@@ -74,27 +75,26 @@ fn mean_us(roster: &Roster, seat: &Seat) -> u64 {
     roster.iter().map(us).sum::<u64>() / roster.len().max(1) as u64
 }
 
-/// A seat is more central if its mean distance to all is so many hundredths of the other's at
-/// most, ...
+/// A member is more central only if its mean distance is at most this percentage of the other's.
 const MORE_CENTRAL_PERCENT: u64 = 80;
 
-/// ... and less by so many microseconds: on a local net all are alike.
+/// Minimum absolute gain in centrality, because all members of a local network are equally central.
 const MORE_CENTRAL_US: u64 = 1_000;
 
-/// An agent that came lately only looks who is near: while a network forms members move anyway.
+/// Below this uptime an agent picks merge targets by distance alone, because members move anyway
+/// while a network forms.
 const FORMED: Duration = Duration::from_secs(60);
-/// Later one that has room for another is asked, unless it is so many times as far as one that has
-/// not.
+/// Distance penalty factor for a merge target that would be outside the size limits.
 const FARTHER: u32 = 2;
 
-/// The rank of `seat` among those that could take a cluster in; the least is asked.
+/// Ranks a sibling as a merge target; the smallest rank wins.
 ///
-/// Of that cluster: how many members it has, where it is, how long its agent has been up. `room`:
-/// sizes at which a cluster has neither to merge nor to split.
+/// The tuple describes the merging cluster: member count, position and uptime of its agent. `room`
+/// is the range of sizes that need neither merge nor split.
 ///
-/// One that has to split takes nobody in before it has. One that would have to then is asked if the
-/// others are far away: whoever trades for a cell loses seconds by each change. So is one that is
-/// too small itself: both would ask each other.
+/// A sibling that must split already comes last, because it accepts no members until then. One that
+/// would have to split afterwards is penalised, because each change interrupts trading in the cell
+/// for seconds. An undersized sibling is penalised too, because both might ask each other.
 pub(crate) fn host_rank(
     seat: &Seat,
     (members, place, up): (usize, Place, Duration),
@@ -106,8 +106,8 @@ pub(crate) fn host_rank(
     (size >= room.end, us.saturating_mul(farther))
 }
 
-/// Whether `one` is clearly nearer to all than `other`: by so much that errors of coordinates do
-/// not pass a post to and fro.
+/// Whether `one` is clearly more central than `other`. The margin keeps coordinate errors from
+/// moving the role back and forth.
 pub(crate) fn is_more_central(roster: &Roster, one: u8, other: u8) -> bool {
     let (Some(one), Some(other)) = (roster.get(one), roster.get(other)) else {
         return false;
@@ -118,7 +118,7 @@ pub(crate) fn is_more_central(roster: &Roster, one: u8, other: u8) -> bool {
     known && by_share && one_us + MORE_CENTRAL_US <= other_us
 }
 
-/// The middle of all places that are known.
+/// Returns the centroid of the known positions.
 pub(crate) fn centre(places: impl Iterator<Item = Place>) -> Place {
     let known: Vec<_> = places.filter_map(Place::position).collect();
     if known.is_empty() {
@@ -134,8 +134,8 @@ pub(crate) fn centre(places: impl Iterator<Item = Place>) -> Place {
     Place::at(Position(point, height, error).clamped())
 }
 
-/// Two seats far apart around which the others gather, by 2-means over places; any two if fewer
-/// have a place.
+/// Returns two distant members as the poles of a split, by 2-means over positions. Any two are
+/// chosen if fewer than two have a position.
 pub(crate) fn poles(roster: &Roster) -> Option<(u8, u8)> {
     let placed: Roster = roster
         .iter()
@@ -177,7 +177,7 @@ fn is_nearer(roster: &Roster, seat: &Seat, one: u8, other: u8) -> bool {
     us(one) <= us(other)
 }
 
-/// The seat nearest to the middle of these.
+/// Returns the slot nearest to the centroid.
 fn medoid(seats: &[(u8, &Seat)]) -> Option<u8> {
     let middle = centre(seats.iter().map(|(_, seat)| seat.place));
     let nearest = seats
@@ -186,9 +186,9 @@ fn medoid(seats: &[(u8, &Seat)]) -> Option<u8> {
     nearest.map(|&(slot, _)| slot)
 }
 
-/// Who goes to the second pole: those that are nearer to it, but so that both sides keep
-/// `size_min`, if that can be without parting those of one label. `sides`: seat, round trips to
-/// both poles in microseconds.
+/// Returns the slots that go to the second pole. Members go to the nearer pole, but both halves
+/// keep `size_min` members if that separates no label. `sides` lists each slot with its round-trip
+/// times to both poles, in microseconds.
 pub(crate) fn cut(
     sides: Vec<(u8, u32, u32)>,
     label: impl Fn(u8) -> Option<Label>,
@@ -209,7 +209,7 @@ pub(crate) fn cut(
         before += group.slots.len();
         (before, end)
     });
-    // Both sides need somebody.
+    // Neither half may be empty.
     let ends = ends.filter(|(before, _)| *before < seats);
     let best = ends.min_by_key(|(before, _)| {
         let outside = before.abs_diff(*before.clamp(&least, &(seats - least)));
@@ -220,8 +220,8 @@ pub(crate) fn cut(
     away.flat_map(|group| group.slots.iter().copied()).collect()
 }
 
-/// Moves fit members between both sides of a split, so that each has an agent that strangers can
-/// dial, and a deputy if there are enough. `away`: the seats that leave `agent`, who stays.
+/// Moves fit members between the halves of a split, so that each has a reachable agent and, if
+/// possible, a deputy. `away` lists the slots that leave; `agent` stays.
 pub(crate) fn share_fit(roster: &Roster, away: &mut Vec<u8>, agent: NodeId) {
     let fit = roster.iter().filter(|(_, seat)| seat.marks().fit);
     let fit: Vec<(u8, NodeId)> = fit.map(|(slot, seat)| (slot, seat.id())).collect();
@@ -238,14 +238,14 @@ pub(crate) fn share_fit(roster: &Roster, away: &mut Vec<u8>, agent: NodeId) {
     }
 }
 
-/// Seats that go to the same side.
+/// Members that must end up in the same half.
 struct Together {
-    /// By how much they are nearer to the second pole, microseconds.
+    /// How much nearer they are to the second pole, in microseconds.
     lean: i64,
     slots: Vec<u8>,
 }
 
-/// Those of one label stay together, unless there are no others.
+/// Groups members by label, unless all have the same one.
 fn together(sides: Vec<(u8, u32, u32)>, label: impl Fn(u8) -> Option<Label>) -> Vec<Together> {
     let mut labels = sides.iter().map(|&(slot, ..)| label(slot));
     let first = labels.next().flatten();
@@ -274,7 +274,7 @@ fn together(sides: Vec<(u8, u32, u32)>, label: impl Fn(u8) -> Option<Label>) -> 
     alone
 }
 
-/// The nearest of some to `place`, the nearest first, at most `max`.
+/// Returns up to `max` members, nearest to `place` first.
 pub(crate) fn nearest<'a>(
     seats: impl Iterator<Item = (u8, &'a Seat)>,
     place: Place,
@@ -288,8 +288,8 @@ pub(crate) fn nearest<'a>(
         .collect()
 }
 
-/// Some that are far from each other, as whose delays tell best where one stands: at most `max`,
-/// beginning with one chosen by `from`. Those before are the farthest apart.
+/// Returns up to `max` members that are far apart, because their delays locate a new node best.
+/// `from` selects the first, and each next one is farthest from those already chosen.
 pub(crate) fn spread<'a>(
     seats: impl Iterator<Item = (u8, &'a Seat)>,
     from: usize,
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn unfit_members_are_deputies_only_without_a_fit_one() {
+    fn unfit_members_are_deputies_only_as_last_resort() {
         let fit = [false, true, false, false];
         let seats = fit.iter().zip(0..);
         let seats = seats.map(|(&fit, index)| seat(index, 10, 60, fit));
@@ -365,14 +365,14 @@ mod tests {
             roster(seats.map(|(&x, index)| seat(index, x, 60, true)).collect())
         };
         let proven = Duration::from_secs(30);
-        // Seat 2 is the most central, by a little.
+        // Slot 2 is the most central, by a small margin.
         let even = at(&[0, 12, 10, 20, 9]);
         assert_eq!(deputies(&[], &even, proven, |_| true), [2, 4, 1, 3, 0]);
         assert_eq!(
             deputies(&[1, 3, 0], &even, proven, |_| true),
             [1, 3, 0, 2, 4]
         );
-        // Seat 0 stands apart from all others.
+        // Slot 0 is far from all others.
         let uneven = at(&[90, 12, 10, 11]);
         assert_eq!(
             deputies(&[0, 2, 3], &uneven, proven, |_| true),
@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_room_takes_others_in_unless_it_is_far_away_or_the_network_forms() {
+    fn merge_prefers_nearby_sibling_with_free_capacity() {
         let here = Place::at(Position([0, 0, 0], 1_000, 10));
         let host = |up_s, x_ms, size| {
             let seat = Seat {
@@ -394,14 +394,17 @@ mod tests {
         let old = |x_ms, size| host(60, x_ms, size);
         assert!(old(20, 30) < old(10, 40), "the nearer one would split");
         assert!(old(10, 40) < old(90, 30), "the other one is far away");
-        assert!(old(15, 20) < old(10, 12), "this one asks others too");
+        assert!(
+            old(15, 20) < old(10, 12),
+            "an undersized sibling wants to merge too"
+        );
         assert!(old(90, 40) < old(10, 48), "this one has to split already");
         let new = |x_ms, size| host(59, x_ms, size);
         assert!(new(10, 40) < new(20, 30) && new(20, 30) < new(10, 48));
     }
 
     #[test]
-    fn two_groups_are_cut_between_them() {
+    fn split_separates_two_distant_groups() {
         let places = [0, 1, 2, 3, 80, 81, 82, 83];
         let seats = places
             .iter()
@@ -409,7 +412,11 @@ mod tests {
             .map(|(&x, index)| seat(index, x, 0, true));
         let roster = roster(seats.collect());
         let (one, other) = poles(&roster).unwrap();
-        assert_ne!(one < 4, other < 4, "{one} and {other} stand in one group");
+        assert_ne!(
+            one < 4,
+            other < 4,
+            "{one} and {other} are in the same group"
+        );
         let us = |slot: u8, pole: u8| {
             let place = |slot| roster.get(slot).unwrap().place;
             place(slot).estimate_us(place(pole))
@@ -444,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_leaves_enough_on_both_sides() {
+    fn split_keeps_minimum_size_on_both_sides() {
         let lean: Vec<_> = (0..10)
             .map(|slot| (slot, 1, 100 + u32::from(slot)))
             .collect();
@@ -454,14 +461,15 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_parts_no_label_unless_all_are_of_it() {
+    fn split_keeps_labels_together() {
         let of = |labels: &'static [u8]| {
             move |slot: u8| {
                 let label = labels[usize::from(slot)];
                 (label > 0).then_some(Label([label; 16]))
             }
         };
-        // Seats 0 to 4 lean to the first pole, the others to the second; label 1 is on both sides.
+        // Slots 0 to 4 are nearer to the first pole, the others to the second; label 1 is on both
+        // sides.
         let sides = || {
             (0..10)
                 .map(|slot| (slot, if slot < 5 { 1 } else { 9 }, 5))
@@ -470,7 +478,7 @@ mod tests {
         let mut away = cut(sides(), of(&[0, 0, 0, 1, 1, 1, 0, 0, 0, 0]), 4);
         away.sort_unstable();
         assert_eq!(away, [6, 7, 8, 9]);
-        // A label that leaves too few to the others goes alone all the same.
+        // A label stays together even if the other half is undersized.
         assert_eq!(
             cut(sides(), of(&[1, 1, 1, 1, 1, 1, 1, 1, 0, 0]), 4).len(),
             2
@@ -479,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seat_without_a_place_is_no_pole() {
+    fn member_without_position_is_not_a_pole() {
         let mut seats: Vec<Seat> = (0..6).map(|index| seat(index, 0, 0, true)).collect();
         seats[3].place = Place::default();
         let (one, other) = poles(&roster(seats)).unwrap();
@@ -487,7 +495,7 @@ mod tests {
     }
 
     #[test]
-    fn seats_without_a_place_have_two_poles_all_the_same() {
+    fn finds_poles_without_any_positions() {
         let blind = |index| Seat {
             place: Place::default(),
             ..seat(index, 0, 0, true)
@@ -498,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn those_that_are_spread_begin_anywhere_and_are_far_apart() {
+    fn spread_selects_distant_members_from_any_start() {
         let at = [0, 1, 2, 50, 51, 90, 91];
         let seats = at
             .iter()

@@ -1,4 +1,4 @@
-//! What our own node asks of dicast, and what dicast tells it.
+//! Commands from the local node to dicast, and events from dicast to the node.
 
 use opus_core::{ClusterRef, Contact, Hint, NodeId};
 use opus_model::Position;
@@ -8,156 +8,157 @@ use crate::{
     label::Label,
 };
 
-/// What the directory has contacts under. It is no part of dicast: its node maps names to records
-/// that others keep. What it finds are hints, for anybody may write them.
+/// A name under which the directory stores contacts. The node provides the directory, whose records
+/// other nodes store. Any peer can write them, so results are only hints.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Name {
-    /// The cluster at the top of the tree.
+    /// The root cluster.
     Root,
-    /// A cluster of level 1 in which nodes of this label sit.
+    /// A level-1 cluster with members of this label.
     Label(Label),
 }
 
-/// From our own node. Every command is answered, a refused one by [`Event::Refused`].
+/// A request from the local node. A refused command yields [`Event::Refused`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Command {
-    /// Look for the tree, beginning with these; without any, be one.
+    /// Joins a tree through the seeds, or founds one if there are none.
     Start {
         /// Echoed in a refusal.
         id: u64,
         /// Nodes that may be in the tree.
         seeds: Vec<Contact>,
     },
-    /// More nodes that may be in the tree, as a directory or a neighbour found them.
+    /// Supplies further nodes that may be in the tree, from the directory or from connections.
     Found {
         /// Echoed in a refusal.
         id: u64,
-        /// Under which name the directory has them; none if they were met otherwise.
+        /// The directory name, or `None` for contacts from another source.
         name: Option<Name>,
-        /// Who. Hints: nobody is believed to be there before it answers. Beyond eight the rest is
-        /// ignored, and so is a contact whose address hint is too long.
+        /// Unverified contacts. Only the first eight are used, and those with an oversized address
+        /// hint are ignored.
         contacts: Vec<Contact>,
     },
-    /// What became of one target of [`Event::Measure`].
+    /// Reports the result for one target of [`Event::Measure`].
     Measured {
-        /// That of the event.
+        /// Id of the event.
         id: u64,
-        /// Which target.
+        /// The target.
         peer: NodeId,
-        /// Round trip, microseconds; none if it cannot be reached.
+        /// Round-trip time in microseconds, or `None` if the target is unreachable.
         rtt_us: Option<u32>,
     },
-    /// This node's value of a key, from now on.
+    /// Sets this node's value of a key.
     Set {
         /// Echoed in a refusal.
         id: u64,
-        /// Which key. It may be set before its spec is known here.
+        /// The key, whose spec need not be known yet.
         key: KeyId,
-        /// The value; what lies outside the key's range is clamped to it.
+        /// The value, which is clamped to the key's range.
         sample: Sample,
     },
-    /// This node has no value of a key any more.
+    /// Withdraws this node's value of a key.
     Unset {
         /// Echoed in a refusal.
         id: u64,
-        /// Which key.
+        /// The key.
         key: KeyId,
     },
-    /// What a key is, for the whole tree. Only the node that set it first may change it.
+    /// Defines a key for the whole tree. Only the node that defined it first may change it.
     Spec {
         /// Echoed in a refusal.
         id: u64,
-        /// Which key.
+        /// The key.
         key: KeyId,
-        /// What it is.
+        /// Its specification.
         spec: KeySpec,
     },
-    /// The site of this node, whose nodes sit together; to be said before [`Command::Start`].
+    /// Sets this node's site label, which co-locates the site's nodes. Must precede
+    /// [`Command::Start`].
     Label {
         /// Echoed in a refusal.
         id: u64,
-        /// Which; none if it is of no site.
+        /// The label, or `None` for a node without a site.
         label: Option<Label>,
     },
-    /// Where this node stands.
+    /// Updates this node's network coordinate.
     Coordinate(Position),
-    /// Where this node may be dialled, whenever its node learns better.
+    /// Updates the addresses at which peers can dial this node.
     Hint(Hint),
-    /// Whether strangers can dial this node.
+    /// Sets whether arbitrary peers can dial this node.
     Reachable(bool),
-    /// Leave the tree.
+    /// Leaves the tree.
     Leave,
 }
 
-/// To our own node.
+/// A notification to the local node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// A command could not be carried out.
     Refused {
-        /// The command's.
+        /// Id of the command.
         id: u64,
-        /// Why.
+        /// The cause.
         reason: Refusal,
     },
-    /// This node has a seat in this cluster of level 1.
+    /// This node joined the given level-1 cluster.
     Joined(ClusterRef),
-    /// This node has left, or lost its seat and seeks another.
+    /// This node left the tree.
     Left,
-    /// Measure the delay to these, and say so by [`Command::Measured`].
+    /// Requests delay measurements, to be reported with [`Command::Measured`].
     Measure {
-        /// To be echoed in an answer for each.
+        /// Echoed in each result.
         id: u64,
         /// At most eight.
         targets: Vec<Contact>,
     },
-    /// How to reach one who is about to be dialled.
+    /// Addresses of a peer that is about to be dialled.
     Address(Contact),
-    /// Other contacts are wanted that may lead to the tree: connected peers above all.
+    /// Requests contacts that may lead to the tree, preferably connected peers.
     WantSeeds,
-    /// A connected peer did not answer in time. Its connection may be dead, and blocks new dials:
-    /// the node checks it, and closes it if nothing comes back. At most once every 5 s for a peer.
+    /// A connected peer did not reply in time. A dead connection blocks new dials, so the node
+    /// should check it and close it if it stays silent. Emitted at most every 5 s per peer.
     Unresponsive(NodeId),
-    /// What does the directory have under this name? Answered by [`Command::Found`], or not at all.
+    /// Requests a directory lookup. The node replies with [`Command::Found`] if it gets a result.
     Want(Name),
-    /// The directory shall have these under this name. Whoever publishes repeats it, so that a
-    /// record need not live much longer than [`Config::publish`](crate::Config::publish).
+    /// Requests a directory write. The machine repeats it, so a record need only outlive one
+    /// publication interval.
     Publish {
-        /// Under which name.
+        /// The directory name.
         name: Name,
-        /// Who may be asked for a seat there: one to four.
+        /// One to four nodes that accept join requests for the cluster.
         contacts: Vec<Contact>,
     },
-    /// A node has come into our cluster.
+    /// A node joined this node's cluster.
     MemberUp(Contact),
-    /// A node has gone from our cluster.
+    /// A node left this node's cluster.
     MemberDown(NodeId),
-    /// Our cluster of level 1 has another agent.
+    /// This node's level-1 cluster has a new agent.
     AgentChanged(Contact),
-    /// The agent of a cluster of level 1 was accused by enough of its members of lying, and we gave
-    /// its post to another, or took it.
+    /// Enough members accused this level-1 agent of misreporting, and this node reassigned or took
+    /// its role.
     Deposed(NodeId),
-    /// The cluster at the top is another, or has another agent.
+    /// The root cluster or its agent changed.
     RootChanged(ClusterRef),
 }
 
 /// Why a command was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// The machine has started before and did not leave.
+    /// The machine is already running.
     Started,
     /// The machine has not started.
     NotStarted,
-    /// No measurement with this id is under way.
+    /// No measurement with this id is in progress.
     UnknownMeasurement,
-    /// The spec is not lawful.
+    /// The spec is invalid.
     Spec(KeyError),
-    /// Key 0 is the count of members, and built in.
+    /// Key 0 is the built-in member count.
     BuiltIn,
-    /// Another node set the key first.
+    /// Another node defined the key first.
     Owned(NodeId),
-    /// There are as many keys as there can be.
+    /// The key table is full.
     KeysFull,
-    /// The value is not of the key's function, or no number.
+    /// The value is NaN or does not match the key's function.
     Sample,
     /// This node has no value of the key.
     NoValue,

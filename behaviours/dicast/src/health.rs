@@ -1,43 +1,44 @@
-//! Local health: how much a node's own sense of time is worth.
+//! Local health, which stretches timeouts when this node runs late.
 //!
-//! Who is slow itself takes others for silent. Each heartbeat in which a timer fired late, or a
-//! suspicion of ours was refuted, makes the node less healthy by one, up to eight; each other one
-//! makes it healthier. The less healthy, the longer it waits before it suspects anybody; an
-//! unhealthy node takes no post, and one that is worse gives its posts away.
+//! A slow node mistakes its peers for silent. Each heartbeat interval with a late timer or a
+//! refuted suspicion raises the health level by one, up to eight. Every other interval lowers it by
+//! one. Several events in one interval count once, so that an agent does not resign because its
+//! members stall together. A higher level delays suspicions. An unhealthy node accepts no agent
+//! role, and at a still higher level it transfers its roles.
 //!
 //! Source: Dadgar, Phillips, Currey 2018, "Lifeguard: local health awareness for more accurate
-//! failure detection"; numbers of the levels from the design of dicast, sections 3 and 4.
+//! failure detection".
 
 use std::time::Duration;
 
 use opus_core::Time;
 
-/// 8: all waits are nine times as long as those of a healthy node, as in Lifeguard.
+/// At this level timeouts are nine times as long as those of a healthy node, as in Lifeguard.
 const LEVEL_MAX: u8 = 8;
 
-/// Up to this level a node may take posts. It is healthy again only at zero: each change is told to
-/// all members of its cluster.
+/// Highest level at which a node accepts agent roles. It becomes fit again only at zero, because
+/// each change of fitness is sent to the whole cluster.
 const FIT_MAX: u8 = 2;
 
-/// From this level on it gives its posts away.
+/// Level from which a node transfers its agent roles.
 const RESIGN_MIN: u8 = 4;
 
-/// How healthy one node is; at first entirely.
+/// The local health of one node, which starts healthy.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Health {
     /// 0 is healthy.
     level: u8,
-    /// Whether something was amiss since the last heartbeat.
+    /// Whether a timer was late or a suspicion was refuted since the last heartbeat.
     amiss: bool,
-    /// From more than [`FIT_MAX`] down to zero.
+    /// Set above [`FIT_MAX`], and cleared at level zero.
     unfit: bool,
-    /// When we last found that we had overslept: time before that was accounted for.
+    /// When the last stall was detected. Earlier time is already accounted for.
     awake_since: Time,
 }
 
 impl Health {
-    /// For how long we have certainly slept at `now`, if what was due at `due` is late by more than
-    /// `late_max`. Something is amiss then. Each moment of sleep is told once.
+    /// Returns the minimum duration of a stall if the deadline `due` is more than `late_max`
+    /// overdue, and counts it against the health. Each stall is returned only once.
     pub(crate) fn overslept(
         &mut self,
         now: Time,
@@ -52,12 +53,12 @@ impl Health {
         })
     }
 
-    /// Whom we suspected lives, and that was for others to say.
+    /// Notes that a suspect turned out to be alive.
     pub(crate) const fn on_refuted(&mut self) {
         self.amiss = true;
     }
 
-    /// A heartbeat is over.
+    /// Updates the level at the end of a heartbeat interval.
     pub(crate) fn end_round(&mut self) {
         self.level = if std::mem::take(&mut self.amiss) {
             LEVEL_MAX.min(self.level + 1)
@@ -67,22 +68,22 @@ impl Health {
         self.unfit = self.level > FIT_MAX || self.unfit && self.level > 0;
     }
 
-    /// How long we wait for what a healthy node waits for so long.
+    /// Stretches a timeout by the health level.
     pub(crate) fn patience(&self, healthy: Duration) -> Duration {
         healthy.saturating_mul(1 + u32::from(self.level))
     }
 
-    /// Whether we may take a post.
+    /// Whether this node may accept an agent role.
     pub(crate) const fn is_fit(&self) -> bool {
         !self.unfit
     }
 
-    /// Whether our posts are better with others.
+    /// Whether this node should transfer its agent roles.
     pub(crate) const fn resigns(&self) -> bool {
         self.level >= RESIGN_MIN
     }
 
-    /// 0 if nothing was amiss for long, 8 at worst.
+    /// The level, from 0 (healthy) to 8.
     #[cfg(test)]
     pub(crate) const fn level(&self) -> u8 {
         self.level
@@ -95,7 +96,7 @@ mod tests {
 
     const LATE_MAX: Duration = Duration::from_millis(250);
 
-    /// `amiss` and clean rounds, one a character: `x` and `.`.
+    /// Runs one interval per character: `x` has a refuted suspicion, `.` has none.
     fn after(rounds: &str) -> Health {
         let mut health = Health::default();
         for round in rounds.chars() {
@@ -108,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn it_counts_up_and_down_within_its_bounds() {
+    fn level_stays_within_bounds() {
         assert_eq!(after("").level(), 0);
         assert_eq!(after("...").level(), 0);
         assert_eq!(after("xx.x").level(), 2);
@@ -126,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn who_became_unfit_is_fit_again_only_when_it_is_healthy() {
+    fn unfit_node_recovers_only_at_level_zero() {
         assert!(after("xx").is_fit());
         assert!(!after("xxx").is_fit());
         assert!(!after("xxx..").is_fit());
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_timer_may_be_a_little_late() {
+    fn tolerates_slightly_late_timer() {
         let mut health = Health::default();
         let due = Time::from_millis(1_000);
         assert_eq!(
@@ -157,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn sleep_is_told_once_though_the_timer_is_still_due() {
+    fn reports_each_stall_once() {
         let mut health = Health::default();
         let due = Time::from_millis(1_000);
         let slept = health.overslept(Time::from_millis(5_000), due, LATE_MAX);

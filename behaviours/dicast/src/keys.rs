@@ -1,13 +1,12 @@
-//! Which keys there are: their specs, who set them, and in which version.
+//! The key table: each key's spec, owner and version.
 //!
-//! Every node holds the same table. A change goes to all neighbours in the tree at once, and from
-//! them on; beats carry a digest of the table, so that whoever missed a change gets it with the
-//! next of them. *Of two definitions the newer stands*, and of more keys than there is room for
-//! those with the smallest numbers, so two tables that talk end up equal.
+//! Every node holds the same table. Changes flood along the tree, and heartbeats carry a digest of
+//! the table to repair missed ones. The newer of two definitions wins, and on overflow the keys
+//! with the smallest numbers stay. Two tables that exchange their entries therefore converge.
 //!
-//! A key that nobody has a value of expires: who holds the post at the top defines it as gone. That
-//! is remembered for as long as a node may have missed it, and is no part of the digest, so that it
-//! does not matter when each node forgets it.
+//! The root's agent expires a key without values by defining a tombstone. Nodes keep the tombstone
+//! while a peer may have missed it. The digest excludes tombstones, so each node can drop them at
+//! its own time.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -22,16 +21,16 @@ use crate::{
     cluster::digest,
 };
 
-/// A key's spec, and who may change it.
+/// A key's spec with its version and owner.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Definition {
-    /// What the key is.
+    /// The specification.
     pub spec: KeySpec,
-    /// Rises with each change.
+    /// Increases with each change.
     pub version: u32,
-    /// Who set it first.
+    /// The node that defined the key first.
     pub owner: NodeId,
-    /// Whether it is no more, until its owner defines it anew.
+    /// Whether the key has expired. A new definition revives it.
     pub gone: bool,
 }
 
@@ -42,12 +41,12 @@ packed!(Definition {
     gone
 });
 
-/// How long it is remembered that a key is gone: whoever missed that for longer brings it back.
+/// Lifetime of a tombstone. A node that misses it for longer revives the key.
 const GONE_FOR: Duration = Duration::from_secs(600);
 
 impl Definition {
-    /// Of two who set it at once, and so cannot have heard of each other, the smaller id holds the
-    /// key. One who forgot what it had set may set something else under the same version.
+    /// Orders definitions by version; the smaller owner id wins between concurrent ones. The spec
+    /// breaks remaining ties, because a restarted owner may reuse a version.
     fn is_newer_than(&self, other: &Self) -> bool {
         let rank = |it: &Self| {
             let owner = std::cmp::Reverse(it.owner);
@@ -57,11 +56,11 @@ impl Definition {
     }
 }
 
-/// All keys but the built-in count of members.
+/// All keys except the built-in member count.
 #[derive(Clone, Debug)]
 pub(crate) struct Keys {
     table: FlatMap<KeyId, Definition>,
-    /// Until when those are remembered that are gone.
+    /// Expiry times of the tombstones.
     gone: BTreeMap<KeyId, Time>,
     digest: u16,
 }
@@ -79,7 +78,7 @@ impl Default for Keys {
 }
 
 impl Keys {
-    /// The spec of a key, the built-in one's too.
+    /// Returns the spec of a live key, including the built-in one.
     pub(crate) fn spec(&self, key: KeyId) -> Option<&KeySpec> {
         if key == KeyId::MEMBERS {
             return Some(&KeySpec::MEMBERS);
@@ -92,7 +91,7 @@ impl Keys {
         self.table.get(&key)
     }
 
-    /// All keys, the built-in count of members first.
+    /// Iterates over the live keys, starting with the built-in member count.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (KeyId, &KeySpec)> {
         let set = self.table.iter().filter(|(_, it)| !it.gone);
         let set = set.map(|(key, it)| (*key, &it.spec));
@@ -103,20 +102,18 @@ impl Keys {
         self.table.iter().map(|(key, it)| (*key, *it)).collect()
     }
 
-    /// 16 bits that differ, very likely, if two tables do.
+    /// Returns a 16-bit digest that very likely differs between different tables.
     pub(crate) const fn digest(&self) -> u16 {
         self.digest
     }
 
-    /// Whether another key would find room beside all that there are; one is taken by the count of
-    /// members.
+    /// Whether another key fits. The member count occupies one entry.
     pub(crate) fn has_room(&self) -> bool {
         self.iter().count() < KEYS_MAX
     }
 
-    /// Takes a definition that is newer than what is known. Overflow: what is gone is forgotten,
-    /// then the key with the greatest number, which may be this one. Returns the keys that are not
-    /// what they were.
+    /// Stores a definition if it is newer, and returns the keys that changed. Overflow: a tombstone
+    /// is dropped, or else the key with the largest number, which may be the new one.
     pub(crate) fn learn(&mut self, now: Time, key: KeyId, definition: Definition) -> Vec<KeyId> {
         let known = self.table.get(&key);
         let newer = known.is_none_or(|known| definition.is_newer_than(known));
@@ -139,7 +136,7 @@ impl Keys {
             }
         }
         self.redigest();
-        // What never was there, or was gone already, did not change.
+        // A key that was absent before and after did not change.
         let is = |key: &KeyId| self.spec(*key).is_some();
         let was = before.is_some_and(|before| !before.gone);
         changed.retain(|it| is(it) || *it != key || was);
@@ -147,7 +144,7 @@ impl Keys {
         changed
     }
 
-    /// Forgets what has been gone for long enough.
+    /// Drops expired tombstones.
     pub(crate) fn sweep(&mut self, now: Time) {
         let Self { table, gone, .. } = self;
         gone.retain(|key, until| {
@@ -189,7 +186,7 @@ mod tests {
         changed.into_iter().map(|key| key.0).collect()
     }
 
-    /// Each tells the other all it knows.
+    /// Exchanges all definitions in both directions.
     fn meet(one: &mut Keys, other: &mut Keys) {
         for (key, it) in one.table() {
             learn(other, key.0, it);
@@ -200,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn tables_that_tell_each_other_all_they_know_become_equal() {
+    fn tables_converge_after_exchange() {
         let (mut one, mut other) = (Keys::default(), Keys::default());
         assert_eq!(learn(&mut one, 1, of(1, 1)), [1]);
         assert_eq!(learn(&mut one, 2, of(1, 5)), [2]);
@@ -214,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn one_who_forgot_what_it_set_and_sets_something_else_does_not_part_the_tables() {
+    fn tables_converge_when_owner_reuses_version() {
         let (mut one, mut other) = (Keys::default(), Keys::default());
         let wider = Definition {
             spec: KeySpec {
@@ -231,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_room_for_63_keys_and_none_is_the_count_of_members() {
+    fn table_holds_63_keys_and_the_member_count() {
         let mut keys = Keys::default();
         assert_eq!(learn(&mut keys, 0, of(1, 1)), [0; 0]);
         for key in 1..100 {
@@ -242,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn full_tables_of_different_keys_become_equal_too() {
+    fn full_tables_with_different_keys_converge() {
         let (mut one, mut other) = (Keys::default(), Keys::default());
         for key in 1..=63 {
             learn(&mut one, 2 * key, of(1, 1));
@@ -252,14 +249,14 @@ mod tests {
         meet(&mut one, &mut other);
         assert_eq!((one.digest(), one.table()), (other.digest(), other.table()));
         assert_eq!(one.iter().last().map(|(key, _)| key), Some(KeyId(64)));
-        // Who makes room says so, and who finds none changes nothing.
+        // An evicted key is reported as changed; a key that does not fit changes nothing.
         assert_eq!(learn(&mut one, 1, of(3, 1)), [1, 64]);
         assert_eq!(learn(&mut one, 99, of(3, 1)), [0; 0]);
         assert_eq!(one.spec(KeyId(99)), None);
     }
 
     #[test]
-    fn a_key_that_is_gone_stays_away_until_its_owner_brings_it_back_and_takes_no_room() {
+    fn tombstone_hides_key_until_redefined() {
         let (mut one, mut other) = (Keys::default(), Keys::default());
         for keys in [&mut one, &mut other] {
             learn(keys, 7, of(1, 1));
@@ -274,12 +271,12 @@ mod tests {
         assert_eq!(one.digest(), Keys::default().digest());
         meet(&mut one, &mut other);
         assert_eq!(other.spec(KeyId(7)), None);
-        // It makes room for others.
+        // A tombstone yields its entry to other keys.
         for key in 8..=70 {
             learn(&mut other, key, of(1, 1));
         }
         assert_eq!(other.iter().count(), KEYS_MAX);
-        // Each forgets it when it likes.
+        // Dropping a tombstone leaves the digest unchanged.
         one.sweep(Time::ZERO + GONE_FOR / 2);
         assert!(one.get(KeyId(7)).is_some());
         one.sweep(Time::ZERO + GONE_FOR);

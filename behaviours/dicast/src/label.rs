@@ -1,9 +1,9 @@
-//! Labels: the nodes of one site, which sit together whatever the distances say.
+//! Site labels, which co-locate the nodes of one site regardless of distance.
 //!
-//! *Fewer than d nodes of a label share one cluster, with others; d or more have clusters of their
-//! own, below one parent while these fit there.* A cluster is a label's own if it has d members and
-//! all are of that label: then it takes in no others. Nothing else has to be remembered of it, so
-//! it survives each change of hands.
+//! Fewer than d nodes of a label share one cluster with other nodes. From d nodes on, the label has
+//! dedicated clusters, below one parent as long as they fit. A cluster is dedicated if it has at
+//! least d members and all have the same label; it then admits no other nodes. This follows from
+//! the roster alone, so it survives every change of agent.
 //!
 //! Source: Opus 3.3; sites of data centres and institutions as hard constraints.
 
@@ -17,8 +17,7 @@ use opus_core::{
 
 use crate::cluster::{Roster, Seat};
 
-/// What the nodes of one site have in common: 16 bytes that mean nothing to dicast, most likely of
-/// the hash of a name.
+/// Identifies a site: 16 bytes that are opaque to dicast, typically part of the hash of a name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Label(pub [u8; 16]);
 
@@ -44,19 +43,19 @@ impl fmt::Debug for Label {
     }
 }
 
-/// What a seat may hold, and whom it lets in.
+/// Fitness, label and admission policy of a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Marks {
-    /// Whether it may hold a post: reachable for strangers, and healthy.
+    /// Whether it may hold an agent role: it is publicly reachable and healthy.
     pub fit: bool,
-    /// Of a node, its own; of a cluster of level 1, whose own it is.
+    /// A node's label, or the label to which a level-1 cluster is dedicated.
     pub label: Option<Label>,
-    /// Of a cluster: whether no node without a label may find a seat below it.
+    /// For a cluster: whether its whole subtree rejects nodes without a label.
     pub closed: bool,
 }
 
 impl Marks {
-    /// Of a node without a label.
+    /// Creates the flags of a node without a label.
     pub const fn of(fit: bool) -> Self {
         Self {
             fit,
@@ -65,7 +64,7 @@ impl Marks {
         }
     }
 
-    /// Whether a node of this label may find a seat in, or below, the cluster that has these.
+    /// Whether a node with this label may join the cluster or its subtree.
     pub fn lets_in(self, label: Option<Label>) -> bool {
         !self.closed || self.label.is_some() && self.label == label
     }
@@ -76,7 +75,7 @@ const FIT: u8 = 1;
 const LABELLED: u8 = 2;
 const CLOSED: u8 = 4;
 
-/// One byte, as long as there is no label.
+/// One byte, followed by the label if there is one.
 impl Pack for Marks {
     fn pack(&self, to: &mut Writer) {
         let bit = |set: bool, bit: u8| if set { bit } else { 0 };
@@ -91,9 +90,7 @@ impl Pack for Marks {
     fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
         let byte = from.byte()?;
         if byte & !(FIT | LABELLED | CLOSED) != 0 {
-            return Err(Malformed::Invalid(
-                "a seat has marks that this version lacks",
-            ));
+            return Err(Malformed::Invalid("unknown member flag"));
         }
         let label = (byte & LABELLED != 0).then(|| Label::unpack(from));
         Ok(Self {
@@ -104,21 +101,21 @@ impl Pack for Marks {
     }
 }
 
-/// An agent that looks for the others of a label, to one who may sit with some; and the answer.
+/// The number and location of a label's nodes. Agents exchange it as both request and reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Kin {
-    /// Of which label.
+    /// The label.
     pub label: Label,
-    /// So many of them sit in the sender's cluster of level 1; if that is theirs alone, in all such
-    /// clusters below its parent.
+    /// Nodes of the label in the sender's level-1 cluster. For a dedicated cluster, this includes
+    /// its dedicated siblings.
     pub nodes: u32,
-    /// That cluster.
+    /// The sender's level-1 cluster.
     pub cluster: ClusterRef,
     /// Its agent.
     pub agent: Contact,
-    /// The agent of the cluster above, if it is theirs alone.
+    /// The parent's agent, if the cluster is dedicated to the label.
     pub parent: Option<Contact>,
-    /// Whether an answer is wanted.
+    /// Whether the sender expects a reply.
     pub asks: bool,
 }
 
@@ -131,31 +128,31 @@ packed!(Kin {
     asks
 });
 
-/// An agent to its members of a label: this agent has more of you, take a seat there.
+/// An agent's instruction to its members of a label: join another cluster, which has more of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Gather {
-    /// Of the cluster that they sit in.
+    /// Tag of their current cluster.
     pub tag: u16,
-    /// Of which label.
+    /// The label.
     pub label: Label,
-    /// Whom to ask.
+    /// Agent of the cluster to join.
     pub agent: Contact,
 }
 
 packed!(Gather { tag, label, agent });
 
-/// The label that all of these have, if they have one.
+/// Returns the label that all members share, if any.
 pub(crate) fn common(roster: &Roster) -> Option<Label> {
     let first = roster.iter().next()?.1.marks().label?;
     (count(roster, first) == roster.len()).then_some(first)
 }
 
-/// Whose own a cluster of level 1 with these members is. `size_min`: d.
+/// Returns the label to which a level-1 cluster with this roster is dedicated. `size_min` is d.
 pub fn owner(roster: &Roster, size_min: usize) -> Option<Label> {
     common(roster).filter(|_| roster.len() >= size_min)
 }
 
-/// The seats of each label, by number.
+/// Groups the slots by label.
 pub(crate) fn groups(roster: &Roster) -> BTreeMap<Label, Vec<u8>> {
     let mut groups: BTreeMap<Label, Vec<u8>> = BTreeMap::new();
     for (slot, seat) in roster.iter() {
@@ -166,7 +163,7 @@ pub(crate) fn groups(roster: &Roster) -> BTreeMap<Label, Vec<u8>> {
     groups
 }
 
-/// How many of a label sit there.
+/// Counts the members with a label.
 pub(crate) fn count(roster: &Roster, label: Label) -> usize {
     let of_label = |(_, seat): &(u8, &Seat)| seat.marks().label == Some(label);
     roster.iter().filter(of_label).count()
@@ -202,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_is_a_labels_own_once_d_members_and_all_are_of_it() {
+    fn cluster_is_dedicated_with_d_members_of_one_label() {
         let (a, b) = (Some(1), Some(2));
         assert_eq!(owner(&roster(&[a, a, a]), 3), Some(Label([1; 16])));
         assert_eq!(owner(&roster(&[a, a]), 3), None);
@@ -214,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_hold_the_seats_of_each_label_and_nobody_else() {
+    fn groups_contain_only_labelled_slots() {
         let all = roster(&[Some(1), None, Some(2), Some(1)]);
         let groups = groups(&all);
         assert_eq!(groups[&Label([1; 16])], [0, 3]);
@@ -224,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_cluster_lets_in_its_own_label_only() {
+    fn closed_cluster_admits_only_its_label() {
         let mut own = seat(1, Some(7)).marks();
         let label = own.label;
         assert!(own.lets_in(None) && own.lets_in(label));
@@ -236,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn marks_without_a_label_take_one_byte_and_unknown_ones_are_refused() {
+    fn flags_round_trip_and_reject_unknown_bits() {
         for fit in [false, true] {
             for closed in [false, true] {
                 for label in [None, Some(Label([9; 16]))] {

@@ -1,62 +1,68 @@
-//! dicast: a hierarchy of clusters with elected agents, through which every node knows its
-//! neighbourhood exactly and the whole approximately, at a cost that does not grow with the whole.
+//! dicast: cluster membership and aggregates with error bounds. Nodes form a hierarchy of clusters
+//! with elected agents. Each node knows its own cluster exactly and the whole tree approximately,
+//! at a cost that does not grow with the tree.
 //!
 //! # Membership
 //!
-//! - *Clusters.* A cluster of level 1 seats nodes, one of level `l` seats clusters of level
-//!   `l - 1`; sizes d to 3d - 1. Each has one agent, who holds its post and the true roster.
-//! - *Join.* A newcomer asks anyone for the root, walks down to the child that it measures to be
-//!   nearest on each level, and takes a seat ([`machine`](crate::Dicast)).
-//! - *Signs of life.* Members beat to the agent each heartbeat; the agent pulses deputies each
-//!   heartbeat and leaves each fifth. A pulse carries digests of roster and path; whoever differs
-//!   asks. A single change is told at once.
-//! - *Takeover.* A deputy whose pings to the agent fail claims the post from the parent, which must
-//!   miss the agent too. *A parent grants an epoch once, and only of clusters that have their name
-//!   from it; whoever acts without a grant renames the cluster.* So no two agents ever hold one
-//!   cluster and epoch, without a quorum: both sides of a cut go on.
-//! - *Expulsion.* A silent member is pinged by the agent and by another member; if both fail, its
-//!   seat is freed.
-//! - *Local health.* Who is slow itself waits longer before it suspects others, and holds no posts:
-//!   *time asleep is nobody's silence*.
-//! - *Split, merge.* Above 3d - 1 the members measure their delay to two poles and part; below d
-//!   they go into the nearest sibling. The parent changes both halves in one step.
-//! - *One post a node.* An agent that is elected upward gives the lower post to a deputy.
-//! - *Healing.* An orphan asks the clusters above it, then whoever it knows; one that finds nobody
-//!   is a tree of its own. Agents greet contacts in other subtrees; of two roots the smaller
-//!   yields. Who finds nobody, and who is a root, asks a directory; a root tells it where it is.
+//! - **Clusters.** The members of a level-1 cluster are nodes; those of a level `l` cluster are
+//!   clusters of level `l - 1`. Sizes range from d to 3d - 1. Each cluster has one agent, which
+//!   holds the authoritative roster.
+//! - **Join.** A new node asks any member for the root, descends to the nearest child on each
+//!   level, and joins a level-1 cluster.
+//! - **Heartbeats.** Members send a heartbeat to the agent in every interval. The agent sends its
+//!   own to deputies in every interval, and to leaves in every fifth. It carries digests of the
+//!   roster and the path, and a member with different digests requests an update. Single changes
+//!   are sent immediately.
+//! - **Takeover.** A deputy whose pings to the agent fail claims the role from the parent, which
+//!   must have lost contact too. A parent grants each epoch once, and only for clusters that it
+//!   named. A deputy that acts without a grant renames the cluster. Two agents therefore never hold
+//!   the same cluster and epoch. No quorum is needed, so both sides of a partition keep working.
+//! - **Eviction.** The agent and one other member ping a silent member. If both fail, the agent
+//!   evicts it.
+//! - **Local health.** A slow node waits longer before it suspects peers, and holds no agent role.
+//!   Its own stalls never count as silence of its peers.
+//! - **Split and merge.** Above 3d - 1 members, a cluster splits by the members' delays to two
+//!   poles. Below d, it merges into the nearest sibling. The parent updates both clusters in one
+//!   step.
+//! - **One role per node.** An agent that is elected on a higher level transfers its lower role to
+//!   a deputy.
+//! - **Tree merge.** A cluster that lost its parent asks its former ancestors, then all known
+//!   contacts, and finally becomes a root. Agents contact other subtrees, and the smaller of two
+//!   trees joins the larger. Roots publish themselves in a directory, which roots and isolated
+//!   nodes query.
 //!
-//! - *Audit.* Members of level 1 compare what their agent tells them with what they have, and its
-//!   deputies with what it told its parent and others. *Two accusers*, and it loses its post.
+//! - **Audit.** Level-1 members compare the agent's snapshots with their own values. Deputies also
+//!   compare them with the parent's record and with other members' values. Two accusations remove
+//!   the agent.
 //!
 //! # Aggregation
 //!
-//! [`aggregate`], pure data and free functions, is the half that computes. A key says what is
-//! computed over all nodes (count, sum, mean, variance, extremes, greatest values, distribution,
-//! different items) and how exact it is to be. Values go up the tree as mergeable records; a sender
-//! is silent while its value stays within a filter, whose width the parent grants out of the key's
-//! accuracy budget. What comes down says for how many nodes it holds, how old it may be, and
-//! between which bounds the truth then lies. The bounds are built from the widths in force, so that
-//! they hold while budgets move, reports are lost and agents change. Reports ride on beats, answers
-//! come with pushes, pulses vouch for them; a node asks by [`Dicast::view`].
+//! [`aggregate`] contains the computation, as plain data and functions. A key defines an accuracy
+//! target and a function over all nodes: count, sum, mean, variance, extremes, top-k, quantiles or
+//! distinct count. Values travel up the tree as mergeable records. A sender stays silent while its
+//! value is within a filter, whose width the parent grants from the key's accuracy budget.
 //!
-//! # What it deliberately does not do
+//! Each result states its node count, its maximum age and bounds for the true value. The bounds
+//! derive from the widths in force, so they hold while budgets shift, reports are lost and agents
+//! change. Reports ride on heartbeats, results return in pushes, and agent heartbeats confirm them.
+//! A node queries them with [`Dicast::view`].
 //!
-//! It agrees on no value, keeps no history, and tells of remote clusters only the sum. It knows no
-//! probe: its node measures for it ([`Event::Measure`]).
+//! # Non-goals
+//!
+//! dicast provides no consensus, keeps no history, and reports only aggregates of remote clusters.
+//! It does not depend on the probe: the node measures delays on request ([`Event::Measure`]).
 //!
 //! # Weaknesses
 //!
-//! - A node that lies moves a sum by its range, once for every place that it holds. Claims, grants
-//!   and values are not signed: an agent and its deputies together can do with their cluster what
-//!   they like, and two members together can depose an honest agent. Agents above level 1 are not
-//!   looked after.
-//! - The bounds cover filters, rounding and double counts, not the nodes left out, whose number is
-//!   told beside. An age counts a word as under way for a whole round trip: too large, never too
-//!   small.
-//! - Sketches travel whole, not by changed bucket. Different items are estimated, so their bounds
-//!   are soft.
-//! - After the loss of a root and all its deputies at once the subtrees find each other by
-//!   greetings, which takes tens of seconds.
+//! - A misreporting node shifts a sum by up to the key's range for each slot that it holds. Claims,
+//!   grants and values are unsigned. An agent that colludes with its deputies controls its cluster,
+//!   and two colluding members can remove an honest agent. Agents above level 1 are not audited.
+//! - The bounds cover filters, rounding and duplicates. Missing nodes are only counted. Ages assume
+//!   a full round trip of transit time, so they err on the high side.
+//! - Sketches are sent whole instead of as deltas. Distinct counts are estimates with statistical
+//!   bounds.
+//! - If a root and all its deputies crash together, the subtrees need tens of seconds to find each
+//!   other.
 //!
 //! Source: Opus 3.3, "Scalable tracking of system characteristics".
 

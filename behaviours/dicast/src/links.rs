@@ -1,7 +1,7 @@
-//! Connections: which peers are connected, which this machine wants, and what waits for a dial.
+//! Connection tracking: connected peers, requested connections, and messages that wait for a dial.
 //!
-//! A member keeps the connection to its agent; all others are opened when something is to be said
-//! and let go some seconds after the last word.
+//! A member keeps the connection to its agent open. Other connections are opened on demand and
+//! released a few seconds after their last message.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -15,14 +15,14 @@ use crate::wire::Message;
 /// Messages that wait for one dial. Overflow: the oldest is dropped, as the network might.
 const WAITING_MAX: usize = 4;
 
-/// Peers wanted at once: the members of two posts that all have to be checked, and as many others.
-/// Overflow: the message is dropped.
+/// Maximum number of requested connections: enough to ping all members of two clusters, and as many
+/// other peers. Overflow: the message is dropped.
 const WANTED_MAX: usize = 256;
 
-/// How long a connection is held after the last word to a peer that is not kept.
+/// Idle time after which an on-demand connection is released.
 const HELD: Duration = Duration::from_secs(8);
 
-/// What the driver must be told.
+/// An action for the driver.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Order {
     Dial(NodeId),
@@ -30,15 +30,15 @@ pub(crate) enum Order {
     Send(NodeId, Box<Message>),
 }
 
-/// See the module.
+/// The connection state of one machine.
 #[derive(Clone, Debug)]
 pub(crate) struct Links {
-    /// And what each may still say.
+    /// Connected peers and their rate limits.
     connected: FlatMap<NodeId, Bucket>,
-    /// Tokens a second and at most, of what a peer may say.
+    /// Rate and burst of each peer's token bucket.
     allowed: (u32, u32),
     wanted: FlatMap<NodeId, Wish>,
-    /// Few: our agents, and whom we ask about them.
+    /// The few permanent connections: to this node's agents, and to the parent used for audits.
     kept: Vec<NodeId>,
     orders: VecDeque<Order>,
 }
@@ -46,12 +46,13 @@ pub(crate) struct Links {
 #[derive(Clone, Debug)]
 struct Wish {
     used_at: Time,
-    /// Most wait for nothing.
+    /// Usually empty.
     waiting: Vec<Message>,
 }
 
 impl Links {
-    /// Nobody is connected. `allowed`: messages a second and at once that each peer may send.
+    /// Creates a table without connections. `allowed` is the message rate per second and the burst,
+    /// per peer.
     pub(crate) fn new(allowed: (u32, u32)) -> Self {
         Self {
             connected: FlatMap::new(),
@@ -62,7 +63,8 @@ impl Links {
         }
     }
 
-    /// Whether a peer may say one thing more. Nobody speaks whom the driver has not connected.
+    /// Charges one message to a peer's rate limit. The driver delivers messages only from connected
+    /// peers.
     pub(crate) fn admit(&mut self, now: Time, peer: NodeId) -> bool {
         let bucket = self.connected.get_mut(&peer);
         bucket.is_none_or(|bucket| bucket.take(now))
@@ -88,13 +90,13 @@ impl Links {
         }
     }
 
-    /// Whether connections are kept to just these.
+    /// Whether exactly these peers are the permanent connections.
     pub(crate) fn keeps(&self, mut peers: impl Iterator<Item = NodeId> + Clone) -> bool {
         let named = |kept: &NodeId| peers.clone().any(|peer| peer == *kept);
         self.kept.iter().all(named) && peers.all(|peer| self.kept.contains(&peer))
     }
 
-    /// Sets the peers to which connections are kept while they last.
+    /// Sets the permanent connections.
     pub(crate) fn keep(&mut self, now: Time, peers: BTreeSet<NodeId>) {
         for &peer in &peers {
             self.want(now, peer);
@@ -113,7 +115,7 @@ impl Links {
         }
     }
 
-    /// The connection is gone, or there will be none; what waited for it is lost.
+    /// Handles a closed connection or a failed dial, dropping the queued messages.
     pub(crate) fn on_gone(&mut self, peer: NodeId) {
         self.connected.remove(&peer);
         if self.wanted.remove(&peer).is_some() {
@@ -121,7 +123,7 @@ impl Links {
         }
     }
 
-    /// Lets go what has not been used for a while.
+    /// Releases idle connections.
     pub(crate) fn sweep(&mut self, now: Time) {
         let (kept, orders) = (&self.kept, &mut self.orders);
         self.wanted.retain(|peer, wish| {
@@ -133,7 +135,7 @@ impl Links {
         });
     }
 
-    /// All who are connected, for whatever reason.
+    /// Iterates over all connected peers, including those of other protocols.
     pub(crate) fn connected(&self) -> impl Iterator<Item = NodeId> {
         self.connected.keys().copied()
     }

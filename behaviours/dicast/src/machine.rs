@@ -58,29 +58,31 @@ pub use self::view::Scope;
 pub(crate) use self::widths::PLAN_FIRST;
 use self::{audit::Audits, directory::Directory, keys::KeyCare, kin::Watch};
 
-/// Pings under way. Overflow: the new one is not sent; see [`Dicast::check`].
+/// Maximum number of pings in progress. Overflow: the new ping is not sent.
 const CHECKS_MAX: usize = 128;
 
-/// Measurements and questions under way, each. Overflow: the oldest is forgotten.
+/// Maximum number of measurements, and of indirect pings, in progress. Overflow: the oldest is
+/// dropped.
 const ASKED_MAX: usize = 64;
 
-/// Names of clusters that are no more. Overflow: the oldest is forgotten.
+/// Maximum number of forwarding entries. Overflow: the oldest is dropped.
 const FORMERS_MAX: usize = 16;
 
-/// Contacts in other subtrees. Overflow: the oldest is forgotten.
+/// Maximum number of contacts in other subtrees. Overflow: the oldest is dropped.
 const FAR_MAX: usize = 8;
 
-/// Offers of seats that nobody sought. Overflow: the oldest is forgotten.
+/// Maximum number of unsolicited offers remembered. Overflow: the oldest is dropped.
 const OFFERS_MAX: usize = 4;
 
-/// Messages to ourselves that one input may cause; more would be a loop.
+/// Maximum number of messages to itself that one input may cause; more would indicate a loop.
 const LOCAL_MAX: usize = 4_096;
 
-/// One for the tick, the scout and the keys each, eight for each level, one for whatever is under
-/// way.
+/// One timer each for the tick, relocation and the key table, eight per level, and one per request
+/// in progress.
 const TIMERS_MAX: usize = 3 + 8 * (LEVELS_MAX as usize + 2) + CHECKS_MAX + 2 * ASKED_MAX;
 
-/// One node's part in the hierarchy. See the crate for how, [`Machine`] for the calls.
+/// One node's part of the hierarchy. The crate documentation describes the protocol, and
+/// [`Machine`] the calling convention.
 #[derive(Debug)]
 pub struct Dicast {
     /// Shared by the machines of a process, if there are many.
@@ -166,39 +168,39 @@ struct Me {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Timer {
-    /// Beats, pulses, and whatever is looked at once a heartbeat.
+    /// The heartbeat interval has elapsed.
     Tick,
-    /// The next try of a search.
+    /// The join search for this level makes its next attempt.
     Seek(u8),
-    /// The next look for a nearer cluster.
+    /// The next relocation attempt is due.
     Scout,
-    /// The agent of this level has been silent for too long, if it was not heard since.
+    /// The agent at this level may have exceeded its silence timeout.
     Silence(u8),
-    /// A member of the post at this level that answers nobody has been silent for long enough.
+    /// A member of the cluster at this level may be late or due for eviction.
     Judge(u8),
-    /// The next step against the silent agent of this level.
+    /// The next step against the silent agent at this level is due.
     Doubt(u8),
-    /// A split, merge or handover of this post takes too long, or its next try is due.
+    /// A split, merge or role transfer at this level must be retried or has timed out.
     Change(u8),
-    /// An office was not confirmed.
+    /// A role transfer was not confirmed.
     Handover(u8),
-    /// A ping was not answered.
+    /// A ping timed out.
     Check(u64),
-    /// A question was not answered.
+    /// An indirect ping timed out.
     Question(u64),
-    /// A measurement takes too long.
+    /// A measurement timed out.
     Measure(u64),
-    /// Values are due to the agent of the cluster at this level.
+    /// A report to the agent at this level is due.
     Report(u8),
-    /// Records are due to the members of the post at this level.
+    /// A push to the members at this level is due.
     Push(u8),
-    /// The table of keys has changed since it was told.
+    /// A changed key table must be sent to the neighbours.
     Keys,
 }
 
 impl Dicast {
-    /// A machine of no tree. `incarnation` must rise with each start of the node, by more than the
-    /// number of [`Command::Hint`]s in one life.
+    /// Creates a machine that is not in any tree. `incarnation` must increase with each start of
+    /// the node, by more than the number of [`Command::Hint`]s in one run.
     pub fn new(
         config: impl Into<Arc<Config>>,
         contact: Contact,
@@ -258,33 +260,35 @@ impl Dicast {
         }
     }
 
-    /// Who we are.
+    /// Returns this node's id.
     pub const fn id(&self) -> NodeId {
         self.me.contact.id
     }
 
-    /// The cluster of level 1 in which we sit, as we know it, and our seat there.
+    /// Returns this node's view of its level-1 cluster, and its slot there.
     pub fn leaf(&self) -> Option<(&View, u8)> {
         self.leaf.as_ref().map(|leaf| (&leaf.view, leaf.slot))
     }
 
-    /// The clusters above ours, from the nearest to the root.
+    /// Returns the ancestors of this node's cluster, from its parent to the root.
     pub fn path(&self) -> &[Ancestor] {
         self.leaf.as_ref().map_or(&[], |leaf| &leaf.path.0)
     }
 
-    /// The clusters whose agent we are, by rising level; the true views.
+    /// Returns the authoritative views of the clusters that this node is the agent of, lowest level
+    /// first.
     pub fn posts(&self) -> impl Iterator<Item = &View> {
         self.posts.values().map(|post| &post.view)
     }
 
-    /// The seat of our post at `level` one level up: the cluster as we know it, and our number.
+    /// Returns the parent's view of the cluster that this node leads at `level`, and that cluster's
+    /// slot there.
     pub fn seat_above(&self, level: u8) -> Option<(&View, u8)> {
         let up = self.posts.get(&level)?.up.as_ref()?;
         Some((&up.view, up.slot))
     }
 
-    /// The cluster at the top, as far as we know.
+    /// Returns the root cluster, as far as this node knows.
     pub fn root(&self) -> Option<Ancestor> {
         let highest = self.posts.values().next_back();
         let membership = match highest.map(|post| (&post.up, post)) {
@@ -296,7 +300,7 @@ impl Dicast {
         Some(top.unwrap_or_else(|| membership.view.ancestor()))
     }
 
-    /// Name of the cluster at the top, as far as we know.
+    /// Returns the name and epoch of the root cluster.
     fn root_cluster(&self) -> Option<ClusterRef> {
         let membership = match self.posts.last_key_value() {
             Some((_, post)) => match &post.up {
@@ -309,7 +313,7 @@ impl Dicast {
         Some(top.map_or(membership.view.cluster, |top| top.cluster))
     }
 
-    /// Level of the cluster at the top, as far as we know.
+    /// Returns the level of the root cluster.
     fn height(&self) -> Option<u8> {
         let membership = match self.posts.last_key_value() {
             Some((&level, post)) => match &post.up {
@@ -348,7 +352,7 @@ impl Dicast {
         for seed in seeds {
             self.remember(seed);
         }
-        // So that the beats of many nodes that start at once spread over the heartbeat.
+        // A random phase spreads the heartbeats of nodes that start together.
         let phase = self.rng.random_range(0.0..1.0);
         let first = self.config.heartbeat.mul_f64(phase) + Duration::from_micros(1);
         self.timers.set(Timer::Tick, now + first);
@@ -408,7 +412,7 @@ impl Dicast {
         }
     }
 
-    /// Sends to a peer, or to ourselves.
+    /// Sends a message to a peer or to this node.
     fn send(&mut self, now: Time, to: NodeId, message: Message) {
         if to == self.id() {
             self.local.push_back(message);
@@ -417,7 +421,8 @@ impl Dicast {
         }
     }
 
-    /// Sends to one who may be a stranger: the driver learns first how to reach it.
+    /// Sends a message to a peer that may be unconnected, announcing its addresses to the driver
+    /// first.
     fn send_to(&mut self, now: Time, to: &Contact, message: Message) {
         if to.id != self.id() && !to.hint.0.is_empty() && !self.links.is_connected(to.id) {
             self.tell(Event::Address(to.clone()));
@@ -443,7 +448,8 @@ impl Dicast {
         }
     }
 
-    /// What follows every input: our own messages, the peers to keep, what the driver must do.
+    /// Runs after every input: handles messages to this node, updates the permanent connections and
+    /// queues the driver's actions.
     fn settle(&mut self, now: Time) {
         self.hear_ourselves(now);
         self.drop_outdated_post();
@@ -466,7 +472,7 @@ impl Dicast {
         }
     }
 
-    /// Connections to our agents are kept, and to whom we ask about one.
+    /// Keeps connections open to this node's agents and to the parent used for audits.
     fn keep_agents(&mut self, now: Time) {
         let me = self.id();
         let above = self.posts.values().filter_map(|post| post.up.as_ref());
@@ -521,7 +527,7 @@ impl Dicast {
     }
 }
 
-/// Rosters wait behind signs of life.
+/// Gives large roster messages a lower send priority than heartbeats and pings.
 fn lane(message: &Message) -> Lane {
     let roster = matches!(
         message,
@@ -562,7 +568,7 @@ impl Machine for Dicast {
     fn handle_timeout(&mut self, now: Time) {
         self.look_at_clock(now);
         let mut fired = false;
-        // What a timer makes us say to ourselves may set another one that is due at once.
+        // A message to this node may set another timer that is due immediately.
         while let Some(timer) = self.timers.pop_due(now) {
             self.on_timer(now, timer);
             self.hear_ourselves(now);
@@ -580,7 +586,7 @@ impl Machine for Dicast {
     fn poll_output(&mut self) -> Option<Output<Message, Event>> {
         let output = self.outputs.pop_front();
         if output.is_none() {
-            // Most nodes say a word or two a second: what a burst took is given back.
+            // Most nodes send one or two messages per second, so release the capacity of a burst.
             self.outputs = VecDeque::new();
         }
         output

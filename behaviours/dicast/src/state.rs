@@ -12,30 +12,31 @@ use crate::{
     wire::{Leave, Merge, Office, Welcome},
 };
 
-/// Words that come within this are one burst: a question and its answer, a change that is told.
+/// Messages within this interval form one burst, such as a request and its reply.
 const BURST: Duration = Duration::from_millis(400);
 
-/// A seat of ours: as a node in a cluster of level 1, or, above, for a cluster whose agent we are.
+/// This node's membership in a cluster: as a node at level 1, or as the agent of a child cluster
+/// above that.
 #[derive(Clone, Debug)]
 pub(crate) struct Membership {
     pub(crate) view: View,
     pub(crate) slot: u8,
     pub(crate) path: Path,
-    /// The agent's last word.
+    /// When the last message from the agent arrived.
     pub(crate) heard: Time,
-    /// How long after the one before it a word came, the last two times that it came alone.
+    /// The last two gaps between the agent's messages, ignoring bursts.
     pub(crate) gaps: [Duration; 2],
-    /// Values on their way up and down.
+    /// Aggregation state towards the agent.
     pub(crate) link: Uplink,
     pub(crate) doubt: Doubt,
-    /// How often the parent said, since the agent's last word, that it hears the agent.
+    /// How often the parent has vouched for the agent since the agent's last message.
     pub(crate) vouched: u8,
-    /// When a full view was last asked for.
+    /// When a view update was last requested.
     pub(crate) asked_at: Option<Time>,
 }
 
 impl Membership {
-    /// `me`: who sits there.
+    /// Creates the membership of node `me` from a welcome message.
     pub(crate) fn new(now: Time, welcome: Welcome, me: NodeId) -> Self {
         Self {
             view: welcome.view,
@@ -50,25 +51,25 @@ impl Membership {
         }
     }
 
-    /// The other seats.
+    /// Iterates over the other members.
     pub(crate) fn siblings(&self) -> impl Iterator<Item = (u8, &Seat)> {
         let seats = self.view.roster.iter();
         seats.filter(|(slot, _)| *slot != self.slot)
     }
 
-    /// Whether `id` sits in the cluster or is its agent, as far as we know.
+    /// Whether `id` is a member or the agent, according to the local view.
     pub(crate) fn knows(&self, id: NodeId) -> bool {
         self.view.agent.id == id || self.view.roster.find(id).is_some()
     }
 
-    /// Whether `id` holds or may hold the post of the cluster above.
+    /// Whether `id` is the agent or a deputy of the parent cluster.
     pub(crate) fn is_above(&self, id: NodeId) -> bool {
         let parent = self.path.0.first();
         parent.is_some_and(|parent| parent.posts().any(|post| post.id == id))
     }
 
-    /// How long the agent may be silent before it is suspected: a deputy hears it each heartbeat;
-    /// others at least with each pulse, and while values change nearly as often as deputies do.
+    /// Silence after which the agent is suspected. It is shorter for a leaf that has recently
+    /// received messages as often as a deputy, which happens while values change.
     pub(crate) fn patience(&self, config: &Config) -> Duration {
         if self.is_heard_often(config) {
             self.promised(config).min(config.often() + config.heartbeat)
@@ -77,7 +78,7 @@ impl Membership {
         }
     }
 
-    /// How long the agent is silent at most while it lives and no word of it is late.
+    /// Maximum silence of a live agent whose messages arrive on time.
     pub(crate) fn promised(&self, config: &Config) -> Duration {
         let rank = self.view.rank(self.slot);
         if self.view.level > 1 || rank.is_some_and(|rank| rank < DEPUTIES) {
@@ -87,14 +88,14 @@ impl Membership {
         }
     }
 
-    /// Whether the agent's last three words came as if for a deputy.
+    /// Whether the agent's last three messages arrived as often as a deputy's.
     pub(crate) fn is_heard_often(&self, config: &Config) -> bool {
         self.gaps.iter().all(|gap| *gap <= config.often())
     }
 
-    /// The agent gave a sign of life.
+    /// Records a message from the agent.
     pub(crate) fn hear(&mut self, now: Time) {
-        // Words of one burst say nothing of the rhythm.
+        // Gaps within a burst do not reflect the agent's sending rate.
         let gap = now.since(self.heard);
         if gap >= BURST {
             self.gaps = [gap, self.gaps[0]];
@@ -105,59 +106,62 @@ impl Membership {
     }
 }
 
-/// How far the suspicion of a silent agent has gone.
+/// Progress of the suspicion against a silent agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Doubt {
     None,
-    /// Pings are under way.
+    /// Pings are in progress.
     Checking,
-    /// We want its post; so many claims went unanswered.
+    /// This node claims the role, and `tries` claims went unanswered.
     Claiming {
         tries: u32,
     },
-    /// No parent answers: another member is asked whether it too finds the agent silent.
+    /// The parent does not reply, so other members are asked to confirm the silence.
     Accusing,
 }
 
-/// Overflow: the oldest is forgotten.
+/// Evicted members remembered per cluster. Overflow: the oldest is dropped.
 const EXPELLED_MAX: usize = 64;
 
-/// A post: the agent's side of a cluster.
+/// The agent's state for one cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct Post {
-    /// The true one.
+    /// The authoritative view.
     pub(crate) view: View,
-    /// By seat.
+    /// State per member, by slot.
     pub(crate) children: BTreeMap<u8, Child>,
-    /// Our cluster's seat one level up; none at the root, and while another parent is sought.
+    /// The cluster's membership in its parent. `None` at the root and during a search for a new
+    /// parent.
     pub(crate) up: Option<Membership>,
     pub(crate) phase: Phase,
     pub(crate) since: Time,
-    /// Whether the last agent gave it to us as the better one: then it stays here for long.
+    /// Whether the previous agent transferred the role voluntarily. It then stays here for a long
+    /// time.
     pub(crate) given: bool,
-    /// Since when the cluster has no parent, if it has none.
+    /// When the cluster lost its parent, if it has none.
     pub(crate) alone_since: Time,
-    /// No split, merge or handover before this.
+    /// Earliest time for the next split, merge or role transfer.
     pub(crate) calm_until: Time,
-    /// When members were last asked whether they reach each other, and how many do.
+    /// When members were last asked to ping the first deputy, and how many reached it.
     pub(crate) meeting: Option<(Time, u8)>,
-    /// Members that were expelled as silent, the last ones: nobody else counts them until they
-    /// take another seat. At most [`EXPELLED_MAX`].
+    /// Recently evicted members, which no other cluster counts until they rejoin. At most
+    /// [`EXPELLED_MAX`].
     pub(crate) expelled: Vec<NodeId>,
-    /// A sibling's agent who was too busy to take our members in.
+    /// The sibling agent that refused the last merge as busy.
     pub(crate) busy: Option<NodeId>,
-    /// Rounds of pulses so far.
+    /// Number of agent heartbeat rounds so far.
     pub(crate) round: u32,
     pub(crate) view_digest: u16,
     pub(crate) path_digest: u16,
     pub(crate) track: Track,
-    /// Of what whole the cluster was a part when it lost its parent, or, while it has one, when we
-    /// took the post: so many nodes; and until when those that it does not count are missing.
+    /// Size of the tree when the cluster lost its parent, or else when this node took the role.
+    /// Until the given time, nodes of that tree that the cluster does not count are reported as
+    /// missing.
     pub(crate) lost: Option<(u64, Time)>,
 }
 
 impl Post {
-    /// Notes that a silent member was expelled.
+    /// Remembers an evicted member.
     pub(crate) fn note_expelled(&mut self, member: NodeId) {
         if self.expelled.len() >= EXPELLED_MAX {
             self.expelled.remove(0);
@@ -165,7 +169,7 @@ impl Post {
         self.expelled.push(member);
     }
 
-    /// Whether `member` was expelled as silent; forgets it.
+    /// Forgets an evicted member, and returns whether it was one.
     pub(crate) fn forget_expelled(&mut self, member: NodeId) -> bool {
         let before = self.expelled.len();
         self.expelled.retain(|id| *id != member);
@@ -173,42 +177,42 @@ impl Post {
     }
 }
 
-/// For how long a part of a tree remembers how large the whole was: as long as those who were
-/// expelled are missing.
+/// How long a partition remembers the size of the whole tree: as long as evicted nodes count as
+/// missing.
 pub(crate) const LOST: Duration = Duration::from_secs(600);
 
-/// What an agent knows of one seat beside what all members know.
+/// The agent's private state for one member.
 #[derive(Clone, Debug)]
 pub(crate) struct Child {
     pub(crate) heard: Time,
-    /// Of its last beat.
+    /// Sequence number of its last heartbeat.
     pub(crate) seq: u32,
-    /// When it last answered, us or another member, a ping for a beat that did not come; and when
-    /// the last such ping began.
+    /// When it last answered a direct or indirect ping after a missed heartbeat, and when the last
+    /// such ping started.
     pub(crate) reached: Time,
     pub(crate) probed: Time,
     pub(crate) trial: Option<Trial>,
     /// How often it was found alive since its last beat.
     pub(crate) acquitted: u8,
-    /// Whether it was found alive since its last beat, and not convicted since.
+    /// Whether it was found alive since its last heartbeat, and has not failed a suspicion since.
     pub(crate) spared: bool,
-    /// Whether its cluster got its name or epoch from us.
+    /// Whether this agent assigned the child cluster's name or epoch.
     pub(crate) native: bool,
-    /// What its cluster was before we granted what it is.
+    /// The child cluster's name and epoch before the last grant.
     pub(crate) before: Option<ClusterRef>,
-    /// Our pulses and pushes to it.
+    /// Send times of agent heartbeats and pushes to it.
     pub(crate) words: Words,
-    /// The last round trip.
+    /// The last round-trip time.
     pub(crate) rtt: Duration,
-    /// All records pushed up to this one are known to it.
+    /// Cumulative acknowledgement of pushed records.
     pub(crate) acked: u32,
-    /// The last push: up to which record, when, and how often since the last new one.
+    /// The last push: highest record number, time, and number of attempts.
     pub(crate) push: Option<(u32, Time, u8)>,
-    /// Which roll of the members' values it was told last.
+    /// Number of the last snapshot sent to it.
     pub(crate) roll: u8,
-    /// Whether it said that it has none upon which another can build.
+    /// Whether it reported that it has no base for a snapshot delta.
     pub(crate) lacks_roll: bool,
-    /// When it was last told of all keys.
+    /// When the key table was last sent to it.
     pub(crate) keys_at: Option<Time>,
 }
 
@@ -234,7 +238,7 @@ impl Child {
         }
     }
 
-    /// Its last beat, and how long ago that was.
+    /// Echoes its last heartbeat.
     pub(crate) fn echo(&self, now: Time) -> Echo {
         Echo {
             number: self.seq,
@@ -242,28 +246,28 @@ impl Child {
         }
     }
 
-    /// When it was last known to live.
+    /// When it was last known to be alive.
     pub(crate) fn lived(&self) -> Time {
         self.heard.max(self.reached)
     }
 
-    /// How long it may be silent: so long once it was heard, so long before.
+    /// Selects the eviction timeout, depending on whether it has sent a heartbeat yet.
     pub(crate) const fn patience(&self, (heard, new): (Duration, Duration)) -> Duration {
         if self.seq == 0 { new } else { heard }
     }
 }
 
-/// A silent member between suspicion and expulsion.
+/// The suspicion against a silent member, which ends in acquittal or eviction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Trial {
     pub(crate) began: Time,
-    /// Our own pings went unanswered.
+    /// Whether the direct pings failed.
     pub(crate) unanswered: bool,
-    /// Another member's did too.
+    /// Whether the indirect ping failed too.
     pub(crate) confirmed: bool,
 }
 
-/// What an agent is about.
+/// The operation that an agent is performing on its cluster.
 #[derive(Clone, Debug)]
 pub(crate) enum Phase {
     Acting,
@@ -272,60 +276,60 @@ pub(crate) enum Phase {
         poles: (u8, u8),
         sides: BTreeMap<u8, (u32, u32)>,
     },
-    /// The parent is asked for the next epoch.
+    /// The agent has requested the next epoch from the parent.
     Asking(Request),
-    /// The nearest sibling is asked to take all members.
+    /// The agent has asked a sibling to absorb all members.
     Merging {
         into: Contact,
     },
-    /// The post is the successor's, once it says so.
+    /// The role passes to the successor once it confirms the transfer.
     Leaving,
 }
 
-/// Why the parent is asked for an epoch.
+/// Purpose of an epoch request to the parent.
 #[derive(Clone, Debug)]
 pub(crate) enum Request {
-    /// These seats go to a new sibling under this agent.
+    /// These slots move to a new sibling with the given agent.
     Split { away: Vec<u8>, sibling: Seat },
-    /// The members of this sibling come to us.
+    /// This cluster absorbs the members of a sibling.
     Absorb { other: Box<Merge>, from: NodeId },
-    /// This member takes our post.
+    /// This member takes over the role.
     Yield { to: Seat },
 }
 
-/// A search for a seat.
+/// A join search in progress.
 #[derive(Clone, Debug)]
 pub(crate) struct Seek {
-    /// Since when nobody who is in a tree has answered.
+    /// When a member of a tree last replied.
     pub(crate) silent_since: Time,
-    /// When one who is in a tree last told us the way.
+    /// When the last redirect arrived.
     pub(crate) led_at: Option<Time>,
-    /// Whom to ask, at which level, the last first.
+    /// Stack of contacts to ask, each with the level of its cluster.
     pub(crate) next: Vec<(Contact, u8)>,
-    /// Who is being asked.
+    /// The peer whose reply is pending.
     pub(crate) asked: Option<NodeId>,
-    /// Who was asked last, at which level, if we did not know then where we stand.
+    /// The last contact and level asked while this node had no coordinate.
     pub(crate) blindly: Option<(Contact, u8)>,
     pub(crate) hops: u8,
-    /// How often others have named somebody to ask first.
+    /// How often external hints have extended the search.
     pub(crate) named: u8,
-    /// Whether it has gone on for what the directory may know.
+    /// Whether the search was already extended to wait for the directory.
     pub(crate) waited: bool,
-    /// Contacts that were left when an answer led on, for when it leads to peers that do not
-    /// answer. At most [`SEEK_MAX`].
+    /// Contacts set aside by a redirect, as a fallback if it leads to silent peers. At most
+    /// [`SEEK_MAX`].
     pub(crate) rest: Vec<(Contact, u8)>,
-    /// Peers that did not answer, and when that was found. At most [`SEEK_MAX`].
+    /// Peers that timed out, with the time. At most [`SEEK_MAX`].
     pub(crate) silent: Vec<(NodeId, Time)>,
 }
 
-/// Contacts that a search remembers, of each kind. Overflow: the oldest is forgotten.
+/// Capacity of each contact list of a search. Overflow: the oldest is dropped.
 pub(crate) const SEEK_MAX: usize = 64;
 
-/// How long a search passes over a peer that did not answer.
+/// How long a search skips a peer that timed out.
 const PASSED_OVER: Duration = Duration::from_secs(5);
 
 impl Seek {
-    /// A search that begins with these, the last first.
+    /// Starts a search with a stack of contacts.
     pub(crate) const fn new(now: Time, next: Vec<(Contact, u8)>) -> Self {
         Self {
             silent_since: now,
@@ -341,7 +345,7 @@ impl Seek {
         }
     }
 
-    /// The peer that was asked did not answer, if one was. Returns it.
+    /// Marks the pending peer as silent and returns it, if there is one.
     pub(crate) fn give_up(&mut self, now: Time) -> Option<NodeId> {
         let asked = self.asked.take()?;
         self.silent.retain(|(peer, _)| *peer != asked);
@@ -352,19 +356,19 @@ impl Seek {
         Some(asked)
     }
 
-    /// Whether `peer` has not answered this search before.
+    /// Whether `peer` has ever timed out in this search.
     pub(crate) fn was_silent(&self, peer: NodeId) -> bool {
         self.silent.iter().any(|(silent, _)| *silent == peer)
     }
 
-    /// Whether `peer` has just not answered.
+    /// Whether `peer` timed out recently.
     pub(crate) fn passes_over(&self, now: Time, peer: NodeId) -> bool {
         let mut silent = self.silent.iter();
         silent.any(|(id, at)| *id == peer && now.since(*at) < PASSED_OVER)
     }
 
-    /// Takes the contact to ask next: a connected one first, if the order is one of chance or the
-    /// last peer did not answer (`failed`), because each dead one takes seconds.
+    /// Takes the next contact to ask. Each dead contact costs seconds, so connected peers come
+    /// first if the order is arbitrary or the last request `failed`.
     pub(crate) fn take_next(
         &mut self,
         now: Time,
@@ -398,7 +402,7 @@ impl Seek {
         taken
     }
 
-    /// Follows an answer: these are asked next, the last first.
+    /// Follows a redirect: `whom` becomes the stack of contacts.
     pub(crate) fn follow(&mut self, whom: Vec<(Contact, u8)>) {
         let left = std::mem::replace(&mut self.next, whom);
         self.rest.extend(left);
@@ -406,7 +410,7 @@ impl Seek {
         self.rest.drain(..over);
     }
 
-    /// Notes connected peers, for when the present way leads nowhere.
+    /// Adds connected peers as fallback contacts.
     pub(crate) fn note(&mut self, contacts: &[Contact]) {
         for contact in contacts {
             self.rest.retain(|(known, _)| known.id != contact.id);
@@ -417,69 +421,71 @@ impl Seek {
     }
 }
 
-/// A look for a nearer cluster than the one in which we sit, as a node or for our post.
+/// Relocation: the periodic search for a nearer cluster for this node, or a nearer parent for its
+/// cluster.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Scout {
-    /// Looks so far since we came into the tree.
+    /// Attempts since this node joined the tree.
     pub(crate) looks: u32,
-    /// Whether the last one came late: then a dial has to be worth it.
+    /// Whether the last attempt came after the early phase, when each dial must promise a gain.
     pub(crate) is_late: bool,
-    /// Looks beyond those with which we began that follow soon too.
+    /// Additional attempts granted to the early phase.
     pub(crate) more: u32,
-    /// Who is being asked, for clusters of which level, as one that knows clusters of which.
+    /// The pending query: peer, target level, and level of the queried cluster.
     pub(crate) asked: Option<(NodeId, u8, u8)>,
-    /// The nearer agent who is asked for a seat.
+    /// The nearer agent that received a join request.
     pub(crate) wanted: Option<NodeId>,
-    /// Others that are nearer than ours too, the nearest last, if that one has no seat.
+    /// Stack of further nearer agents, the nearest on top, in case that one refuses.
     pub(crate) nearer: Vec<Contact>,
-    /// Our post of this level takes another parent even if that is not nearer: none of its siblings
-    /// lets its members in, or more of their label are elsewhere.
+    /// Level of a cluster that must change its parent regardless of distance, because no sibling
+    /// admits its members or more nodes of their label are elsewhere.
     pub(crate) forced: Option<u8>,
 }
 
 impl Scout {
-    /// Whether `agent` is asked for a seat.
+    /// Whether a join request to `agent` is pending.
     pub(crate) fn wants_seat_of(&self, agent: NodeId) -> bool {
         self.wanted == Some(agent)
     }
 
-    /// Nobody is asked any more.
+    /// Abandons the current attempt.
     pub(crate) fn forget(&mut self) {
         (self.asked, self.wanted) = (None, None);
         self.forced = None;
         self.nearer = Vec::new();
     }
 
-    /// `peer` has nothing for us.
+    /// Abandons pending requests to `peer`.
     pub(crate) fn give_up(&mut self, peer: NodeId) {
         self.asked.take_if(|(asked, ..)| *asked == peer);
         self.wanted.take_if(|wanted| *wanted == peer);
     }
 }
 
-/// A seat that was left.
+/// The membership that this node left last.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Vacated {
-    /// Whose it was.
+    /// Agent of that cluster.
     pub(crate) agent: NodeId,
-    /// What that was told.
+    /// The message sent to it.
     pub(crate) leave: Leave,
-    /// How often it will be told again: it would miss one who lives for long.
+    /// Remaining retransmissions. An agent that misses them keeps counting a node that answers its
+    /// pings.
     pub(crate) repeats: u8,
 }
 
-/// Whom a ping is for.
+/// Purpose of a ping.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Why {
-    /// The agent of the cluster at this level in which we sit.
+    /// Checks the agent of this node's cluster at this level.
     Agent(u8),
-    /// A member of our post at this level.
+    /// Checks a member, given by level and slot.
     Member(u8, u8),
-    /// Another member asked us.
+    /// Serves another member's indirect ping.
     Observe { asker: NodeId, nonce: u64 },
 }
 
-/// A ping under way.
+/// A ping in progress.
 #[derive(Clone, Debug)]
 pub(crate) struct Check {
     pub(crate) of: Contact,
@@ -487,49 +493,49 @@ pub(crate) struct Check {
     pub(crate) tries: u8,
 }
 
-/// A question to another member under way.
+/// An indirect ping in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Asked {
     pub(crate) whom: NodeId,
     pub(crate) what: Question,
 }
 
-/// What another member is asked.
+/// Purpose of an indirect ping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Question {
-    /// Is the agent of this level silent for you too?
+    /// Confirms that the agent at this level is silent.
     Agent(u8),
-    /// Is this member of our post?
+    /// Checks a member, given by level and slot.
     Member(u8, u8),
-    /// Do you reach the first deputy of our post at this level?
+    /// Tests whether members can reach the first deputy at this level.
     Deputy(u8),
 }
 
-/// A measurement under way.
+/// A delay measurement in progress.
 #[derive(Clone, Debug)]
 pub(crate) struct Measurement {
     pub(crate) purpose: Purpose,
-    /// Targets that were not answered yet.
+    /// Targets without a result yet.
     pub(crate) left: Vec<NodeId>,
-    /// Round trips of those that were reached, microseconds.
+    /// Round-trip times of the reached targets, in microseconds.
     pub(crate) rtts: Vec<(NodeId, u32)>,
 }
 
-/// What a measurement is for.
+/// Purpose of a measurement.
 #[derive(Clone, Debug)]
 pub(crate) enum Purpose {
-    /// The way down to a seat at this level, among these children.
+    /// Selects the child cluster in which a join search for level `target` continues.
     Seek {
         target: u8,
         level: u8,
         agents: Vec<(Contact, Place)>,
     },
-    /// Clusters of this level, one of which may be nearer than ours, or lead to one.
+    /// Compares clusters of this level during relocation.
     Scout {
         level: u8,
         agents: Vec<(Contact, Place)>,
     },
-    /// A side in a split.
+    /// Selects this node's side in a split.
     Poles {
         agent: NodeId,
         tag: u16,
@@ -539,23 +545,23 @@ pub(crate) enum Purpose {
     },
 }
 
-/// A cluster that was ours under another name or agent, for those who have not heard.
+/// Forwards members that still use a cluster's previous name or epoch to its successor.
 #[derive(Clone, Debug)]
 pub(crate) struct Former {
     pub(crate) old: ClusterRef,
     pub(crate) cluster: ClusterRef,
     pub(crate) agent: Contact,
-    /// Only for these seats; all if none are named.
+    /// The affected slots, or `None` for all.
     pub(crate) slots: Option<Vec<u8>>,
     pub(crate) until: Time,
 }
 
-/// An office handed over and not yet confirmed.
+/// A role transfer that awaits confirmation.
 #[derive(Clone, Debug)]
 pub(crate) struct Handover {
     pub(crate) office: Office,
     pub(crate) tries: u8,
 }
 
-/// How long a machine remembers what became of a cluster.
+/// Lifetime of a forwarding entry.
 pub(crate) const FORMER: Duration = Duration::from_secs(30);

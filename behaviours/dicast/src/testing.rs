@@ -1,5 +1,5 @@
-//! What hostile peers say, for this crate's tests and the fuzzer: messages out of few values, those
-//! of the machine among them, so that many fit.
+//! Generates hostile messages for this crate's tests and the fuzzer. Values come from small sets
+//! that include the machine's own state, so many messages pass the first checks.
 
 use std::time::Duration;
 
@@ -18,11 +18,12 @@ use crate::{
     },
 };
 
-/// Seats of a cluster, as their numbers count them.
+/// Number of slots in a cluster, as a `u8`.
 const SLOTS: u8 = 64;
 const _: () = assert!(SLOTS as usize == SEATS_MAX);
 
-/// Outputs that one message may cause: 64 seats of several posts, a few messages each.
+/// Maximum outputs caused by one message: a few messages for each of the 64 members of several
+/// clusters.
 pub const OUTPUTS_MAX: usize = 2_000;
 
 /// The clusters that the machine knows.
@@ -34,18 +35,18 @@ pub fn known(machine: &Dicast) -> Vec<ClusterRef> {
     known
 }
 
-/// A message of a peer to a machine that knows these clusters; not all are lawful.
+/// Draws a message for a machine that knows these clusters. It may be invalid.
 pub fn message(draw: &mut Draw<'_>, known: &[ClusterRef]) -> Message {
     Words { draw, known }.message()
 }
 
-/// How wide a number is drawn.
+/// The range from which a number is drawn.
 enum Reach {
-    /// As a rule: of the few that are in use.
+    /// The few values in use; the common case.
     Few,
-    /// Of all that are lawful.
+    /// All valid values.
     Lawful,
-    /// Of all that fit into its bytes.
+    /// All values of the type.
     Any,
 }
 
@@ -117,7 +118,7 @@ impl Words<'_, '_> {
             .map_or_else(Place::default, Place::at)
     }
 
-    /// Of two labels, or any.
+    /// Draws one of two fixed labels, or an arbitrary one.
     fn label(&mut self) -> Label {
         let label = [1, 2, self.draw.any()][self.draw.below(3) as usize];
         Label([label; 16])
@@ -131,7 +132,7 @@ impl Words<'_, '_> {
         }
     }
 
-    /// A seat in a cluster of this level.
+    /// Draws a member entry for a cluster of this level.
     fn seat(&mut self, level: u8) -> Seat {
         let above = (level > 1) ^ self.draw.share(1);
         let contact = self.draw.contact();
@@ -214,7 +215,7 @@ impl Words<'_, '_> {
         }
     }
 
-    /// The members' values, whose bits may mean anything.
+    /// Draws a snapshot with arbitrary column bytes.
     fn roll(&mut self) -> Option<Roll> {
         let columns = (0..self.draw.below(3)).map(|_| {
             let key = KeyId(self.draw.small16());
@@ -250,7 +251,7 @@ impl Words<'_, '_> {
         }
     }
 
-    /// Signs of life, questions, and the way in.
+    /// Draws a heartbeat, ping or join message.
     fn life(&mut self) -> Message {
         let level = self.level();
         match self.draw.below(13) {
@@ -363,7 +364,7 @@ impl Words<'_, '_> {
         }
     }
 
-    /// Who holds whom to be what, and who lies.
+    /// Draws an audit message or an accusation.
     fn audit(&mut self) -> Message {
         let (cluster, member) = (self.cluster(), self.draw.flag());
         let count = self.draw.below(4);
@@ -401,7 +402,7 @@ impl Words<'_, '_> {
         }
     }
 
-    /// Of who sits where, and who holds which post.
+    /// Draws a roster update or a message that moves an agent role.
     fn change_of_hands(&mut self) -> Message {
         let level = self.level();
         match self.draw.below(6) {
@@ -452,7 +453,7 @@ impl Words<'_, '_> {
         }
     }
 
-    /// Of which clusters there are.
+    /// Draws a message that changes the shape of the tree.
     fn change_of_shape(&mut self) -> Message {
         let level = self.level();
         match self.draw.below(10) {
@@ -521,7 +522,7 @@ impl Words<'_, '_> {
     }
 }
 
-/// As a peer may say it: far out of range, too.
+/// Draws a position, possibly far out of range.
 fn position(draw: &mut Draw<'_>) -> Position {
     Position(draw.any(), draw.any(), draw.any())
 }

@@ -29,41 +29,42 @@ pub(crate) use self::{
     words::Words,
 };
 
-/// How long whoever comes from elsewhere may still be counted where it was before: until it is
-/// missed there, and all above know.
+/// How long a joining node may still be counted in its previous cluster: until it is evicted there
+/// and all ancestors know.
 pub(crate) const DOUBLE_JOINED: Duration = Duration::from_secs(15);
 
-/// How long ago a member may have died whom a new agent finds in the roster: as long as the old one
-/// may have waited, and its silence before it was replaced.
+/// Assumed age of the members that a new agent inherits. It covers the old agent's eviction timeout
+/// and its silence before the takeover.
 const UNHEARD: Duration = Duration::from_secs(15);
 
-/// How long whoever left for another seat is missed: a few reports from there may be lost.
+/// How long a member that moved within the tree counts as missing. It allows for a few lost reports
+/// from its new cluster.
 const DEPARTED_FOR: Duration = Duration::from_secs(6);
 
-/// How long a cluster that went into its sibling is still counted: until the sibling has told of
-/// those who came.
+/// How long a merged cluster stays counted while the absorbing sibling has not reported its
+/// members.
 const GHOST_FOR: Duration = Duration::from_secs(10);
 
-/// A member's side: its reports to the agent, and what came down from it.
+/// A member's aggregation state: its reports to the agent, and the records received from it.
 #[derive(Clone, Debug)]
 pub(crate) struct Uplink {
     pub(crate) reporter: Reporter,
-    /// With whom the term is: cluster and agent, folded.
+    /// Cluster and folded agent id of the current term.
     with: Option<(ClusterRef, u64)>,
     pub(crate) words: Words,
     heard: Option<(u32, Time)>,
-    /// The last round trip.
+    /// The last round-trip time.
     pub(crate) rtt: Duration,
-    /// A beat that was to be answered at once, and how often it was said.
+    /// Number and attempt count of an unacknowledged urgent heartbeat.
     pub(crate) unheard: Option<(u32, u8)>,
     pub(crate) inbox: Inbox,
-    /// What the other members have.
+    /// The latest snapshot of the members' values.
     pub(crate) roll: aggregate::Told,
-    /// Where the agent was told that we stand, and in how many beats that will be said again.
+    /// The last position reported to the agent, and the number of heartbeats that will repeat it.
     place: (Place, u8),
 }
 
-/// A place is told in so many beats: one may be lost.
+/// Number of heartbeats that carry a new position, to tolerate loss.
 const PLACE_TELLS: u8 = 3;
 
 impl Uplink {
@@ -81,7 +82,8 @@ impl Uplink {
         }
     }
 
-    /// What the next beat says of where we stand: nothing if the agent knows.
+    /// Returns the position for the next heartbeat, or the unknown position if the agent is up to
+    /// date.
     pub(crate) fn place_to_tell(&mut self, here: Place) -> Place {
         let (told, tells) = &mut self.place;
         if told.has_moved(here) {
@@ -94,14 +96,14 @@ impl Uplink {
         *told
     }
 
-    /// These keys have other specs: what is known of them means nothing any more.
+    /// Discards all state of redefined keys.
     pub(crate) fn change_keys(&mut self, keys: &[KeyId]) {
         self.reporter.on_asked();
         self.inbox.forget(keys);
         self.roll.forget(keys);
     }
 
-    /// Begins a new term if the cluster or its agent is another.
+    /// Starts a new term if the cluster or its agent changed.
     pub(crate) fn sync(&mut self, view: &View) {
         let with = Some((view.cluster, view.agent.id.folded()));
         if self.with == with {
@@ -113,11 +115,11 @@ impl Uplink {
         self.unheard = None;
         self.inbox.pushed = 0;
         self.roll = aggregate::Told::default();
-        // A new agent may only know where we stood when we joined.
+        // A new agent may know only the position from the join.
         self.place = (Place::default(), 0);
     }
 
-    /// What we speak for has another name: the next report begins a new term.
+    /// Makes the next report start a new term, after the represented cluster was renamed.
     pub(crate) fn renew(&mut self) {
         self.with = None;
     }
@@ -129,8 +131,8 @@ impl Uplink {
         })
     }
 
-    /// Word number `number` of the agent, which echoes one of ours. Returns how long it may have
-    /// been under way.
+    /// Records message `number` from the agent, which echoes one from this node. Returns an upper
+    /// bound of its transit time.
     pub(crate) fn hear(&mut self, now: Time, number: u32, echo: Echo) -> Duration {
         self.heard = Some((number, now));
         if let Some(rtt) = self.words.round_trip(now, echo) {
@@ -143,7 +145,7 @@ impl Uplink {
     }
 }
 
-/// A record that members were told.
+/// A record published to the members.
 #[derive(Clone, Debug)]
 struct Told {
     number: u32,
@@ -163,43 +165,45 @@ impl Told {
     }
 }
 
-/// An agent's side: the members' values, their widths, and what was told them.
+/// An agent's aggregation state: the members' values, their filter widths, and the records pushed
+/// to them.
 #[derive(Clone, Debug)]
 pub(crate) struct Track {
     pub(crate) slots: Slots,
     pub(crate) grants: Grants,
-    /// Of which cluster the terms are.
+    /// The cluster to which the terms refer.
     of: ClusterRef,
     epoch: u32,
     seated: BTreeMap<u8, Seated>,
     doubles: BTreeMap<u8, (Time, u64)>,
-    /// Seats whose nodes are not counted until then.
+    /// Slots that count as missing until the given time.
     held: BTreeMap<u8, Time>,
-    /// Nodes that the last agent suspected to be counted twice, and until when.
+    /// Possible duplicates inherited from the previous agent, and their expiry time.
     inherited: (u64, Time),
     ghosts: BTreeMap<u8, Time>,
-    /// Nodes that went elsewhere in the tree, and until when they are missed. As many entries as
-    /// seats; overflow: what goes then is missed as long as the last.
+    /// Nodes that moved within the tree, and until when they count as missing. At most one entry
+    /// per slot. Overflow: they are added to the last entry.
     departed: VecDeque<(u64, Time)>,
-    /// Seats whose cluster took in a sibling, or gave nodes to one.
+    /// Pending splits and merges of child clusters.
     changing: Vec<Changing>,
-    /// Number of the last record that was pushed.
+    /// Number of the latest record.
     pub(crate) pushed: u32,
     table: BTreeMap<(KeyId, Origin), Told>,
-    /// Since this record something is told no more: whoever is behind it forgets all it has.
+    /// First record number after the last removal. A member with an older acknowledgement must
+    /// replace all its records.
     anew: u32,
-    /// When it was last looked what members should know of siblings.
+    /// When the sibling records were last refreshed.
     pub(crate) beside_at: Time,
-    /// Of which of these nothing was known then.
+    /// Published siblings that had no record at that time.
     pub(crate) unknown: Vec<(KeyId, Origin)>,
-    /// The members' values, as each member is told them.
+    /// Snapshots of the members' values.
     pub(crate) rolls: Rolls,
-    /// When widths are planned next.
+    /// Time of the next width plan.
     pub(crate) plan_at: Time,
 }
 
-/// Until this agent speaks for the cluster at `slot` under this epoch, nodes of the sibling are
-/// counted there.
+/// A split or merge of the child at `slot`. It completes when `agent` reports under `epoch`; until
+/// then the counts of `sibling` are provisional.
 #[derive(Clone, Copy, Debug)]
 struct Changing {
     slot: u8,
@@ -218,7 +222,7 @@ struct Seated {
 impl Seated {
     fn of(seat: &Seat) -> Self {
         Self {
-            // A cluster is itself under each agent; only its name makes it another.
+            // A child cluster is identified by its name, regardless of its agent.
             node: if seat.child().is_some() {
                 NodeId([0; 32])
             } else {
@@ -235,7 +239,7 @@ impl Seated {
 }
 
 impl Track {
-    /// For a post that is taken now.
+    /// Creates the state for a new agent role.
     pub(crate) fn new(now: Time, view: &View, keys: &Keys) -> Self {
         let mut track = Self {
             slots: Slots::within(u64::from(nodes_max(view.level)), books::stale(view.level)),
@@ -264,13 +268,13 @@ impl Track {
         track
     }
 
-    /// Whoever sits there begins anew: what it said before does not count.
+    /// Resets a slot and discards its earlier reports.
     pub(crate) fn restart(&mut self, now: Time, slot: u8, view: &View) {
         self.seated.remove(&slot);
         self.sync(now, view);
     }
 
-    /// The term of a report from whoever sits in `seat`.
+    /// Returns the term of a report from this member.
     pub(crate) fn term(&self, seat: &Seat) -> Term {
         let incarnation = seat
             .child()
@@ -281,7 +285,7 @@ impl Track {
         }
     }
 
-    /// Follows the roster: who came, who went, whether the cluster has another name.
+    /// Applies joins, departures and a new cluster name from the view.
     pub(crate) fn sync(&mut self, now: Time, view: &View) {
         if self.of != view.cluster {
             self.of = view.cluster;
@@ -330,13 +334,13 @@ impl Track {
         }
     }
 
-    /// The last agent said that it missed so many nodes, and that so many may be counted twice.
+    /// Takes over the previous agent's counts of missing and possibly duplicate nodes.
     pub(crate) fn inherit(&mut self, now: Time, missing: u64, double: u64) {
         self.slots.miss(now, missing);
         self.inherited = (double, now + DOUBLE_JOINED);
     }
 
-    /// Whoever has just taken the seat may be counted elsewhere too, for so long.
+    /// Marks the nodes of a new member as possible duplicates for the duration `long`.
     pub(crate) fn suspect(&mut self, now: Time, slot: u8, nodes: u32, long: Duration) {
         self.slots.presume_age(slot, now, Duration::ZERO);
         let nodes = u64::from(nodes.max(1));
@@ -344,23 +348,23 @@ impl Track {
         self.slots.suspect_double(slot, nodes);
     }
 
-    /// Whoever has just taken the seat leaves another in the tree, and is missing until all may
-    /// know that it did.
+    /// Counts a member that moved here as missing until its previous ancestors may know that it
+    /// left.
     pub(crate) fn hold(&mut self, now: Time, slot: u8) {
         self.held.insert(slot, now + DOUBLE_JOINED);
         self.slots.hold(slot, true);
     }
 
-    /// The seat's nodes may be alive, and are counted nowhere. To be called before it is freed.
+    /// Counts the slot's nodes as missing, because they may be alive. Call before removing the
+    /// member.
     pub(crate) fn lose(&mut self, now: Time, slot: u8) {
         if self.seated.remove(&slot).is_some() {
             self.vacate(now, slot, Vacated::Lost);
         }
     }
 
-    /// Whoever is counted at `slot` leaves it for another in the tree, and is missed until it is
-    /// known above that it is there: that it left may be known first. To be called before the seat
-    /// is freed.
+    /// Counts a member that moves within the tree as missing for a while, because ancestors may
+    /// learn of its departure before its arrival. Call before removing the member.
     pub(crate) fn depart(&mut self, now: Time, slot: u8) {
         let (key, spec) = (KeyId::MEMBERS, &KeySpec::MEMBERS);
         let record = self.slots.record_of(slot, key, now, spec, 0.0);
@@ -376,24 +380,24 @@ impl Track {
         }
     }
 
-    /// The seat's nodes will be counted in a sibling, once that reports; until then here. To be
-    /// called before the seat is freed.
+    /// Keeps counting a merged child until the absorbing sibling reports its nodes. Call before
+    /// removing the member.
     pub(crate) fn haunt(&mut self, now: Time, slot: u8) {
         if self.seated.contains_key(&slot) {
-            // They are counted here alone.
+            // Only this slot counts them.
             self.doubles.remove(&slot);
             self.slots.suspect_double(slot, 0);
             self.ghosts.insert(slot, now + GHOST_FOR);
         }
     }
 
-    /// Whether the nodes of whoever sat at `slot` still count here.
+    /// Whether the slot still counts the nodes of a merged child.
     pub(crate) fn is_haunted(&self, slot: u8) -> bool {
         self.ghosts.contains_key(&slot)
     }
 
-    /// What sits at `slot` has just got its name, and with it nodes of `sibling`, or gave it some:
-    /// with its first report under that name these are counted once, and where they belong.
+    /// Notes that the child at `slot` got a new epoch by absorbing or splitting off `sibling`. Its
+    /// first report under that epoch makes the counts of both exact.
     pub(crate) fn until_reported(&mut self, slot: u8, view: &View, sibling: u8) {
         let Some(seat) = view.roster.get(slot) else {
             return;
@@ -408,7 +412,7 @@ impl Track {
         }
     }
 
-    /// `agent`, who sits at `slot`, has told everything under this term.
+    /// Handles a complete report by `agent` at `slot` under this term.
     pub(crate) fn on_reported(&mut self, now: Time, slot: u8, agent: NodeId, term: Term) {
         let told = |it: &mut Changing| it.slot == slot && term.incarnation >= u64::from(it.epoch);
         let told: Vec<Changing> = self.changing.extract_if(.., told).collect();
@@ -428,7 +432,7 @@ impl Track {
                     self.doubles.remove(&sibling);
                     self.slots.suspect_double(sibling, 0);
                 }
-                // A successor may know of the change or not: time decides.
+                // A successor may not know of the change, so the timeout decides.
                 (false, true) => {
                     let until = self.ghosts.get(&sibling).copied().unwrap_or(now);
                     self.doubles.insert(sibling, (until, u64::MAX));
@@ -448,7 +452,7 @@ impl Track {
         self.grants.on_new_term(slot);
     }
 
-    /// Forgets suspicions of double counts that are old enough.
+    /// Expires duplicate marks, holds and merged children.
     pub(crate) fn sweep(&mut self, now: Time) {
         self.departed.retain(|(_, until)| now < *until);
         for slot in due(&mut self.doubles, |(until, _)| *until <= now) {
@@ -461,12 +465,12 @@ impl Track {
             }
         }
         for slot in due(&mut self.ghosts, |until| *until <= now) {
-            // Whoever was to take them in has not said that it did.
+            // The absorbing sibling never reported these nodes.
             self.vacate(now, slot, Vacated::Lost);
         }
     }
 
-    /// A key has another spec, or is new, or is no more.
+    /// Handles a new, redefined or removed key.
     pub(crate) fn change_key(&mut self, key: KeyId, known: bool) {
         self.slots.forget(key);
         if known {
@@ -475,7 +479,8 @@ impl Track {
         if !known {
             self.grants.forget(key);
         }
-        // Members use the widths that they have until they confirm others, whatever the key is.
+        // Grants survive a redefinition, because members use their widths until they confirm new
+        // ones.
         self.rolls.restart();
     }
 
@@ -493,18 +498,18 @@ impl Track {
         Some(record)
     }
 
-    /// What members were told last of a key, and when.
+    /// Returns the last published record for a key and origin, and its publication time.
     pub(crate) fn told(&self, at: (KeyId, Origin)) -> Option<(&Down, Time)> {
         self.table.get(&at).map(|told| (&told.down, told.at))
     }
 
-    /// The last record that members were told of the keys that are meant; 0 if there is none.
+    /// Returns the highest record number among the selected keys, or 0.
     pub(crate) fn newest(&self, meant: impl Fn(KeyId) -> bool) -> u32 {
         let of = self.table.iter().filter(|((key, _), _)| meant(*key));
         of.map(|(_, told)| told.number).max().unwrap_or(0)
     }
 
-    /// Notes a record that members have to know.
+    /// Publishes a record to the members.
     pub(crate) fn tell(&mut self, now: Time, down: Down) {
         self.pushed = self.pushed.saturating_add(1);
         let (at, number) = (now, self.pushed);
@@ -512,14 +517,14 @@ impl Track {
         self.table.insert(whose, Told { number, at, down });
     }
 
-    /// Keeps what members are told to these: if something goes, all is told anew.
+    /// Keeps only the selected records. If any is removed, all others are published again.
     pub(crate) fn retain(&mut self, keep: impl Fn(&(KeyId, Origin)) -> bool) {
         let before = self.table.len();
         self.table.retain(|at, _| keep(at));
         if self.table.len() == before {
             return;
         }
-        // All of it stands under numbers that nobody has heard.
+        // New numbers ensure that no member has acknowledged them.
         self.anew = self.pushed.saturating_add(1);
         for told in self.table.values_mut() {
             self.pushed = self.pushed.saturating_add(1);
@@ -527,15 +532,15 @@ impl Track {
         }
     }
 
-    /// What a push to one who knows all up to `acked` builds upon: 0 replaces whatever it has. A
-    /// word of earlier may name a number that means nothing since something is told no more.
+    /// Returns the base of a push to a member that acknowledged `acked`; base 0 replaces all its
+    /// records. Acknowledgements from before the last removal are void.
     pub(crate) const fn base(&self, acked: u32) -> u32 {
         if acked < self.anew { 0 } else { acked }
     }
 
-    /// Records that one who knows all up to `base` lacks, the oldest first, as old as they are now.
+    /// Returns the records after `base`, oldest first, with their current ages.
     pub(crate) fn since(&self, now: Time, base: u32) -> Vec<(u32, Down)> {
-        // Who gets everything anew knows of nothing that is gone.
+        // A complete replacement needs no tombstones.
         let meant = |told: &&Told| told.number > base && (base > 0 || !told.down.is_gone());
         let newer = self.table.values().filter(meant);
         let mut records: Vec<_> = newer.map(|told| (told.number, told.aged(now))).collect();
@@ -543,13 +548,13 @@ impl Track {
         records
     }
 
-    /// What members were told of siblings.
+    /// Iterates over the published sibling records.
     pub(crate) fn all_beside(&self) -> impl Iterator<Item = &Down> {
         let beside = |told: &&Told| told.down.origin().beside;
         self.table.values().filter(beside).map(|told| &told.down)
     }
 
-    /// What members were told, and how old it is if it does not stand for anything newer.
+    /// Iterates over the published records, each with the age that it has without confirmation.
     pub(crate) fn all_told(&self, now: Time) -> impl Iterator<Item = (&Down, Duration)> {
         self.table
             .values()
@@ -564,7 +569,7 @@ fn seats_of(roster: &Roster) -> BTreeMap<u8, Seated> {
         .collect()
 }
 
-/// Takes out those that are over.
+/// Removes the expired entries and returns their slots.
 fn due<T>(times: &mut BTreeMap<u8, T>, is_over: impl Fn(&T) -> bool) -> Vec<u8> {
     let over: Vec<u8> = times
         .iter()
@@ -575,9 +580,9 @@ fn due<T>(times: &mut BTreeMap<u8, T>, is_over: impl Fn(&T) -> bool) -> Vec<u8> 
     over
 }
 
-/// What stands for a node in lists of values.
+/// Returns the short node identifier used in top-k lists.
 pub(crate) fn first_8(node: NodeId) -> u64 {
-    let first: [u8; 8] = node.0[..8].try_into().expect("there are 32");
+    let first: [u8; 8] = node.0[..8].try_into().expect("a node id has 32 bytes");
     u64::from_be_bytes(first)
 }
 

@@ -1,8 +1,8 @@
-//! What dicast machines say to each other.
+//! The messages between dicast machines.
 //!
-//! A message is a kind, one byte, and its packed body ([`opus_core::pack`]); hot ones name their
-//! sender by cluster tag and seat, cold ones carry contacts and rosters. Numbers are clamped and
-//! lists bounded while they are unpacked: *check at the edge, trust inside*.
+//! A message is one byte for its kind and a packed body ([`opus_core::pack`]). Frequent messages
+//! identify their sender by cluster tag and slot; rare ones carry contacts and rosters. Decoding
+//! clamps numbers and bounds lists, so the machine can trust the result.
 
 mod audit;
 mod beat;
@@ -36,29 +36,28 @@ pub use self::{
     renew::{Compare, Renewed},
 };
 
-/// Children named in one answer to a join.
+/// Maximum number of child clusters in a redirect.
 pub(crate) const PLACES_MAX: usize = 12;
 
-/// Redirections that a joiner follows before it begins anew: twice the way down the tallest tree,
-/// with one outdated agent on each level.
+/// Redirects that a join search follows before it restarts: a descent of the tallest tree, with one
+/// outdated agent on each level.
 pub(crate) const HOPS_MAX: u8 = 12;
 
-/// Contacts elsewhere that go along with a post.
+/// Maximum number of remote contacts in a role transfer.
 pub(crate) const OFFICE_FAR_MAX: usize = 8;
 
-/// A wish for a seat in a cluster of level `target`. Answered by `Welcome`, `Places` or `Busy`.
+/// Request to join a cluster of level `target`. The reply is `Welcome`, `Redirect` or `Busy`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Join {
-    /// Level of the cluster in which the seat is wanted: 1 for nodes.
+    /// Level of the cluster to join; 1 for nodes.
     pub target: u8,
-    /// Level of the cluster that is asked; 0 asks where the root is.
+    /// Level of the queried cluster; 0 asks for the root.
     pub at: u8,
-    /// Whether the one who wants it has a seat in a cluster of this level already, which it leaves
-    /// for this one.
+    /// Whether the sender is relocating from another cluster of this level.
     pub moves: bool,
-    /// Whether it may still be counted where it was before.
+    /// Whether its previous cluster may still count it.
     pub counted: bool,
-    /// Who wants it.
+    /// The sender's member entry.
     pub seat: Seat,
 }
 
@@ -70,14 +69,15 @@ packed!(Join {
     seat
 });
 
-/// Where to ask next.
+/// Redirects a join request or a claim to other agents.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Places {
-    /// Level of the clusters that are named.
+    /// Level of the listed clusters.
     pub level: u8,
-    /// Whether the contacts stand for one cluster, so that any will do; else the nearest is best.
+    /// Whether all contacts belong to one cluster, so that any will do. Otherwise the nearest is
+    /// best.
     pub same: bool,
-    /// Whom to ask: contact, where the cluster is.
+    /// Contacts with the positions of their clusters.
     pub agents: Few<(Contact, Place), PLACES_MAX>,
 }
 
@@ -87,41 +87,41 @@ packed!(Places {
     agents
 });
 
-/// A seat, and all that its holder must know. Also the answer to `Ask`.
+/// Confirms a membership with the complete view and path. Also the reply to `GetView`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Welcome {
     /// The cluster.
     pub view: View,
-    /// The receiver's seat in it.
+    /// The receiver's slot.
     pub slot: u8,
-    /// The clusters above it.
+    /// The cluster's ancestors.
     pub path: Path,
 }
 
 packed!(Welcome { view, slot, path });
 
-/// An agent to a member: that it lives, and by digest what it believes.
+/// An agent's heartbeat to a member, with digests of its state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pulse {
-    /// Of the cluster.
+    /// Tag of the cluster.
     pub tag: u16,
-    /// Of the view.
+    /// Digest of the view.
     pub view: u16,
-    /// Of the path.
+    /// Digest of the path.
     pub path: u16,
-    /// Number of the word, rising: the member's beats echo it.
+    /// Increasing message number, which the member's heartbeats echo.
     pub number: u32,
-    /// Of the member's last beat.
+    /// Echo of the member's last heartbeat.
     pub echo: Echo,
-    /// All records pushed up to this one still stand, ...
+    /// Confirms all pushed records up to this number.
     pub pushed: u32,
-    /// ... for values of the cluster that are not older, ...
+    /// Maximum age of the values in the cluster's own records.
     pub own_age: Duration,
-    /// ... values of those above it, ...
+    /// Maximum age of the values in the ancestors' records.
     pub above_age: Duration,
-    /// ... and values of siblings of all of these.
+    /// Maximum age of the values in the sibling records.
     pub beside_age: Duration,
-    /// What the members have, to each in turn.
+    /// Snapshot of the members' values, sent to each member in turn.
     pub roll: Option<Roll>,
 }
 
@@ -138,15 +138,15 @@ packed!(Pulse {
     roll
 });
 
-/// A deputy to the parent: my cluster's agent is silent, grant me the next epoch. Answered by
-/// `Grant`, by `Fenced` if the parent hears the agent, or by `Places` that name a newer parent.
+/// Asks the parent for the next epoch of a cluster, on behalf of a deputy. The reply is `Grant`,
+/// `Fenced` if the agent is alive, or `Redirect` to a newer parent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
-    /// The cluster under its lost agent.
+    /// The cluster under its current agent.
     pub cluster: ClusterRef,
     /// The deputy.
     pub seat: Seat,
-    /// Whether the agent itself asks, for its successor; else the deputy asks for itself.
+    /// Whether the agent asks for its successor. Otherwise the deputy asks for itself.
     pub yields: bool,
 }
 
@@ -156,27 +156,27 @@ packed!(Claim {
     yields
 });
 
-/// The parent to the new agent.
+/// The parent's grant of an agent role.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
     /// The cluster as it was claimed.
     pub old: ClusterRef,
-    /// The cluster under its new agent, for the first and only time.
+    /// The cluster's new name and epoch, which are granted only once.
     pub cluster: ClusterRef,
-    /// Its seat in the parent cluster.
+    /// Its membership in the parent cluster.
     pub up: Welcome,
 }
 
 packed!(Grant { old, cluster, up });
 
-/// Whoever holds or knows the post, to one who acts on an old epoch.
+/// Informs a node that acts on an outdated epoch of the current one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fenced {
     /// The cluster as the receiver knows it.
     pub old: ClusterRef,
-    /// What became of it.
+    /// Its current name and epoch.
     pub cluster: ClusterRef,
-    /// Who holds the post.
+    /// Its current agent.
     pub agent: Contact,
 }
 
@@ -186,16 +186,16 @@ packed!(Fenced {
     agent
 });
 
-/// A new agent to its members.
+/// Announces a new agent or epoch to the members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Takeover {
     /// The cluster as the member knows it.
     pub old: ClusterRef,
-    /// What it is from this moment on.
+    /// Its new name and epoch.
     pub cluster: ClusterRef,
-    /// Its agent, who is the sender.
+    /// Its agent.
     pub agent: Contact,
-    /// The member's seat, the same as before unless two clusters merged.
+    /// The member's slot, which changes only in a merge.
     pub slot: u8,
 }
 
@@ -206,14 +206,14 @@ packed!(Takeover {
     slot
 });
 
-/// An agent to its parent: grant me my next epoch, with a new sibling or without an old one.
+/// Asks the parent for the next epoch, together with adding or removing a sibling.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Twin {
-    /// The cluster as it is.
+    /// The cluster's current name and epoch.
     pub cluster: ClusterRef,
-    /// Split: the sibling to be seated.
+    /// For a split: the new sibling.
     pub add: Option<Seat>,
-    /// Merge: the sibling that is absorbed.
+    /// For a merge: the absorbed sibling.
     pub absorb: Option<ClusterRef>,
 }
 
@@ -223,42 +223,42 @@ packed!(Twin {
     absorb
 });
 
-/// The parent's answer to `Twin`.
+/// The parent's reply to [`Twin`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Twinned {
-    /// The asker's cluster as the parent knew it.
+    /// The requesting cluster as the parent knew it.
     pub old: ClusterRef,
-    /// What it is from this moment on.
+    /// Its new name and epoch.
     pub cluster: ClusterRef,
-    /// Seat of the new sibling.
+    /// Slot of the new sibling.
     pub slot: Option<u8>,
 }
 
 packed!(Twinned { old, cluster, slot });
 
-/// An agent that splits, to its members: how far are these two?
+/// Asks the members of a splitting cluster to measure their delay to two poles.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Poles {
-    /// Of the cluster.
+    /// Tag of the cluster.
     pub tag: u16,
-    /// The two.
+    /// The first pole.
     pub one: Contact,
-    /// See `one`.
+    /// The second pole.
     pub other: Contact,
 }
 
 packed!(Poles { tag, one, other });
 
-/// A member's answer to `Poles`: round trips, microseconds.
+/// A member's reply to [`Poles`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sides {
-    /// Of the cluster.
+    /// Tag of the cluster.
     pub tag: u16,
-    /// The member's seat.
+    /// The member's slot.
     pub slot: u8,
-    /// To the first pole.
+    /// Round-trip time to the first pole, in microseconds.
     pub one_us: u32,
-    /// To the second.
+    /// Round-trip time to the second pole, in microseconds.
     pub other_us: u32,
 }
 
@@ -269,24 +269,24 @@ packed!(Sides {
     other_us
 });
 
-/// A post, given by the one who holds it: to a split-off sibling's agent, or to a successor.
+/// Transfers an agent role to a successor, or to the agent of a new sibling after a split.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Office {
     /// The cluster as its members know it.
     pub old: ClusterRef,
-    /// What it becomes: the receiver is its agent.
+    /// The new view, with the receiver as its agent.
     pub view: View,
-    /// Its seat in the parent cluster; none for the root.
+    /// The membership in the parent cluster; `None` for the root.
     pub up: Option<Welcome>,
-    /// Whom the giver knows elsewhere: who greets other trees from now on shall know them too.
+    /// The sender's remote contacts, which the new agent needs to find other trees.
     pub far: Few<Contact, OFFICE_FAR_MAX>,
-    /// Seats that do not count as others do yet.
+    /// Pending count adjustments of single slots.
     pub books: Few<Entry, { crate::cluster::SEATS_MAX }>,
-    /// Nodes that sit in no seat and may be alive.
+    /// Missing nodes that belong to no slot.
     pub missing: u32,
-    /// Nodes that may be counted twice, nobody knows in which seat.
+    /// Possible duplicates that belong to no particular slot.
     pub double: u32,
-    /// Who lied as an agent, and shall be none.
+    /// Nodes barred from agent roles for misreporting.
     pub barred: Few<NodeId, BARRED_MAX>,
 }
 
@@ -301,27 +301,27 @@ packed!(Office {
     barred
 });
 
-/// How a seat counts for a while.
+/// A temporary adjustment of how a slot is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Which seat.
+    /// The slot.
     pub slot: u8,
-    /// So many of its nodes may be counted twice; if none, the seat is not counted, but missing.
+    /// Number of possible duplicates. If 0, the whole slot counts as missing instead.
     pub double: u32,
-    /// For so long.
+    /// Remaining duration.
     pub left: Duration,
 }
 
 packed!(Entry { slot, double, left });
 
-/// A cluster that is too small, to the agent of its nearest sibling.
+/// Asks a sibling's agent to absorb an undersized cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Merge {
-    /// The small one, with its seats.
+    /// View of the merging cluster.
     pub view: View,
-    /// Nodes that it misses beside those in its seats.
+    /// Its missing nodes that belong to no slot.
     pub missing: u32,
-    /// Its seats that do not count as others do yet.
+    /// Its pending count adjustments.
     pub books: Few<Entry, { crate::cluster::SEATS_MAX }>,
 }
 
@@ -331,14 +331,14 @@ packed!(Merge {
     books
 });
 
-/// The sibling's answer: what became of each seat.
+/// The reply to [`Merge`], with the members' new slots.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Merged {
-    /// The small cluster.
+    /// The absorbed cluster.
     pub old: ClusterRef,
-    /// The one that took its members.
+    /// The absorbing cluster.
     pub cluster: ClusterRef,
-    /// Old seat, new seat.
+    /// Pairs of old and new slot.
     pub seats: Few<(u8, u8), { crate::cluster::SEATS_MAX }>,
 }
 
@@ -348,18 +348,18 @@ packed!(Merged {
     seats
 });
 
-/// One root to another, or to a node that may know another.
+/// Announces a tree to a node that may belong to another one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// The root cluster that the sender is in.
+    /// The sender's root cluster.
     pub root: ClusterRef,
     /// Its level.
     pub height: u8,
-    /// Nodes in it, as far as the sender knows.
+    /// Number of nodes in the tree; 0 if the sender is not the root's agent.
     pub size: u32,
-    /// Who to ask there.
+    /// The root's agent and deputies.
     pub posts: Few<Contact, { DEPUTIES + 1 }>,
-    /// Whether it was passed on by one who heard it. It is not passed on again.
+    /// Whether the message was forwarded. It is forwarded at most once.
     pub relayed: bool,
 }
 
@@ -371,16 +371,16 @@ packed!(Hello {
     relayed
 });
 
-/// One seat changed.
+/// Announces a change of one member entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Moved {
-    /// Of the cluster.
+    /// Tag of the cluster.
     pub tag: u16,
-    /// Which seat.
+    /// The changed slot.
     pub slot: u8,
-    /// Who sits there now.
+    /// The new entry, or `None` if the slot is free.
     pub seat: Option<Seat>,
-    /// The deputies since then.
+    /// The deputies after the change.
     pub deputies: Few<u8, { crate::cluster::SEATS_MAX }>,
 }
 
@@ -391,37 +391,37 @@ packed!(Moved {
     deputies
 });
 
-/// A member to its agent: this seat is free.
+/// A member's notice to its agent that it leaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Leave {
-    /// Of the cluster.
+    /// Tag of the cluster.
     pub tag: u16,
-    /// The sender's seat.
+    /// The sender's slot.
     pub slot: u8,
-    /// Whether what sat there is counted elsewhere in the same tree, or is gone for good; else it
-    /// may be in a tree of which the agent knows nothing.
+    /// Whether the member is counted elsewhere in the same tree or has left permanently. Otherwise
+    /// it may be in a tree that the agent does not know.
     pub known: bool,
 }
 
 packed!(Leave { tag, slot, known });
 
-/// A question about a member that seems dead, to another member; and the answer.
+/// Asks another member to ping a suspect (SWIM's indirect ping).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Accuse {
-    /// Drawn by the one who asks.
+    /// Chosen by the requester.
     pub nonce: u64,
-    /// Who seems dead.
+    /// The suspect.
     pub about: Contact,
 }
 
 packed!(Accuse { nonce, about });
 
-/// An observer's verdict.
+/// The reply to [`Accuse`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verdict {
-    /// That of the question.
+    /// Nonce of the request.
     pub nonce: u64,
-    /// Whether the observer reached it.
+    /// Whether the suspect replied.
     pub alive: bool,
 }
 
@@ -429,7 +429,7 @@ packed!(Verdict { nonce, alive });
 
 macro_rules! messages {
     ($($(#[$doc:meta])* $kind:literal $name:ident($body:ty)),* $(,)?) => {
-        /// A message. See the module for its form on the wire.
+        /// A dicast message. The module documentation describes its encoding.
         #[derive(Clone, Debug, PartialEq)]
         pub enum Message {
             $($(#[$doc])* $name($body)),*
@@ -449,7 +449,7 @@ macro_rules! messages {
             fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
                 match from.byte()? {
                     $($kind => <$body>::unpack(from).map(Self::$name),)*
-                    _ => Err(Malformed::Invalid("a kind of message that this version lacks")),
+                    _ => Err(Malformed::Invalid("unknown message kind")),
                 }
             }
         }
@@ -461,9 +461,9 @@ messages! {
     0 Beat(Beat),
     /// See [`Pulse`].
     1 Pulse(Pulse),
-    /// Are you alive? Answered by `Alive` with the same nonce.
+    /// Direct ping. The reply is `Pong` with the same nonce.
     2 Check(u64),
-    /// I am.
+    /// Reply to `Ping`.
     3 Alive(u64),
     /// See [`Accuse`].
     4 Accuse(Accuse),
@@ -475,11 +475,11 @@ messages! {
     7 Places(Places),
     /// See [`Welcome`].
     8 Welcome(Welcome),
-    /// Not now: ask again for a seat at this level after so long.
+    /// Refuses a request at this level, with the delay before a retry.
     9 Busy((u8, Duration)),
-    /// Tell me view, seat and path of the cluster with this tag.
+    /// Requests view, slot and path of the cluster with this tag.
     10 Ask(u16),
-    /// The cluster with this tag has no seat for you.
+    /// The receiver is not a member of the cluster with this tag.
     11 Stranger(u16),
     /// See [`Leave`].
     12 Leave(Leave),
@@ -507,7 +507,7 @@ messages! {
     23 Merge(Merge),
     /// See [`Merged`].
     24 Merged(Merged),
-    /// Your cluster is the root now: the one above it, named here, is dissolved.
+    /// Dissolves the given root cluster and makes the receiver's cluster the root.
     25 Crown(ClusterRef),
     /// See [`Hello`].
     26 Hello(Hello),
@@ -517,13 +517,13 @@ messages! {
     28 Got(Got),
     /// See [`Widths`].
     29 Widths(Widths),
-    /// Report all your values to the agent of the cluster with this tag.
+    /// Requests a full report for the cluster with this tag.
     30 Full(u16),
     /// See [`Specs`].
     31 Specs(Specs),
-    /// Tell me what is above the cluster with this tag.
+    /// Requests the path of the cluster with this tag.
     32 AskPath(u16),
-    /// The clusters above the one with this tag.
+    /// The path of the cluster with this tag.
     33 Path((u16, Path)),
     /// See [`Kin`].
     34 Kin(Kin),
@@ -554,7 +554,8 @@ impl<'de> Deserialize<'de> for Message {
 }
 
 impl Wire for Message {
-    /// 36 KiB: an office of 64 seats in a cluster of as many, with labels and full address hints.
+    /// 36 KiB: a role transfer of 64 members with a parent of as many, all with labels and full
+    /// address hints.
     const LIMITS: Limits = Limits {
         bytes: 36 << 10,
         depth: 1,

@@ -1,14 +1,14 @@
-//! What a node is told of a key: a value, between which bounds the truth lies, and for whom.
+//! The result of a query for one key: a value, its bounds, and the nodes that it covers.
 //!
-//! *For `count` nodes, each at some time within `age`, the aggregate lies in `lo..=hi`.* At most
-//! `missing_max` known nodes are left out of it, and `double_max` may be in it twice: the bounds
-//! hold with the repeats and without them. They cover filters, rounding and repeats, not the nodes
-//! left out, and not what changed since.
+//! The guarantee: for `count` nodes, each sampled at some time within `age`, the aggregate lies in
+//! `lo..=hi`. At most `missing_max` known nodes are missing, and at most `double_max` are counted
+//! twice. The bounds hold with and without the duplicates. They cover filters, rounding and
+//! duplicates, but neither missing nodes nor later changes.
 //!
-//! How repeats count: with a share `p = double/count` of repeats a mean is off by `p` times the
-//! difference of two means, which the span bounds; a variance by `p` times the span squared at
-//! most; a rank by one each. Extremes, lists and unions do not change by a repeat: of the two
-//! moments of such a node, the one that counts there is meant.
+//! A fraction `p = double/count` of duplicates shifts a mean by at most `p` times the span, and a
+//! variance by at most `p` times the span squared. Each duplicate shifts a rank by one. Duplicates
+//! do not affect extremes, lists and unions: the guarantee refers to the sample that determines the
+//! result.
 
 use std::time::Duration;
 
@@ -18,16 +18,16 @@ use super::{
     summary::{ERROR_SHARE, Quantiles, Summary, Top},
 };
 
-/// Sums of 47 `f64` over six levels are off by 3 x 10^-14 of their largest; this is twice that.
+/// Twice the worst relative rounding error, 3 x 10^-14, of sums of 47 `f64` over six levels.
 const ROUNDING: f64 = 1.0 / (1_u64 << 44) as f64;
 
 /// The value of an answer.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
-    /// A number, in the key's unit (variance: squared; count, distinct: how many).
+    /// A number in the key's unit. A variance is in that unit squared; counts have no unit.
     Number(f64),
-    /// The greatest values and their nodes. `lo..=hi` is for the last of them; every named value,
-    /// and the greatest unnamed one, holds to `half`.
+    /// The largest values and their nodes. `lo..=hi` bounds the last entry. Every listed value, and
+    /// the largest unlisted one, is accurate to `half`.
     Top(Top),
     /// The distribution; `lo..=hi` is for the median. [`Answer::quantile`] gives the others.
     Quantiles(Quantiles),
@@ -38,28 +38,28 @@ pub enum Value {
 pub struct Answer {
     /// The value.
     pub value: Value,
-    /// Not above the truth.
+    /// Lower bound of the true value.
     pub lo: f64,
-    /// Not below the truth.
+    /// Upper bound of the true value.
     pub hi: f64,
-    /// Whether `lo` and `hi` always hold. Only an estimate of different items has soft ones.
+    /// Whether `lo` and `hi` are guaranteed. Only distinct counts have statistical bounds.
     pub hard: bool,
-    /// Nodes it is for.
+    /// Number of nodes covered.
     pub count: u64,
-    /// At most so many known nodes are left out.
+    /// Maximum number of known nodes that are missing.
     pub missing_max: u64,
-    /// At most so many nodes count twice.
+    /// Maximum number of nodes counted twice.
     pub double_max: u64,
-    /// No value in it is older.
+    /// Maximum age of the contributing values.
     pub age: Duration,
-    /// How far the value may be off, before the range limits it; for a list each value of it; for
-    /// a distribution in ranks.
+    /// Error bound before clamping to the range. It applies to each value of a list, and is in
+    /// ranks for a distribution.
     pub half: f64,
 }
 
 impl Answer {
-    /// What a record says if it is known to within `down`, which is in the unit of the value.
-    /// `None` if it covers no node.
+    /// Evaluates a record with the additional error `down`, in the unit of the value. Returns
+    /// `None` if the record covers no node.
     pub fn of(record: &Record, down: f64, spec: &KeySpec) -> Option<Self> {
         let middle = Middle::of(record, spec)?;
         let half = middle.half + down;
@@ -85,7 +85,7 @@ impl Answer {
         Some(Self { half, ..answer })
     }
 
-    /// The answer with this value and these bounds; the rest is the record's.
+    /// Builds an answer from a value and its bounds; the other fields come from `record`.
     pub(super) fn told(value: Value, bounds: (f64, f64), record: &Record, spec: &KeySpec) -> Self {
         Self {
             value,
@@ -100,7 +100,7 @@ impl Answer {
         }
     }
 
-    /// What one member has of a key whose values are numbers, and how far that may be off.
+    /// Builds the answer for one member from its numeric value and error bound.
     pub(crate) fn of_member((x, half): (f64, f64), age: Duration, spec: &KeySpec) -> Self {
         let (lo, hi) = within(x, half, 1, 0, spec);
         let record = Record {
@@ -112,7 +112,8 @@ impl Answer {
         Self { half, ..told }
     }
 
-    /// The `share`-quantile: value, least, greatest. `None` unless the value is a distribution.
+    /// Returns the `share`-quantile as (value, lower bound, upper bound), or `None` unless the
+    /// value is a distribution.
     pub fn quantile(&self, share: f64, spec: &KeySpec) -> Option<(f64, f64, f64)> {
         match &self.value {
             Value::Quantiles(sketch) => sketch.quantile(share, self.half, spec),
@@ -121,12 +122,12 @@ impl Answer {
     }
 }
 
-/// The number in the middle of a record, and how far the truth may be from it.
+/// The point estimate of a record and its error bound.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Middle {
     /// In the unit of the value; for quantiles unused.
     pub(super) number: f64,
-    /// In the unit of the value; for quantiles in ranks. Repeats and rounding are in it.
+    /// In the unit of the value, or in ranks for quantiles. Includes duplicates and rounding.
     pub(super) half: f64,
 }
 
@@ -173,7 +174,8 @@ impl Middle {
     }
 }
 
-/// `number -/+ half`, within what `count` nodes of the key can have at all, less the repeats.
+/// Returns `number -/+ half`, clamped to the possible range of `count` nodes with or without the
+/// duplicates.
 pub(super) fn within(
     number: f64,
     half: f64,

@@ -1,11 +1,11 @@
-//! Whether what an agent said in one place can be true, given what it said in another.
+//! Consistency checks between two statements of one agent.
 //!
-//! Values move and words overtake each other, so no two statements of an honest agent are alike.
-//! What is tested here is whether they exclude each other, with all that may explain a difference:
-//! the slack of a record, the half precision of rolls, whatever the members did between two rolls,
-//! members whom one statement names and the other does not. Beyond that one whole range is let
-//! pass, which is as much as any one member could move its cluster's sum by lying itself: a smaller
-//! lie does no harm that its teller could not do without a post.
+//! Values change and messages are reordered, so even the statements of an honest agent differ.
+//! These checks test whether two statements contradict each other after allowing for every
+//! legitimate difference: the record's error bound, the half precision of snapshots, changes
+//! between two snapshots, and members that appear in only one statement. They also tolerate one
+//! full key range. Any member can shift the sum that far by misreporting its own value, so a
+//! smaller error gains an agent nothing.
 
 use std::time::Duration;
 
@@ -20,29 +20,29 @@ use super::{
     summary::Summary,
 };
 
-/// A node's own values are remembered for so long, and for twice as long at most.
+/// Length of one history window. A node remembers its own values for one to two windows.
 const PAST: Duration = Duration::from_secs(8);
 
-/// Until all may have heard that a key is another.
+/// Time for a changed key definition to reach all nodes.
 const SETTLED: Duration = Duration::from_secs(15);
 
-/// Members that records and rosters may differ by, beside a quarter of them.
+/// Tolerated difference between the member counts of a record and a roster, in addition to 25 %.
 const STRAY: u64 = 2;
 
-/// What one key of a cluster, or of a member, is held to be.
+/// The reported value of one key for a cluster or a member.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Row {
-    /// Which key.
+    /// The key.
     pub key: KeyId,
-    /// The sum over the nodes, ...
+    /// Sum over the nodes.
     pub value: f32,
-    /// ... and how far that may be off.
+    /// Error bound of the sum.
     pub slack: f32,
-    /// Nodes in it.
+    /// Number of nodes covered.
     pub count: u32,
-    /// Nodes that are left out.
+    /// Number of missing nodes.
     pub missing: u32,
-    /// No value in it is older.
+    /// Maximum age of the contributing values.
     pub age: Duration,
 }
 
@@ -56,7 +56,7 @@ packed!(Row {
 });
 
 impl Row {
-    /// `None`: the record is no sum.
+    /// Returns `None` unless the record is a sum.
     pub(crate) fn of_record(key: KeyId, record: &Record) -> Option<Self> {
         let value = match record.summary {
             Summary::Sum(sum) => sum,
@@ -80,7 +80,7 @@ impl Row {
         })
     }
 
-    /// Of one node, whose value was within these bounds.
+    /// Builds the row of one node whose value stayed within the given bounds.
     fn of_node(key: KeyId, (least, most): (f64, f64), age: Duration) -> Self {
         Self {
             key,
@@ -94,29 +94,29 @@ impl Row {
 
     fn bounds(&self) -> (f64, f64) {
         let (value, slack) = (f64::from(self.value), f64::from(self.slack).max(0.0));
-        // Either was rounded on its way.
+        // Both numbers were rounded for the wire.
         let rounded = (value.abs() + slack) * 1e-6;
         (value - slack - rounded, value + slack + rounded)
     }
 }
 
-/// Which way a statement is off.
+/// Direction in which a statement deviates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Off {
     Less,
     More,
 }
 
-/// Whether sums of such a key can be compared.
+/// Whether audits can compare the sums of this key.
 pub(crate) const fn is_sum(spec: &KeySpec) -> bool {
     matches!(spec.function, Function::Sum | Function::Mean)
 }
 
-/// Whether a parent's record of a cluster excludes what the cluster's members were told of each
-/// other, and which way.
+/// Returns the direction in which the parent's record of a cluster contradicts the snapshots that
+/// its members received.
 ///
-/// `moved`: by how much our own value did of late. Between two rolls others may have moved as much,
-/// all together, and back.
+/// `moved` is the recent change of this node's own value. Between two snapshots, all other members
+/// may have changed by as much and changed back.
 pub(crate) fn refutes(row: &Row, told: &Between, moved: f64, spec: &KeySpec) -> Option<Off> {
     let count = u64::from(row.count);
     let known = told.always + told.sometimes;
@@ -137,7 +137,7 @@ pub(crate) fn refutes(row: &Row, told: &Between, moved: f64, spec: &KeySpec) -> 
     }
 }
 
-/// The same of the number of members, which was between these.
+/// Like [`refutes`] for the member count, which stayed within the given bounds.
 pub(crate) fn refutes_count(row: &Row, (least, most): (u64, u64)) -> Option<Off> {
     let count = u64::from(row.count);
     let stray = STRAY + most / 4;
@@ -148,17 +148,17 @@ pub(crate) fn refutes_count(row: &Row, (least, most): (u64, u64)) -> Option<Off>
     }
 }
 
-/// Whether one member's word excludes what was said of it in rolls, least and greatest.
+/// Whether a member's reply contradicts the minimum and maximum that the snapshots listed for it.
 pub(crate) fn refutes_entries(row: &Row, told: [(f64, f64); 2]) -> bool {
     let [(least, below), (most, above)] = told;
     let (lo, hi) = row.bounds();
     least + below < lo || most - above > hi
 }
 
-/// What this node itself had of late, by two stretches of time.
+/// Recent minimum and maximum of this node's own values, in two time windows.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Past {
-    /// When the stretch before this one began, and this one.
+    /// Start of the previous and of the current window.
     began: (Time, Time),
     /// At most [`KEYS_MAX`].
     rows: Vec<Mine>,
@@ -167,16 +167,16 @@ pub(crate) struct Past {
 #[derive(Clone, Copy, Debug)]
 struct Mine {
     key: KeyId,
-    /// What came before does not count.
+    /// Earlier samples are ignored.
     since: Time,
     value: f32,
-    /// Least and greatest in the stretch before, and in this one.
+    /// Minimum and maximum in the previous and in the current window.
     before: (f32, f32),
     current: (f32, f32),
 }
 
 impl Past {
-    /// Our value of a key from this moment on.
+    /// Records a new value of `key`.
     pub(crate) fn note(&mut self, now: Time, key: KeyId, x: f64) {
         let value = round32(x.clamp(f64::from(f32::MIN), f64::from(f32::MAX)));
         if let Some(mine) = self.rows.iter_mut().find(|mine| mine.key == key) {
@@ -195,19 +195,19 @@ impl Past {
         }
     }
 
-    /// We have no value of a key that is a number any more.
+    /// Drops the history of a key that has no numeric value.
     pub(crate) fn forget(&mut self, key: KeyId) {
         self.rows.retain(|mine| mine.key != key);
     }
 
-    /// These keys mean something else, and not all know it yet.
+    /// Suspends checks of redefined keys until all nodes know the new definitions.
     pub(crate) fn change(&mut self, now: Time, keys: &[KeyId]) {
         for mine in self.rows.iter_mut().filter(|it| keys.contains(&it.key)) {
             mine.since = now + SETTLED;
         }
     }
 
-    /// Begins a new stretch if this one has lasted for long enough.
+    /// Starts a new window if the current one has ended.
     pub(crate) fn turn(&mut self, now: Time) {
         if now.since(self.began.1) >= PAST {
             self.began = (self.began.1, now);
@@ -218,23 +218,23 @@ impl Past {
         }
     }
 
-    /// Our least and greatest value since `from` or longer ago, as others see them; none if we do
-    /// not remember.
+    /// Returns the clamped minimum and maximum since `from` or earlier, or `None` if the history is
+    /// too short.
     fn between(&self, key: KeyId, from: Time, spec: &KeySpec) -> Option<(f64, f64)> {
         let mine = self.rows.iter().find(|mine| mine.key == key)?;
         let known = mine.since <= from && self.began.0 <= from;
         known.then(|| mine.ends(spec)).flatten()
     }
 
-    /// By how much our own value moved of late.
+    /// Returns the recent variation of this node's value.
     pub(crate) fn moved(&self, key: KeyId, spec: &KeySpec) -> f64 {
         let ours = self.rows.iter().find(|mine| mine.key == key);
         let ends = ours.and_then(|mine| mine.ends(spec));
         ends.map_or(0.0, |(least, most)| most - least)
     }
 
-    /// Whether a value that we are said to have had since `from` was never ours; none if we cannot
-    /// tell.
+    /// Whether a value attributed to this node since `from` contradicts its history. Returns `None`
+    /// if the history is too short.
     pub(crate) fn refutes(
         &self,
         key: KeyId,
@@ -247,7 +247,8 @@ impl Past {
         Some(refutes_entries(&row, [(x, half), (x, half)]))
     }
 
-    /// What we say to one who asks what we had, if we had it here since `seated`.
+    /// Builds the reply to an audit request, covering at most the time since the node joined at
+    /// `seated`.
     pub(crate) fn row(&self, now: Time, key: KeyId, seated: Time, spec: &KeySpec) -> Option<Row> {
         let from = self.began.0.max(seated);
         let ours = self.between(key, from, spec)?;
@@ -256,7 +257,7 @@ impl Past {
 }
 
 impl Mine {
-    /// Least and greatest of both stretches, as others see them.
+    /// Returns the minimum and maximum of both windows, clamped and rounded as peers see them.
     fn ends(&self, spec: &KeySpec) -> Option<(f64, f64)> {
         let least = spec.admit(f64::from(self.before.0.min(self.current.0)))?;
         let most = spec.admit(f64::from(self.before.1.max(self.current.1)))?;

@@ -1,4 +1,4 @@
-//! Bits in bytes, the lowest first.
+//! Bit-level reader and writer, least significant bit first.
 
 /// Collects bits.
 #[derive(Clone, Debug, Default)]
@@ -17,7 +17,7 @@ pub(super) struct BitReader<'a> {
 }
 
 impl BitWriter {
-    /// The lowest `count` bits of `bits`; at most 32.
+    /// Appends the lowest `count` bits of `bits`; `count` is at most 32.
     pub(super) fn put(&mut self, bits: u32, count: u32) {
         self.rest |= (u64::from(bits) & ((1 << count) - 1)) << self.count;
         self.count += count;
@@ -28,7 +28,7 @@ impl BitWriter {
         }
     }
 
-    /// All bytes; the last is filled up with zeros.
+    /// Returns the bytes, with the last one zero-padded.
     pub(super) fn finish(mut self) -> Vec<u8> {
         if self.count > 0 {
             self.bytes.push(self.rest.to_le_bytes()[0]);
@@ -42,7 +42,7 @@ impl<'a> BitReader<'a> {
         Self { bytes, at: 0 }
     }
 
-    /// The next `count` bits, at most 32; none if there are not as many.
+    /// Reads `count` bits, at most 32. Returns `None` at the end of the input.
     pub(super) fn take(&mut self, count: u32) -> Option<u32> {
         let mut bits = 0;
         for place in 0..count {
@@ -53,7 +53,7 @@ impl<'a> BitReader<'a> {
         Some(bits)
     }
 
-    /// Whether nothing is left but zeros that fill the last byte up.
+    /// Whether only the zero padding of the last byte remains.
     pub(super) fn is_over(&self) -> bool {
         let mut left = (self.at..self.bytes.len() * 8).map(|at| self.bytes[at / 8] >> (at % 8) & 1);
         self.at + 8 > self.bytes.len() * 8 && left.all(|bit| bit == 0)

@@ -1,13 +1,13 @@
 //! Accuracy budgets: from a key's tolerance to the width of each sender's filter.
 //!
-//! Of the error that a key tolerates half is kept for the way down, for there each change costs
-//! every node a message, while on the way up it goes with a beat; the rest is split over levels by
-//! the number of senders there, and inside a cluster by how much each child moves. The closed
-//! forms minimise reports when children drift at random: a sum over a subtree moves by the root of
-//! its size, and a filter of width `w` around a walk of step `s` is left at the rate `(s/w)^2`.
+//! Half of a key's tolerance is reserved for the downward path. There each change costs every node
+//! a message, whereas upward it rides on a heartbeat. The rest is split among the levels by their
+//! number of senders, and within a cluster by each child's volatility. The closed forms minimise
+//! reports for random walks: the sum over a subtree varies with the square root of its size, and a
+//! walk with step `s` leaves a filter of width `w` at the rate `(s/w)^2`.
 //!
-//! Roots are `libm`'s, rounded to `f32`, and widths round down: all platforms agree, and a budget
-//! is never exceeded.
+//! Roots come from `libm` and are rounded to `f32`, and widths round down. All platforms therefore
+//! agree, and no budget is exceeded.
 //!
 //! Source: Opus 3.3 (a target for each level); Olston, Jiang, Widom 2003; Jain et al. 2007, "STAR".
 
@@ -16,29 +16,29 @@ use super::{
     key::{Adds, Function, KeySpec, LEVELS_MAX, Mode, Tolerance},
 };
 
-/// What is kept of the tolerance for the way down.
+/// Fraction of the tolerance reserved for the downward path.
 pub const DOWN_SHARE: f64 = 0.5;
-/// STAR's rule: a child whose width is below this share of its step would report at every beat
-/// anyway, and its width is of more use to others.
+/// STAR's rule: a child whose width is below this fraction of its step reports with every heartbeat
+/// anyway, so its width goes to the other children.
 const WIDTH_LEAST: f64 = 0.8;
-/// A child that has not moved yet counts as one that moves by so little; nothing is divided by 0.
+/// Step assumed for a constant child, to avoid division by zero.
 const STEP_LEAST: f32 = 1e-6;
 
-/// A key's budget, split.
+/// A key's budget, divided among the levels.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Split {
-    /// Mean width of a sender by level, leaves first, in the unit of the slack. Zero where a level
-    /// has no sender or no filter.
+    /// Mean filter width per sender for each level, leaves first, in the unit of the error bound.
+    /// Zero for a level without senders or filters.
     pub widths: [f32; LEVELS_MAX],
-    /// Width of the filter on the way down, in the unit of the value.
+    /// Width of the downward filter, in the unit of the value.
     pub down: f32,
 }
 
 /// Splits a key's tolerance over levels.
 ///
-/// `mass`: what the answer divides by: the count, or the weights' sum for a weighted mean; unused
-/// for sums and extremes. `senders`: how many report at each level, leaves first; further levels
-/// than there are, are left out.
+/// `mass` is the divisor of the result: the count, or the total weight for a weighted mean. Sums
+/// and extremes ignore it. `senders` is the number of senders per level, leaves first; excess
+/// levels are ignored.
 pub fn split(spec: &KeySpec, mass: f64, senders: &[u64]) -> Split {
     let unit = match spec.function {
         Function::Mean | Function::WeightedMean | Function::Variance | Function::Quantiles => mass,
@@ -47,7 +47,7 @@ pub fn split(spec: &KeySpec, mass: f64, senders: &[u64]) -> Split {
         }
         Function::Count => 0.0,
     };
-    // The way down filters values; a distribution's are ranks.
+    // The downward filter applies to values, which are ranks for a distribution.
     let unit_down = match spec.function {
         Function::Quantiles => mass,
         Function::Count => 0.0,
@@ -87,9 +87,9 @@ pub fn split(spec: &KeySpec, mass: f64, senders: &[u64]) -> Split {
     }
 }
 
-/// Widths for an error of `up` over all levels with senders.
+/// Returns the widths that give a total error of `up` over all levels with senders.
 fn over_levels(up: f64, count: &[f64; LEVELS_MAX], spec: &KeySpec) -> [f64; LEVELS_MAX] {
-    // (what a level's width is proportional to, the total that the widths may have)
+    // (relative width of a level, its contribution to the total)
     let form = |n: f64| match (spec.adds(), spec.mode) {
         // sum of n w <= up, steps ~ n^(-1/2)
         (Adds::OverSenders, Mode::Hard) => (1.0 / cube_root(n), n / cube_root(n)),
@@ -114,8 +114,8 @@ fn over_levels(up: f64, count: &[f64; LEVELS_MAX], spec: &KeySpec) -> [f64; LEVE
 
 /// Splits a cluster's budget among its children, so that the widths add up to `budget` at most.
 ///
-/// `budget`: in the unit of the slack; `steps`: by how much each child moves in a beat, as
-/// `Slots::steps` measures it. A child that would report at every beat anyway gets 0.
+/// `budget` is in the unit of the error bound. `steps` is each child's change per heartbeat, as
+/// measured by `Slots::steps`. A child that would report with every heartbeat anyway gets 0.
 pub fn within_cluster(budget: f64, steps: &[f32]) -> Vec<f32> {
     let moved = |step: f32| if step > STEP_LEAST { step } else { STEP_LEAST };
     let shares: Vec<f64> = steps
@@ -125,8 +125,8 @@ pub fn within_cluster(budget: f64, steps: &[f32]) -> Vec<f32> {
             root * root
         })
         .collect();
-    // The most restless first: its width is the least of its step, and once it is gone the calm
-    // ones may be above theirs.
+    // The most volatile child comes first: it has the smallest width relative to its step, and
+    // excluding it may lift the others above their threshold.
     let mut order: Vec<usize> = (0..steps.len()).collect();
     order.sort_by(|a, b| steps[*b].total_cmp(&steps[*a]).then(a.cmp(b)));
     let mut widths = vec![0.0; steps.len()];
@@ -145,8 +145,9 @@ pub fn within_cluster(budget: f64, steps: &[f32]) -> Vec<f32> {
     widths
 }
 
-/// Splits an age over levels: how long a change inside a filter may wait at each, in the unit of
-/// `age`; the sum is `age` at most. Source: least reports for a sum of waits, `t ~ N^(1/2)`.
+/// Splits a maximum age among the levels. Returns how long a change within the filter may wait at
+/// each level, in the unit of `age`; the sum is at most `age`. Waits of `t ~ N^(1/2)` minimise the
+/// number of reports.
 pub fn waits(age: f64, senders: &[u64]) -> [f32; LEVELS_MAX] {
     let mut roots = [0.0; LEVELS_MAX];
     for (root, n) in roots.iter_mut().zip(senders) {

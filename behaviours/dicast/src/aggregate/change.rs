@@ -1,19 +1,20 @@
-//! A changed value as it stands in a beat.
+//! Wire encoding of a changed value in a heartbeat.
 //!
 //! | byte | |
 //! |---|---|
 //! | 0 | low 6 bits: the key, or 63 if a varint with the key follows; high 2 bits: the kind |
 //! | kind 0, a node's value | `f32`: 5 bytes in all |
 //! | kind 1, with a weight | `f32` value, `f32` weight: 9 bytes |
-//! | kind 2, no value any more | nothing: 1 byte |
+//! | kind 2, value withdrawn | no payload: 1 byte |
 //! | kind 3, a cluster's record | see below |
 //!
-//! A record is the kind of its summary (1), the summary, the count (a varint, 3 bytes to two
-//! million), the slack ([`Up24`]), missing and double ([`Up8`] each).
+//! A record consists of the summary's kind (1 byte), the summary, the count (a varint, 3 bytes up
+//! to two million), the error bound ([`Up24`]), and the missing and duplicate counts ([`Up8`]
+//! each).
 //!
-//! A cluster's mean takes 1 + 1 + 8 + 3 + 3 + 1 + 1 = 18 bytes. Its age is the age of the report.
-//! A node's value loses nothing, since values are `f32`s from the start; a record's slack, missing
-//! and double round up.
+//! A cluster's mean takes 1 + 1 + 8 + 3 + 3 + 1 + 1 = 18 bytes and has the age of its report. A
+//! node's value is an `f32` already and encodes losslessly. The error bound and the missing and
+//! duplicate counts round up.
 
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ use super::{
     summary::{Sample, Summary},
 };
 
-/// Keys below stand in the first byte.
+/// Keys below this number fit into the first byte.
 const KEY_LONG: u8 = 63;
 
 /// A change of one key.
@@ -39,13 +40,13 @@ pub enum Change {
     Value(KeyId, f32),
     /// A node's value and weight.
     Weighted(KeyId, f32, f32),
-    /// There is no value any more.
+    /// The value was withdrawn.
     Withdrawn(KeyId),
     /// A cluster's record, or a node's set of items.
     Record(KeyId, Box<Told>),
 }
 
-/// A record as the wire holds it.
+/// A record at wire precision.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Told {
     summary: Summary,
@@ -56,7 +57,8 @@ pub struct Told {
 }
 
 impl Change {
-    /// A node's own value. `None`: the sample is not of the key's function, or NaN.
+    /// Encodes a node's own value. Returns `None` for NaN or a sample that does not match the key's
+    /// function.
     pub fn of_sample(key: KeyId, sample: &Sample, spec: &KeySpec) -> Option<Self> {
         Some(match sample {
             Sample::Number(x) if spec.function != Function::Distinct => {
@@ -74,7 +76,7 @@ impl Change {
         })
     }
 
-    /// A cluster's record, with what rounding loses in its slack.
+    /// Encodes a cluster's record, rounding its error bound up.
     pub fn of_record(key: KeyId, record: &Record) -> Self {
         Self::Record(
             key,
@@ -98,8 +100,9 @@ impl Change {
         }
     }
 
-    /// What the change says of the key, clamped, as both ends see it; its age is zero. `node` names
-    /// the sender. [`Record::NOTHING`] if it was withdrawn; `None` if it cannot be of this key.
+    /// Decodes the change into a clamped record of age zero, identically at both ends. `node`
+    /// identifies the sender. Returns [`Record::NOTHING`] for a withdrawal, and `None` if the
+    /// change is invalid for the key.
     pub fn record(&self, node: u64, spec: &KeySpec) -> Option<Record> {
         let sample = match self {
             Self::Value(_, x) => Sample::Number(f64::from(*x)),
@@ -130,7 +133,7 @@ impl Change {
     }
 }
 
-/// Packs a key and two bits beside it: 1 byte for keys below 63.
+/// Packs a key and a two-bit kind; keys below 63 take 1 byte.
 pub(super) fn pack_head(key: KeyId, kind: u8, to: &mut Writer) {
     let short = u8::try_from(key.0).unwrap_or(KEY_LONG).min(KEY_LONG);
     (short | kind << 6).pack(to);
@@ -139,7 +142,7 @@ pub(super) fn pack_head(key: KeyId, kind: u8, to: &mut Writer) {
     }
 }
 
-/// Takes a key and two bits off the front.
+/// Unpacks a key and a two-bit kind.
 pub(super) fn unpack_head(from: &mut Reader<'_>) -> Result<(KeyId, u8), Malformed> {
     let byte = from.byte()?;
     let (short, kind) = (byte & KEY_LONG, byte >> 6);
@@ -148,7 +151,7 @@ pub(super) fn unpack_head(from: &mut Reader<'_>) -> Result<(KeyId, u8), Malforme
     }
     let key = KeyId::unpack(from)?;
     if key.0 < u16::from(KEY_LONG) {
-        return Err(Malformed::Invalid("a key is not in its shortest form"));
+        return Err(Malformed::Invalid("key is not in its shortest encoding"));
     }
     Ok((key, kind))
 }

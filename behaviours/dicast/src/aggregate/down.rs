@@ -1,24 +1,24 @@
-//! What comes down: the root's record and those of siblings, as a node keeps them to answer from.
+//! Records that agents push down the tree: those of ancestors and of siblings.
 //!
-//! Nobody adds up what came down, so a number travels as the answer it is: value and half width.
+//! Pushed records are never folded again, so a number travels in its final form: value and half
+//! width.
 //!
 //! | bytes | |
 //! |---|---|
 //! | 1 | key and kind, as in a change: kind 0 a number, kind 3 a list or sketch |
-//! | 2 | level and slot it is of |
+//! | 2 | level and slot of the origin |
 //! | 4 | kind 0: the value, `f32` |
-//! | 2 | half width ([`Up16`]): slack, repeats, and the rounding of both numbers |
+//! | 2 | half width ([`Up16`]): error bound, duplicates and rounding of both numbers |
 //! | 3 | count (varint, 3 bytes to two million) |
 //! | 2 | age in milliseconds ([`Up16`]) |
 //! | 2 | missing, double ([`Up8`]) |
 //!
-//! 16 bytes for a number. A list or sketch stands in place of the value, behind its kind.
+//! A number takes 16 bytes. A list or sketch replaces the value and is preceded by its kind.
 //!
-//! A sibling's record stands *beside* those of one's own clusters. It is a number, and for no node
-//! once the sibling is gone; there are many, each told roughly. So it takes 6 to 10 bytes:
-//! key; level, with [`BESIDE`] and flags for what else there is; slot; the upper half of the
-//! value's `f32`, unless that is the count; half width, unless it is none; count; age; missing and
-//! double, if there are any.
+//! Sibling records are numerous and coarse, so they have a compact encoding of 6 to 10 bytes. They
+//! are always numbers, and a count of zero marks a removed sibling. The fields are: key; level,
+//! with [`BESIDE`] and presence flags; slot; upper half of the value's `f32`, unless it equals the
+//! count; half width, unless zero; count; age; missing and duplicate counts, unless both are zero.
 
 use std::time::Duration;
 
@@ -40,37 +40,37 @@ use super::{
 };
 use crate::cluster::SEATS_MAX;
 
-/// Whose record it is.
+/// The cluster that a pushed record describes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Origin {
-    /// Level of the cluster that the record tells of; leaves are 0.
+    /// Level of the cluster; leaves are 0.
     pub level: u8,
-    /// Its slot among its siblings, counted from 1; 0 stands for the root.
+    /// Its slot in the parent cluster, counted from 1; 0 denotes the root.
     pub slot: u8,
-    /// Whether it tells of a sibling, not of a cluster in which the receiver is.
+    /// Whether it is a sibling instead of an ancestor of the receiver.
     pub beside: bool,
 }
 
-/// The bit of a level that says that the record stands beside, and those that say what else of it
-/// there is: a value that is not the count, a half width, nodes that are missing or count twice.
+/// Flags in the level byte: sibling record; has a value other than the count; has a half width; has
+/// missing or duplicate counts.
 const BESIDE: u8 = 0x80;
 const VALUE: u8 = 0x40;
 const HALF: u8 = 0x20;
 const NODES: u8 = 0x10;
 
 impl Origin {
-    /// Whether it is the whole tree's.
+    /// Whether the record describes the whole tree.
     pub const fn is_root(self) -> bool {
         self.slot == 0
     }
 }
 
-/// An age from milliseconds.
+/// Decodes an age in milliseconds.
 fn age_of(age: Up16) -> Duration {
     Duration::from_secs_f64(age.value() / 1e3)
 }
 
-/// A record on its way down.
+/// A record that an agent pushes to its members.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Down {
     key: KeyId,
@@ -86,13 +86,13 @@ pub struct Down {
 #[derive(Clone, Debug, PartialEq)]
 enum Body {
     Number(f32),
-    /// Boxed: few are lists or sketches, and all members keep all records.
+    /// Boxed, because lists and sketches are rare and every member stores all records.
     Whole(Box<Summary>),
 }
 
 impl Down {
-    /// The record of `origin` for `key`. `None` if it covers no node, or is a list or sketch of a
-    /// sibling: only numbers are told of those.
+    /// Encodes the record of `origin` for `key`. Returns `None` if it covers no node, or if it is a
+    /// sibling's list or sketch: sibling records carry only numbers.
     pub fn of(key: KeyId, origin: Origin, record: &Record, spec: &KeySpec) -> Option<Self> {
         let middle = Middle::of(record, spec)?;
         let whole = matches!(record.summary, Summary::Quantiles(_) | Summary::Top(_));
@@ -100,7 +100,7 @@ impl Down {
             return None;
         }
         let (body, half) = if whole {
-            // Its repeats are reckoned where it arrives.
+            // The receiver accounts for duplicates.
             (Body::Whole(Box::new(record.summary.clone())), record.slack)
         } else {
             let value = if origin.beside && record.summary != Summary::Count {
@@ -123,7 +123,7 @@ impl Down {
         })
     }
 
-    /// The sibling is no more, or nothing is known of it.
+    /// Builds a tombstone for a sibling that was removed or has no known value.
     pub(crate) fn gone(key: KeyId, origin: Origin) -> Self {
         Self {
             key,
@@ -137,7 +137,7 @@ impl Down {
         }
     }
 
-    /// Whether it says that there is nothing.
+    /// Whether this is a tombstone.
     pub(crate) const fn is_gone(&self) -> bool {
         self.count == 0
     }
@@ -147,32 +147,32 @@ impl Down {
         self.key
     }
 
-    /// Whose record it is.
+    /// The cluster that the record describes.
     pub fn origin(&self) -> Origin {
         self.origin
     }
 
-    /// How old its oldest value was when it was composed or last freshened.
+    /// Age of the oldest value when the record was composed or last refreshed.
     pub fn age(&self) -> Duration {
         age_of(self.age)
     }
 
-    /// Nodes it is for.
+    /// Number of nodes covered.
     pub fn count(&self) -> u64 {
         self.count
     }
 
-    /// Known nodes that are left out, at most.
+    /// Maximum number of known nodes that are missing.
     pub fn missing(&self) -> u64 {
         self.missing.value()
     }
 
-    /// Nodes that may be in it twice, at most.
+    /// Maximum number of nodes counted twice.
     pub fn double(&self) -> u64 {
         self.double.value()
     }
 
-    /// The number in it; none for a list or sketch.
+    /// The numeric value, or `None` for a list or sketch.
     pub fn number(&self) -> Option<f64> {
         match self.body {
             Body::Number(value) => Some(f64::from(value)),
@@ -180,21 +180,20 @@ impl Down {
         }
     }
 
-    /// Whether both say the same, but for their age.
+    /// Whether both records are equal apart from their age.
     pub fn agrees(&self, other: &Self) -> bool {
         let rest = |it: &Self| (it.key, it.origin, it.half, it.count, it.missing, it.double);
         rest(self) == rest(other) && self.body == other.body
     }
 
-    /// The sender vouches that it still stands (it strays by no more than the width), for values
-    /// that are not older than `age` now.
+    /// Sets the age after the sender confirmed that the record is still within its filter.
     pub fn freshen(&mut self, age: Duration) {
         self.age = Up16::of(age.min(AGE_MAX).as_micros() as f64 / 1e3);
     }
 
-    /// What it says when it has been under way and held for `held` and its sender's filter may be
-    /// as wide as `width`, which is in the unit of the value (ranks for a distribution). `None` if
-    /// it cannot be of this key.
+    /// Evaluates the record after `held` in transit and storage. `width` is the sender's maximum
+    /// filter width, in the unit of the value (ranks for a distribution). Returns `None` if the
+    /// record is invalid for the key.
     pub fn answer(&self, held: Duration, width: f64, spec: &KeySpec) -> Option<Answer> {
         let age = self.age().saturating_add(held);
         let mut record = Record {
@@ -225,8 +224,8 @@ impl Down {
         }
     }
 
-    /// How wide a filter must be for this to stand for the newer `record` too; infinite if it
-    /// cannot. In the unit of the value, as `width` of [`Down::answer`].
+    /// Returns the filter width that this record needs to represent the newer `record`, or infinity
+    /// if none suffices. The unit is that of `width` in [`Down::answer`].
     pub fn strays(&self, record: &Record, spec: &KeySpec) -> f64 {
         let Some(newer) = Self::of(self.key, self.origin, record, spec) else {
             return f64::INFINITY;
@@ -237,7 +236,7 @@ impl Down {
         self.strays_in_value(record, spec)
     }
 
-    /// The same for the value alone, whatever nodes it holds for.
+    /// Like [`Down::strays`], but ignores the node counts.
     pub fn strays_in_value(&self, record: &Record, spec: &KeySpec) -> f64 {
         let Some(newer) = Self::of(self.key, self.origin, record, spec) else {
             return f64::INFINITY;
@@ -252,7 +251,7 @@ impl Down {
 }
 
 impl Down {
-    /// A sibling's record, behind its key.
+    /// Packs a sibling record, without its key.
     fn pack_beside(&self, to: &mut Writer) {
         let counted = round32(self.count as f64).to_bits();
         let value = self.number().map(round32);
@@ -276,7 +275,7 @@ impl Down {
         }
     }
 
-    /// `level`: as it stands on the wire.
+    /// `level` is the raw byte, including flags.
     fn unpack_beside(key: KeyId, level: u8, from: &mut Reader<'_>) -> Result<Self, Malformed> {
         let has = |part: u8| level & part != 0;
         let origin = Origin {
@@ -308,7 +307,7 @@ impl Down {
         let old = age.value() > AGE_MAX.as_millis() as f64 * 1.01;
         if !seat || old || !value.is_finite() {
             return Err(Malformed::Invalid(
-                "a sibling without a slot or a value, or older than a day",
+                "sibling record has an invalid slot, value or age",
             ));
         }
         Ok(Self {
@@ -355,7 +354,7 @@ impl Pack for Down {
             return Self::unpack_beside(key, level, from);
         }
         if beside || usize::from(level) > LEVELS_MAX {
-            return Err(Malformed::Invalid("no such level"));
+            return Err(Malformed::Invalid("invalid level"));
         }
         let origin = Origin {
             level,
@@ -365,7 +364,7 @@ impl Pack for Down {
         let body = match kind {
             0 => Body::Number(f32::unpack(from)?),
             3 => Body::Whole(Pack::unpack(from)?),
-            _ => return Err(Malformed::Invalid("no such kind of record")),
+            _ => return Err(Malformed::Invalid("unknown record kind")),
         };
         let down = Self {
             key,
@@ -378,9 +377,7 @@ impl Pack for Down {
             double: Up8::unpack(from)?,
         };
         if down.count == 0 || down.age.value() > AGE_MAX.as_millis() as f64 * 1.01 {
-            return Err(Malformed::Invalid(
-                "a record of nobody, or older than a day",
-            ));
+            return Err(Malformed::Invalid("record is empty or older than a day"));
         }
         Ok(down)
     }

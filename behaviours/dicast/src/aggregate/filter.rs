@@ -1,9 +1,10 @@
-//! A sender's filter for one key: what the receiver holds, and whether it still stands.
+//! A sender's filter for one key: the record that the receiver holds, and whether it is still
+//! valid.
 //!
-//! *Between reports the truth stays within the width of what was sent.* The width is the parent's
-//! to grant; it starts at 0 with each term and takes effect at once, in both directions: the parent
-//! assumes a wider one before it grants it, and a narrower one only once it is confirmed (see
-//! `grants`).
+//! Between reports, the true value stays within the filter width of the sent value. The parent
+//! grants the width, which starts at 0 in each term. A new width takes effect immediately in both
+//! directions: the parent assumes a wider one before granting it, and a narrower one only after
+//! confirmation (see `grants`).
 
 use std::time::Duration;
 
@@ -11,10 +12,10 @@ use opus_core::Time;
 
 use super::{key::KeySpec, record::Record};
 
-/// A slack that was told this much too large in proportion is told anew: 1/64 of the whole error.
+/// A record is sent again when its error bound overstates the total error by this fraction.
 const LOOSE: f64 = 1.0 / 64.0;
 
-/// What a sender keeps of one key for one receiver.
+/// A sender's state for one key and one receiver.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Filter {
     width: f32,
@@ -23,24 +24,24 @@ pub struct Filter {
 
 #[derive(Clone, Debug, PartialEq)]
 struct Sent {
-    /// As the receiver reads it.
+    /// As the receiver decodes it.
     record: Record,
     seq: u32,
     at: Time,
 }
 
 impl Filter {
-    /// The width in force, in the unit of the slack.
+    /// The width in force, in the unit of the error bound.
     pub fn width(&self) -> f32 {
         self.width
     }
 
-    /// The record that the receiver was sent last, as it reads it.
+    /// The last record sent, as the receiver decodes it.
     pub fn sent(&self) -> Option<&Record> {
         self.sent.as_ref().map(|sent| &sent.record)
     }
 
-    /// The seq of the report that carried it.
+    /// Sequence number of the report that carried the last record.
     pub fn seq(&self) -> Option<u32> {
         self.sent.as_ref().map(|sent| sent.seq)
     }
@@ -50,8 +51,9 @@ impl Filter {
         self.width = if width > 0.0 { width } else { 0.0 };
     }
 
-    /// Whether `current` must be told: it has left the filter, other nodes are in it, it is known
-    /// much better than was said, or it differs and has waited for `wait` (zero: never).
+    /// Whether `current` must be reported: it left the filter, covers other nodes, has a much
+    /// tighter error bound, or differs and has waited for `wait`. A `wait` of zero means no time
+    /// limit.
     pub fn due(&self, now: Time, current: &Record, spec: &KeySpec, wait: Duration) -> bool {
         let Some(Sent { record, at, .. }) = &self.sent else {
             return true;
@@ -69,12 +71,12 @@ impl Filter {
         waited && current.summary != record.summary
     }
 
-    /// The receiver holds nothing any more.
+    /// Notes that the receiver has dropped its record.
     pub fn forget_sent(&mut self) {
         self.sent = None;
     }
 
-    /// Notes that the report `seq` carries `record`, which is as the receiver reads it.
+    /// Notes that report `seq` carries `record`, given as the receiver decodes it.
     pub fn on_sent(&mut self, now: Time, seq: u32, record: Record) {
         self.sent = Some(Sent {
             record,

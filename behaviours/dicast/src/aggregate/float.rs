@@ -1,7 +1,7 @@
-//! Numbers on the wire: short floats that only ever round to the safe side.
+//! Short wire encodings of numbers that always round to the safe side.
 //!
-//! A slack, a half width or an age may be told too large, never too small; a width that is granted
-//! may be too small, never too large. So each conversion says in its name which way it rounds.
+//! Error bounds, half widths and ages may be overstated but never understated. Granted widths may
+//! be understated but never overstated. Each conversion therefore names its rounding direction.
 //! [`Up16`] and [`Up24`] are the upper bits of an unsigned `f32`; [`Up8`] counts nodes.
 
 use opus_core::{
@@ -39,13 +39,13 @@ pub(crate) fn round32(x: f64) -> f32 {
     (x as f32).clamp(f32::MIN, f32::MAX)
 }
 
-/// The number nearest to `x` of those that 16 bits hold: a sign, 8 bits of exponent and 7 of
-/// mantissa, so .4 % off at most. `x`: not NaN.
+/// Rounds `x` to 16 bits: sign, 8 bits of exponent and 7 of mantissa. The error is at most 0.4 %.
+/// `x` must not be NaN.
 pub(super) fn round16(x: f64) -> f32 {
     let bits = round32(x).to_bits();
     let near = bits.saturating_add(0x8000) & 0xffff_0000;
     let near = f32::from_bits(near);
-    // Rounding may have gone beyond the last.
+    // Rounding up may overflow to infinity.
     if near.is_finite() {
         near
     } else {
@@ -53,16 +53,16 @@ pub(super) fn round16(x: f64) -> f32 {
     }
 }
 
-/// A number not below zero in 16 bits, rounded up: 8 bits of exponent, 8 of mantissa, so at most
-/// 0.4 % too large.
+/// A non-negative number in 16 bits, rounded up by at most 0.4 %: 8 bits of exponent, 8 of
+/// mantissa.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Up16(u16);
 
 impl Up16 {
-    /// The largest: above it come the bits of infinity.
+    /// Largest encoding; the next one is infinity.
     const MAX: u32 = 0xfeff;
 
-    /// `x` or a little more. `x`: finite; below zero counts as zero.
+    /// Rounds the finite `x` up. Negative numbers become zero.
     pub fn of(x: f64) -> Self {
         let bits = (ceil32(x.max(0.0)).to_bits() + 0x7fff) >> 15;
         Self(u16::try_from(bits.min(Self::MAX)).expect("31 bits less 15 are 16"))
@@ -88,16 +88,16 @@ impl Pack for Up16 {
     }
 }
 
-/// A number not below zero in 24 bits, rounded up: 8 bits of exponent, 16 of mantissa, so at most
-/// 0.002 % too large; for the slack of reports, which is rounded once at each level.
+/// A non-negative number in 24 bits, rounded up by at most 0.002 %: 8 bits of exponent, 16 of
+/// mantissa. Used for the error bounds of reports, which are rounded once per level.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Up24(u32);
 
 impl Up24 {
-    /// The largest: above it come the bits of infinity.
+    /// Largest encoding; the next one is infinity.
     const MAX: u32 = 0x00fe_ffff;
 
-    /// `x` or a little more. `x`: finite; below zero counts as zero.
+    /// Rounds the finite `x` up. Negative numbers become zero.
     pub fn of(x: f64) -> Self {
         let bits = (ceil32(x.max(0.0)).to_bits() + 0x7f) >> 7;
         Self(bits.min(Self::MAX))
@@ -124,8 +124,8 @@ impl Pack for Up24 {
     }
 }
 
-/// A number of nodes in one byte, rounded up: exact to 15, then at most 12.5 % too large; what
-/// exceeds [`Up8::MAX`] stands as that.
+/// A node count in one byte: exact up to 15, then rounded up by at most 12.5 %. Saturates at
+/// [`Up8::MAX`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Up8(u8);
 
@@ -133,7 +133,7 @@ impl Up8 {
     /// The largest number: 15 << 30, more nodes than a tree may have.
     pub const MAX: u64 = 15 << 30;
 
-    /// `x` or a little more.
+    /// Rounds `x` up.
     pub fn of(x: u64) -> Self {
         let x = x.min(Self::MAX);
         if x < 16 {
@@ -189,13 +189,13 @@ mod tests {
         }
 
         #[test]
-        fn a_number_of_nodes_is_never_told_too_small(x in 0..=Up8::MAX) {
+        fn node_counts_never_round_down(x in 0..=Up8::MAX) {
             let told = Up8::of(x).value();
             prop_assert!(told >= x && told <= x + x / 8);
         }
 
         #[test]
-        fn every_short_float_that_is_accepted_is_finite(bytes in any::<[u8; 3]>()) {
+        fn decoded_short_floats_are_finite(bytes in any::<[u8; 3]>()) {
             if let Ok(up) = from_bytes::<Up16>(&bytes[..2]) {
                 prop_assert!(up.value().is_finite() && Up16::of(up.value()) == up);
             }

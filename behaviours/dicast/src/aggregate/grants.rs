@@ -1,11 +1,14 @@
-//! The parent's side of the filters: which width each child may use, and which it may still use.
+//! The parent's side of the filters: the widths granted to each child, and those possibly still in
+//! use.
 //!
-//! *What is assumed of a child is never below what it uses, and the assumed widths never exceed the
-//! budget.* A narrower width is told first and believed once confirmed; a wider one is assumed
-//! first and told after, and only from what is free. A message names all widths of a child that it
-//! has not confirmed, under one rising number, the round; the child ignores rounds that are not
-//! newer than its last and names that one in each report. A confirmation counts only in a report
-//! that freshens the slot, since only then the changes that the narrower width brought are known.
+//! The parent never assumes a narrower width than a child uses, and the assumed widths never exceed
+//! the budget. A narrower width is sent first and assumed after confirmation. A wider one is
+//! assumed first and sent afterwards, and comes only from the free budget.
+//!
+//! A message lists all unconfirmed widths of a child under an increasing round number. The child
+//! ignores old rounds and includes its latest round in each report. Only a report that refreshes
+//! the slot counts as confirmation, because only then has the parent seen all changes caused by the
+//! narrower width.
 
 use std::collections::BTreeMap;
 
@@ -29,16 +32,16 @@ struct Grant {
 }
 
 impl Grants {
-    /// The greatest widths that the children may use of a key, by slot, in the unit of the slack;
-    /// slots at the end may be left out.
+    /// Returns the maximum width that each slot may be using for `key`, in the unit of the error
+    /// bound. Trailing slots may be omitted.
     pub fn all_assumed(&self, key: KeyId) -> impl Iterator<Item = f32> {
         let grants = self.keys.get(&key).map_or(&[][..], |grants| grants);
         grants.iter().map(|grant| grant.assumed)
     }
 
-    /// Sets out for new widths. `targets`: (slot, width) by rising slot, in sum within `budget`;
-    /// slots that are not named aim at 0, as all have that were never planned. Growth is given in
-    /// slot order as far as the budget is free; call again when narrower ones were confirmed.
+    /// Starts a transition to new widths. `targets` lists (slot, width) in ascending slot order and
+    /// sums to at most `budget`; other slots have the target 0. Widths grow in slot order while
+    /// budget is free. Call again after narrower widths were confirmed.
     pub fn plan(&mut self, key: KeyId, targets: &[(u8, f32)], budget: f64) {
         if targets.is_empty() && !self.keys.contains_key(&key) {
             return;
@@ -72,7 +75,7 @@ impl Grants {
         }
     }
 
-    /// What to tell a child: the round, and all widths that it has not confirmed. `None`: nothing.
+    /// Returns the round and the unconfirmed widths to send to a child, if there are any.
     pub fn to_tell(&self, slot: u8) -> Option<(u32, Vec<(KeyId, f32)>)> {
         let widths: Vec<_> = self
             .keys
@@ -84,7 +87,7 @@ impl Grants {
         (!widths.is_empty()).then_some((self.round, widths))
     }
 
-    /// A report that freshened the slot named `round` as the child's last.
+    /// Handles the `round` confirmed by a report that refreshed the slot.
     pub fn on_confirmed(&mut self, slot: u8, round: u32) {
         let round = round.min(self.round);
         for grant in self.of_slot(slot) {
@@ -95,14 +98,14 @@ impl Grants {
         }
     }
 
-    /// The slot has another occupant, or the same one in a new term, which begins at 0.
+    /// Resets a slot's widths to 0 for a new occupant or a new term.
     pub fn on_new_term(&mut self, slot: u8) {
         for grant in self.of_slot(slot) {
             *grant = Grant::default();
         }
     }
 
-    /// The key is no more.
+    /// Drops the widths of a removed key.
     pub fn forget(&mut self, key: KeyId) {
         self.keys.remove(&key);
     }
@@ -135,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_child_grows_only_once_another_has_confirmed_that_it_shrank() {
+    fn width_grows_only_after_another_shrinks() {
         let mut grants = Grants::default();
         grants.plan(KEY, &[(0, 3.0), (1, 1.0)], 4.0);
         let (round, told) = grants.to_tell(0).unwrap();
@@ -166,7 +169,7 @@ mod tests {
     #[derive(Clone, Debug)]
     enum Step {
         Plan(Vec<f32>),
-        /// The child of a slot hears what it is told; or a message of earlier.
+        /// The child receives the current grant or an earlier one.
         Tell(u8, prop::sample::Index),
         Confirm(u8),
         NewTerm(u8),
@@ -184,7 +187,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_assumed_covers_what_is_used_and_stays_within_the_budget(
+        fn assumed_widths_cover_used_widths_within_budget(
             steps in proptest::collection::vec(step(), 1..60),
         ) {
             let mut grants = Grants::default();
@@ -213,7 +216,7 @@ mod tests {
                         grants.on_confirmed(slot, children[usize::from(slot)].0);
                     }
                     Step::NewTerm(slot) => {
-                        // Messages of the old term are not heard in the new one.
+                        // The new term ignores messages of the old one.
                         wire[usize::from(slot)].clear();
                         children[usize::from(slot)] = (0, 0.0);
                         grants.on_new_term(slot);

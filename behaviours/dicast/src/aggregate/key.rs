@@ -1,8 +1,8 @@
-//! What is aggregated: a key's function, the range of its values, and how exact it is to be.
+//! Key definitions: the aggregation function, the value range and the accuracy target.
 //!
-//! A key belongs to the application, which sets the accuracy target of section 3.3: a total error,
-//! or one a level. Everything that a node may say about a key is clamped by the key's range, so
-//! that a liar moves a sum by its range at most.
+//! The application defines a key and sets the accuracy target of section 3.3, either as a total
+//! error or per level. Every reported value is clamped to the key's range, so a misreporting node
+//! shifts a sum by at most that range.
 
 use std::time::Duration;
 
@@ -13,25 +13,26 @@ use opus_core::{
 
 use super::float::{ceil32, floor32, round32};
 
-/// Levels of a tree, as an index counts them.
+/// Maximum tree height, as a `usize`.
 pub(crate) const LEVELS_MAX: usize = opus_core::LEVELS_MAX as usize;
-/// Most nodes a count may name; more than six levels of 47 hold in practice.
+/// Maximum node count; more than six levels of 47 hold in practice.
 pub const NODES_MAX: u64 = 1 << 32;
 /// Longest list of a top-k key.
 pub const TOP_MAX: u8 = 16;
 /// Largest magnitude of a value: 2^32 squares of it are within an `f32`.
 const REACH_MAX: f64 = 1e12;
-/// Smallest range; it is also a millionth of its ends at least, since values are `f32`.
+/// Minimum width of a range. It must also be at least a millionth of its ends, because values are
+/// `f32`.
 const SPAN_MIN: f64 = 1e-9;
 /// Shortest and longest `age_max`.
 const AGE_MIN: Duration = Duration::from_millis(100);
 const AGE_MAX: Duration = Duration::from_secs(3_600);
-/// How old a value within its filter may become as a rule: rare beside beats, soon for a reader.
+/// Default `age_max`: rare compared with heartbeats, yet short enough for a reader.
 const AGE_DEFAULT: Duration = Duration::from_secs(60);
-/// The share for siblings as a rule: what is told of them costs little then.
+/// Default relative tolerance for sibling records, which keeps their traffic low.
 const SIBLING: f32 = 0.05;
 
-/// The name of a key in one tree. Keys below 63 take one byte on the wire.
+/// Identifier of a key in one tree. Keys below 63 take one byte on the wire.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyId(pub u16);
 
@@ -40,7 +41,7 @@ impl KeyId {
     pub const MEMBERS: Self = Self(0);
 }
 
-/// What is computed over the values of all nodes that have one.
+/// The aggregation function, applied to all nodes that have a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Function {
     /// How many nodes have a value; exact, without filters.
@@ -53,65 +54,65 @@ pub enum Function {
     WeightedMean,
     /// The variance over the nodes (divided by the count), in the unit squared.
     Variance,
-    /// The least value.
+    /// The minimum.
     Min,
-    /// The greatest value.
+    /// The maximum.
     Max,
-    /// The greatest values and who has them; 1 to [`TOP_MAX`].
+    /// The k largest values and their nodes, with k from 1 to [`TOP_MAX`].
     TopK(u8),
-    /// The distribution, in buckets 6 % wide. Its tolerance is a share of the nodes: how many may
-    /// stand in a wrong bucket.
+    /// The distribution, in buckets 6 % wide. Its tolerance is the fraction of nodes that may be in
+    /// a wrong bucket.
     Quantiles,
-    /// How many different items the nodes hold together, estimated. Its tolerance is in items.
+    /// Estimated number of distinct items over all nodes. Its tolerance is in items.
     Distinct,
 }
 
-/// How widths of senders add to the error of the whole.
+/// How the senders' filter widths accumulate into the total error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Adds {
-    /// Over all senders: sums and what is made of them.
+    /// Over all senders, for sums and their derivatives.
     OverSenders,
-    /// Along one path from leaf to root: an extreme is as wrong as its worst source.
+    /// Along one path from leaf to root: an extreme has the error of its worst source.
     AlongPath,
-    /// There is no filter: counts.
+    /// Not at all, because counts have no filter.
     Nowhere,
 }
 
-/// How wrong the answer at the root may be, in the key's unit.
+/// Maximum error of the result at the root, in the key's unit.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Tolerance {
-    /// In all; the budget of each level follows from the number of senders there.
+    /// Total error. Each level's budget follows from its number of senders.
     Total(f32),
-    /// What the filters of each level may add, leaves first.
+    /// Error that the filters of each level may add, leaves first.
     PerLevel([f32; LEVELS_MAX]),
 }
 
 /// How a budget is split.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// So that the widths in force never exceed the tolerance.
+    /// The widths in force never exceed the tolerance.
     Hard,
-    /// So that three standard deviations of independent errors stay within it. The bounds that an
-    /// answer states stay hard, and are wider than the tolerance.
+    /// Three standard deviations of independent errors stay within the tolerance. The bounds of an
+    /// answer remain guaranteed, and are wider than the tolerance.
     Statistical,
 }
 
-/// When a change travels.
+/// When a change is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Urgency {
-    /// With the next beat.
+    /// With the next heartbeat.
     Lazy,
-    /// At once.
+    /// Immediately.
     Eager,
 }
 
-/// All that is known of a key. Fields may be set freely; only what [`KeySpec::checked`] returns is
-/// used.
+/// The specification of a key. Fields may be set freely; dicast uses only specs that passed
+/// [`KeySpec::checked`].
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct KeySpec {
-    /// What is computed.
+    /// The aggregation function.
     pub function: Function,
-    /// Least and greatest value of a node, in the key's unit; values are clamped to it.
+    /// Minimum and maximum value of a node, in the key's unit. Values are clamped to this range.
     pub range: (f64, f64),
     /// Accuracy target.
     pub tolerance: Tolerance,
@@ -119,39 +120,39 @@ pub struct KeySpec {
     pub mode: Mode,
     /// Whether leaves report every change, so that a node knows its own cluster exactly.
     pub exact_in_cluster: bool,
-    /// When a change travels.
+    /// When a change is reported.
     pub urgency: Urgency,
-    /// How far a sibling's record may be from what was pushed down, as a share of it.
+    /// Relative error tolerated in the pushed records of siblings.
     pub sibling: f32,
-    /// A change within the filter is still told after this long over all levels.
+    /// Maximum delay, summed over all levels, of a change that stays within the filters.
     pub age_max: Duration,
 }
 
-/// A key was refused. Nothing was kept.
+/// An invalid key spec. State is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// An end of the range is not a number, or beyond 10^12.
-    #[error("the range ends beyond 10^12 or at no number")]
+    #[error("range ends must be numbers between -10^12 and 10^12")]
     RangeEnd,
     /// The range is empty, or too narrow to tell its values apart.
-    #[error("the range is empty or narrower than 10^-9 and a millionth of its ends")]
+    #[error("the range is empty or spans less than 10^-9 and a millionth of its ends")]
     RangeNarrow,
     /// The tolerance is below zero or not a number.
-    #[error("a tolerance is below zero or not a number")]
+    #[error("tolerance must be a non-negative number")]
     Tolerance,
-    /// A top-k list of nothing or of more than [`TOP_MAX`].
-    #[error("a top-k list has 1 to 16 entries")]
+    /// The length of a top-k list is 0 or above [`TOP_MAX`].
+    #[error("top-k length must be between 1 and 16")]
     TopLength,
-    /// The share for siblings is outside `0..=1`.
-    #[error("the share for siblings is not within 0 and 1")]
+    /// The sibling tolerance is outside `0..=1`.
+    #[error("sibling tolerance must be between 0 and 1")]
     Sibling,
     /// The age is outside 100 ms to 1 h.
-    #[error("the greatest age is not within 100 ms and 1 h")]
+    #[error("maximum age must be between 100 ms and 1 h")]
     Age,
 }
 
 impl KeySpec {
-    /// What key 0 is: the count of members.
+    /// Spec of key 0, the member count.
     pub const MEMBERS: Self = Self {
         function: Function::Count,
         range: (0.0, 1.0),
@@ -163,8 +164,8 @@ impl KeySpec {
         age_max: AGE_MAX,
     };
 
-    /// A key whose values are within `range` and whose answer may be wrong by `eps` in all, both in
-    /// its unit: hard bounds, exact in a node's own cluster, lazy. Other fields may be set after.
+    /// Creates a spec with a value `range` and a total tolerance `eps`, both in the key's unit. It
+    /// is lazy, has hard bounds and is exact within a node's own cluster.
     pub const fn new(function: Function, range: (f64, f64), eps: f32) -> Self {
         Self {
             function,
@@ -178,14 +179,14 @@ impl KeySpec {
         }
     }
 
-    /// The same, whose changes travel at once.
+    /// Makes changes propagate immediately.
     #[must_use]
     pub const fn eager(mut self) -> Self {
         self.urgency = Urgency::Eager;
         self
     }
 
-    /// Whether answers may be wrong at all. If not, each change is an event of its own.
+    /// Whether the key has a non-zero tolerance. Otherwise every change is reported.
     pub fn is_approximate(&self) -> bool {
         match &self.tolerance {
             Tolerance::Total(eps) => *eps > 0.0,
@@ -193,8 +194,8 @@ impl KeySpec {
         }
     }
 
-    /// The key with the ends of its range moved outward to `f32`s, which values have on the wire.
-    /// Errors: [`KeyError`].
+    /// Validates the spec and widens its range to `f32` ends, the wire precision of values. Errors:
+    /// [`KeyError`].
     pub fn checked(mut self) -> Result<Self, KeyError> {
         let (lo, hi) = self.range;
         if !(lo.abs() <= REACH_MAX && hi.abs() <= REACH_MAX) {
@@ -227,13 +228,14 @@ impl KeySpec {
         Ok(self)
     }
 
-    /// A node's value as all nodes see it: within the range, rounded to `f32`; `None` for NaN.
+    /// Clamps a value to the range and rounds it to `f32`, as all nodes see it. Returns `None` for
+    /// NaN.
     pub fn admit(&self, value: f64) -> Option<f32> {
         // The ends are `f32`s themselves, so rounding does not leave the range.
         (!value.is_nan()).then(|| round32(value.clamp(self.range.0, self.range.1)))
     }
 
-    /// How far apart two values may be.
+    /// The width of the range.
     pub fn span(&self) -> f64 {
         self.range.1 - self.range.0
     }
@@ -243,7 +245,7 @@ impl KeySpec {
         f64::midpoint(self.range.0, self.range.1)
     }
 
-    /// The greatest magnitude of a value.
+    /// The maximum magnitude of a value.
     pub fn reach(&self) -> f64 {
         self.range.0.abs().max(self.range.1.abs())
     }
@@ -262,9 +264,8 @@ impl KeySpec {
         }
     }
 
-    /// How much one node that is counted twice may move the answer's slack: the page's
-    /// `double_max x range`, in the slack's unit (see `Record::slack`). Extremes and unions do not
-    /// change by a repeat.
+    /// Maximum error caused by one node counted twice, in the unit of `Record::slack`. Duplicates
+    /// do not affect extremes and unions.
     pub fn repeat(&self) -> f64 {
         match self.function {
             Function::Count | Function::Quantiles => 1.0,
@@ -276,7 +277,7 @@ impl KeySpec {
     }
 }
 
-/// A varint: most are small.
+/// Encoded as a varint, because most keys are small.
 impl Pack for KeyId {
     fn pack(&self, to: &mut Writer) {
         u32::from(self.0).pack(to);
@@ -285,12 +286,12 @@ impl Pack for KeyId {
     fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
         let key = u16::try_from(u32::unpack(from)?);
         key.map(Self)
-            .map_err(|_| Malformed::Invalid("a key beyond the last"))
+            .map_err(|_| Malformed::Invalid("key number out of range"))
     }
 }
 
 impl Function {
-    /// The function's byte; top-k stands as 16 + k.
+    /// Returns the wire code; top-k is 16 + k.
     fn code(self) -> u8 {
         match self {
             Self::Count => 0,
@@ -324,15 +325,14 @@ impl Pack for Function {
             7 => Self::Quantiles,
             8 => Self::Distinct,
             code @ 17..=32 => Self::TopK(code - 16),
-            _ => return Err(Malformed::Invalid("no such function")),
+            _ => return Err(Malformed::Invalid("unknown function")),
         })
     }
 }
 
-/// A byte for the function; the range as two `f32`; a byte of flags (1 per level, 2 statistical,
-/// 4 exact, 8 eager); one or six `f32` of tolerance; the share for siblings as `f32`; the age in
-/// milliseconds. 20 bytes or 40 for 10 s. What is unpacked is clamped where it can be, then
-/// checked.
+/// Layout: function (1 byte); range (two `f32`); flags (1 per level, 2 statistical, 4 exact, 8
+/// eager); tolerance (one or six `f32`); sibling tolerance (`f32`); age in milliseconds. With an
+/// age of 10 s this is 20 or 40 bytes. Decoding clamps where possible, then validates.
 impl Pack for KeySpec {
     fn pack(&self, to: &mut Writer) {
         self.function.pack(to);
@@ -357,7 +357,7 @@ impl Pack for KeySpec {
         let range = (f32::unpack(from)?, f32::unpack(from)?);
         let flags = from.byte()?;
         if flags > 15 {
-            return Err(Malformed::Invalid("no such flag of a key"));
+            return Err(Malformed::Invalid("unknown key flag"));
         }
         let mut eps = || f32::unpack(from).map(|eps| eps.max(0.0));
         let tolerance = if flags & 1 == 0 {
@@ -388,7 +388,7 @@ impl Pack for KeySpec {
             age_max: Duration::unpack(from)?.clamp(AGE_MIN, AGE_MAX),
         };
         spec.checked()
-            .map_err(|_| Malformed::Invalid("the range of a key"))
+            .map_err(|_| Malformed::Invalid("invalid key range"))
     }
 }
 

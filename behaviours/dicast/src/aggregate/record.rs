@@ -1,9 +1,9 @@
-//! What a cluster says of itself for one key, and how a parent makes its own of its children's.
+//! A cluster's record for one key, and how a parent folds its children's records.
 //!
-//! *The width in force, not the target*: a parent knows of a child only that its value has not left
-//! the filter, so it adds the child's width, as it may still be in use, to the child's slack. What
-//! follows holds whatever was lost on the way: the `count` nodes each had, at some time within
-//! `age`, values whose aggregate is within `slack` of `summary`.
+//! A parent knows only that a child's value is still within its filter. It therefore adds the
+//! widest filter that the child may be using to the child's error bound. Regardless of message
+//! loss, the `count` nodes each had values at some time within `age` whose aggregate is within
+//! `slack` of `summary`.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use super::{
     summary::Summary,
 };
 
-/// Oldest age that is told apart.
+/// Ages saturate at this value.
 pub const AGE_MAX: Duration = Duration::from_secs(86_400);
 
 /// A cluster's or a node's value of a key.
@@ -21,22 +21,23 @@ pub const AGE_MAX: Duration = Duration::from_secs(86_400);
 pub struct Record {
     /// The value.
     pub summary: Summary,
-    /// Nodes in it. Exact: a change is always told.
+    /// Number of nodes covered. Exact: every change is reported.
     pub count: u64,
-    /// How far `summary` may be from the truth, by [`Summary::distance`]. Its unit is that of the
-    /// sum for sum and mean; span/2 of a whole node for the weighted mean; the key's squared for
-    /// the variance; the key's for extremes and lists; nodes for quantiles; items for distinct.
+    /// Error bound of `summary`, measured by [`Summary::distance`]. The unit depends on the
+    /// function: that of the sum for sum and mean; span/2 per unit of weight for the weighted mean;
+    /// the key's unit squared for the variance; the key's unit for extremes and lists; nodes for
+    /// quantiles; items for distinct counts.
     pub slack: f64,
-    /// No value in it is older.
+    /// Maximum age of the contributing values.
     pub age: Duration,
-    /// At most so many known nodes are left out.
+    /// Maximum number of known nodes that are missing.
     pub missing: u64,
-    /// At most so many nodes are in it twice.
+    /// Maximum number of nodes counted twice.
     pub double: u64,
 }
 
 impl Record {
-    /// Of no node.
+    /// The empty record.
     pub const NOTHING: Self = Self {
         summary: Summary::Nothing,
         count: 0,
@@ -46,7 +47,7 @@ impl Record {
         double: 0,
     };
 
-    /// Of one node.
+    /// Creates the record of one node.
     pub fn of_one(summary: Summary) -> Self {
         Self {
             summary,
@@ -55,7 +56,7 @@ impl Record {
         }
     }
 
-    /// What a peer said, clamped; `None` if it cannot be a record of this key.
+    /// Clamps a record received from a peer. Returns `None` if it is invalid for the key.
     pub fn admitted(mut self, spec: &KeySpec) -> Option<Self> {
         self.count = self.count.min(NODES_MAX);
         self.missing = self.missing.min(NODES_MAX);
@@ -65,12 +66,14 @@ impl Record {
         (finite && self.summary.clamp(self.count, spec)).then_some(self)
     }
 
-    /// How much width the record `sent` earlier needs to stand for this one; infinite if it cannot.
+    /// Returns the filter width that `sent` needs to represent this record, or infinity if none
+    /// suffices.
     ///
-    /// A receiver believes the truth within `sent.slack + width` of `sent.summary`, so the distance
-    /// gone and the slack grown since count alike. Counts are exact and must be equal.
+    /// The receiver assumes that the true value is within `sent.slack + width` of `sent.summary`.
+    /// The distance moved and the growth of the error bound therefore count equally. Counts are
+    /// exact and must match.
     pub fn strays_from(&self, sent: &Self, spec: &KeySpec) -> f64 {
-        // As they stand on the wire.
+        // Compare at wire precision.
         let nodes = |it: &Self| (it.count, Up8::of(it.missing), Up8::of(it.double));
         if nodes(self) != nodes(sent) {
             return f64::INFINITY;
@@ -79,19 +82,19 @@ impl Record {
     }
 }
 
-/// Children's records on their way to become the parent's, always taken in slot order, so that
-/// equal tables give equal sums to the last bit.
+/// Accumulates children's records into the parent's. Callers add them in slot order, so equal
+/// tables give bit-identical sums.
 #[derive(Clone, Debug)]
 pub struct Fold<'a> {
     spec: &'a KeySpec,
     adds: Adds,
     record: Record,
-    /// For extremes: between which values the truth lies.
+    /// For extremes: bounds of the true value.
     between: Option<(f64, f64)>,
 }
 
 impl<'a> Fold<'a> {
-    /// Of no child yet.
+    /// Creates an empty fold.
     pub fn new(spec: &'a KeySpec) -> Self {
         Self {
             spec,
@@ -101,8 +104,8 @@ impl<'a> Fold<'a> {
         }
     }
 
-    /// Takes in a child: its record as last sent, the greatest width it may still use, and the age
-    /// of its oldest value now.
+    /// Adds a child's last record, with the widest filter that it may be using and the current age
+    /// of its oldest value.
     pub fn add(&mut self, child: &Record, width: f64, age: Duration) {
         self.add_value(child, width);
         if child.count > 0 {
@@ -110,12 +113,12 @@ impl<'a> Fold<'a> {
         }
     }
 
-    /// Takes in that a value is as old as this.
+    /// Raises the age to at least `age`.
     pub(super) fn add_age(&mut self, age: Duration) {
         self.record.age = self.record.age.max(age.min(AGE_MAX));
     }
 
-    /// As [`Fold::add`], but for the age.
+    /// Like [`Fold::add`], but leaves the age unchanged.
     pub(super) fn add_value(&mut self, child: &Record, width: f64) {
         let mine = &mut self.record;
         mine.missing = (mine.missing + child.missing).min(NODES_MAX);
@@ -138,7 +141,7 @@ impl<'a> Fold<'a> {
             (Adds::Nowhere, _) => {}
         }
         match (&mut mine.summary, &child.summary) {
-            // The commonest, in line.
+            // Fast path for the most common case.
             (Summary::Sum(sum), Summary::Sum(more)) => *sum += more,
             (summary, more) => summary.merge(more, self.spec),
         }
@@ -146,12 +149,12 @@ impl<'a> Fold<'a> {
         mine.double = (mine.double + child.double).min(NODES_MAX);
     }
 
-    /// Takes in nodes that are known but left out.
+    /// Adds known nodes that are missing.
     pub fn add_missing(&mut self, nodes: u64) {
         self.record.missing = (self.record.missing + nodes).min(NODES_MAX);
     }
 
-    /// Takes in that nodes already counted may be counted twice.
+    /// Marks counted nodes as possible duplicates.
     pub fn add_double(&mut self, nodes: u64) {
         self.record.double = (self.record.double + nodes).min(NODES_MAX);
     }

@@ -1,13 +1,12 @@
-//! A sender's reports to one receiver: what a beat carries of all keys.
+//! The reports that heartbeats carry from one sender to one receiver.
 //!
-//! *A report vouches for what it does not name*: every key that it leaves out was within its filter
-//! when the report was composed. So one report freshens all keys, and its age is that of the oldest
-//! value behind any of them.
+//! A report confirms the keys that it omits: each was within its filter when the report was
+//! composed. One report therefore refreshes all keys, and its age is that of the oldest value of
+//! any key.
 //!
-//! Changes go out in numbered sets; a report repeats what still counts of the last two, so that two
-//! losses in a row lose nothing, and names the number of the last, so that a third is noticed. What
-//! does not fit stays due, and a report that had to leave something out says so and vouches for
-//! nothing.
+//! Changes travel in numbered sets. A report repeats the still relevant changes of the previous two
+//! sets, so it tolerates two consecutive losses. Its sequence number reveals a third loss. Changes
+//! that do not fit stay due; such a report is marked partial and confirms nothing.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -24,36 +23,36 @@ use super::{
     summary::{Sample, Summary},
 };
 
-/// Most keys of a tree.
+/// Maximum number of keys in a tree.
 pub const KEYS_MAX: usize = 64;
 /// Sets in one report: the new one and two repeated.
 const SETS_MAX: usize = 3;
-/// Most bytes of changes in a report, so that a beat fits one datagram of 1,100; a sketch alone
-/// may be larger and goes alone. Overflow: the rest stays due.
+/// Maximum bytes of changes in a report, so that a heartbeat fits a datagram of 1,100 bytes. A
+/// larger sketch travels alone. Overflow: the remaining changes stay due.
 const CHANGES_BYTES_MAX: usize = 1_060;
-/// The same of a report that names all keys: it answers a question and may be larger.
+/// The limit for a full report, which is sent on request and may be larger.
 const FULL_BYTES_MAX: usize = 6_000;
 
-/// What a beat carries of the keys.
+/// The aggregation data in a heartbeat.
 ///
-/// Packed: a byte of flags and of the number of sets; seq, round and, unless it is none, age in
-/// milliseconds as varints (about 2, 1, 2 bytes); and for each set the number of its changes and
-/// these, newest set first, or the newest alone if nothing is left of the others. Before it the
-/// beat (2 bytes), where the message that carries it does not have the number.
+/// Layout: one byte of flags and set count; `seq`, `round` and a non-zero age in milliseconds as
+/// varints (about 2, 1 and 2 bytes); then each set as a counted list, newest first. Older sets are
+/// omitted if all are empty. The report number (2 bytes) comes first unless the enclosing message
+/// carries it.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Report {
-    /// Number of the report, rising within its term and not 0: counted by who composed it, or that
-    /// of the message that carries it.
+    /// Report number, non-zero and increasing within a term. The reporter or the enclosing message
+    /// assigns it.
     pub beat: u32,
     /// Number of the last set of changes; 0 if there was none.
     pub seq: u32,
     /// The last round of widths that is in force.
     pub round: u32,
-    /// No value that the report vouches for was older when it was composed.
+    /// Maximum age of the confirmed values when the report was composed.
     pub age: Duration,
-    /// Whether the newest set names all keys and replaces whatever the receiver holds.
+    /// Whether the newest set lists all keys and replaces the receiver's state.
     pub full: bool,
-    /// Whether changes had to be left out.
+    /// Whether changes were deferred for lack of space.
     pub partial: bool,
     /// The last sets, newest first, numbered downward from `seq`.
     pub sets: Few<Few<Change, KEYS_MAX>, SETS_MAX>,
@@ -62,9 +61,9 @@ pub struct Report {
 /// Where a sender's value of a key comes from.
 #[derive(Clone, Copy, Debug)]
 pub enum Source<'a> {
-    /// It is a node's own.
+    /// A node's own value.
     Own(&'a Sample),
-    /// It is a cluster's, with its age.
+    /// A cluster's record, with its age.
     Cluster(&'a Record),
 }
 
@@ -77,11 +76,11 @@ pub struct Item<'a> {
     pub spec: &'a KeySpec,
     /// Its value.
     pub source: Source<'a>,
-    /// How long a change within the filter may wait; zero: for ever.
+    /// Maximum delay of a change within the filter; zero means unlimited.
     pub wait: Duration,
 }
 
-/// All filters towards one receiver, and the sets it may still lack.
+/// The filters towards one receiver, and the change sets that it may still lack.
 #[derive(Clone, Debug)]
 pub struct Reporter {
     node: u64,
@@ -92,12 +91,13 @@ pub struct Reporter {
     /// The last sets, newest first.
     recent: VecDeque<Box<[Change]>>,
     full: bool,
-    /// Where the last report had to stop: the next begins there.
+    /// Key at which the last partial report stopped and the next one starts.
     resume: Option<KeyId>,
 }
 
 impl Reporter {
-    /// For a node whose id begins with these 8 bytes; the first report is full.
+    /// Creates a reporter for the node whose id starts with these 8 bytes. The first report is
+    /// full.
     pub fn new(node: u64) -> Self {
         Self {
             node,
@@ -111,17 +111,17 @@ impl Reporter {
         }
     }
 
-    /// A term begins (another receiver or epoch): widths are 0 until granted anew.
+    /// Starts a term for a new receiver or epoch. Widths are 0 until granted again.
     pub fn begin_term(&mut self) {
         *self = Self::new(self.node);
     }
 
-    /// The receiver asks for everything.
+    /// Makes the next report a full one, at the receiver's request.
     pub fn on_asked(&mut self) {
         self.full = true;
     }
 
-    /// The receiver grants widths, in the unit of the slack. Older rounds are ignored.
+    /// Applies granted widths, in the unit of the error bound. Older rounds are ignored.
     pub fn on_granted(&mut self, round: u32, widths: &[(KeyId, f32)]) {
         if round <= self.round {
             return;
@@ -139,7 +139,8 @@ impl Reporter {
         self.filters.get(&key)
     }
 
-    /// Whether a report now would carry a change: for eager keys, which do not wait for the beat.
+    /// Whether a report would carry a change of `item`. Eager keys use this to report before the
+    /// next heartbeat.
     pub fn is_due(&self, now: Time, item: &Item<'_>) -> bool {
         let Some(current) = item.record(self.node) else {
             return false;
@@ -148,8 +149,8 @@ impl Reporter {
         filter.is_none_or(|filter| filter.due(now, &current, item.spec, item.wait))
     }
 
-    /// The report of this moment. `items`: all keys that have a value, by rising key, at most
-    /// [`KEYS_MAX`] (the rest is left out); a key that was reported and is not named is withdrawn.
+    /// Composes the next report. `items` lists all keys with a value in ascending order; items
+    /// beyond [`KEYS_MAX`] are ignored. A previously reported key that is absent is withdrawn.
     pub fn compose(&mut self, now: Time, items: &[Item<'_>]) -> Report {
         let items = &items[..items.len().min(KEYS_MAX)];
         self.beat = self.beat.saturating_add(1);
@@ -157,7 +158,7 @@ impl Reporter {
         if full {
             self.recent.clear();
             self.resume = None;
-            // Whatever the receiver holds it drops, so what does not fit is due at once.
+            // The receiver drops its records, so keys that do not fit must be due immediately.
             self.filters.values_mut().for_each(Filter::forget_sent);
         }
         let (changes, partial) = self.changes(now, items, full);
@@ -186,7 +187,7 @@ impl Reporter {
         }
     }
 
-    /// The new set, and whether something due did not fit.
+    /// Returns the new change set, and whether a due change was deferred.
     fn changes(&mut self, now: Time, items: &[Item<'_>], full: bool) -> (Vec<Change>, bool) {
         let gone: Vec<KeyId> = self
             .filters
@@ -234,8 +235,8 @@ impl Reporter {
         }
     }
 
-    /// The new set, whatever its size, and repeated ones while they fit; of these only what no
-    /// newer one replaces.
+    /// Returns the new set regardless of size, followed by as many earlier sets as fit, without
+    /// superseded changes.
     fn sets_to_send(&self, new: bool) -> Few<Few<Change, KEYS_MAX>, SETS_MAX> {
         let mut sets: Vec<Few<Change, KEYS_MAX>> = Vec::new();
         let mut bytes = 0;
@@ -257,7 +258,7 @@ impl Reporter {
 }
 
 impl Item<'_> {
-    /// The value as a record of the moment; `None`: a sample of another function.
+    /// Returns the value as a record, or `None` if the sample does not match the key's function.
     fn record(&self, node: u64) -> Option<Record> {
         match self.source {
             Source::Own(sample) => Summary::of(sample, node, self.spec).map(Record::of_one),
@@ -273,16 +274,16 @@ impl Item<'_> {
     }
 }
 
-/// What a report is, as bits of one byte; two more are the number of its sets.
+/// Bits of the flag byte; two further bits hold the number of sets.
 const FULL: u8 = 1;
 const PARTIAL: u8 = 2;
 const AGED: u8 = 4;
-/// Sets before the newest still have changes.
+/// The older sets still contain changes.
 const LAGS: u8 = 8;
 const SETS: u32 = 4;
 
 impl Report {
-    /// All but its number.
+    /// Packs the report without its number.
     pub(crate) fn pack_body(&self, to: &mut Writer) {
         let bit = |set: bool, bit: u8| if set { bit } else { 0 };
         let lags = self.sets.0.iter().skip(1).any(|set| !set.0.is_empty());
@@ -299,7 +300,7 @@ impl Report {
         self.sets.0.iter().take(told).for_each(|set| set.pack(to));
     }
 
-    /// `beat`: its number. Errors: [`Malformed`].
+    /// Unpacks a report whose number is `beat`. Errors: [`Malformed`].
     pub(crate) fn unpack_body(beat: u32, from: &mut Reader<'_>) -> Result<Self, Malformed> {
         let flags = from.byte()?;
         let has = |part: u8| flags & part != 0;
@@ -311,10 +312,10 @@ impl Report {
             Duration::ZERO
         };
         if beat == 0 || count > SETS_MAX || count as u64 > u64::from(seq) {
-            return Err(Malformed::Invalid("a report that cannot be"));
+            return Err(Malformed::Invalid("invalid report number or set count"));
         }
         if has(FULL) && count != 1 {
-            return Err(Malformed::Invalid("a full report has one set"));
+            return Err(Malformed::Invalid("full report must have exactly one set"));
         }
         let told = if has(LAGS) { count } else { count.min(1) };
         let mut sets = Vec::with_capacity(count);

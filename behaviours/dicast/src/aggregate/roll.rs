@@ -1,10 +1,10 @@
-//! The values of a cluster's members, as its agent tells them to each: two bytes a value, and of
-//! these only by how much they changed.
+//! Snapshots of the values of a cluster's members, which the agent sends to each member as deltas.
 //!
-//! A value stands in half precision, in units of the key's reach: 11 bits of it are right, down to
-//! 10^-9 of the reach. As whole numbers in the order of the values ([`Code`]) those of most members
-//! move by little from one roll to the next, so that a change takes 4 to 7 bits instead of 16
-//! (Rice's code, its parameter chosen for each column). Whoever lacks the roll before gets all.
+//! A value is stored in half precision, relative to the key's maximum magnitude. It has 11
+//! significant bits, down to 10^-9 of that magnitude. The integer codes ([`Code`]) preserve order,
+//! and most change little between snapshots. A Rice code with one parameter per column then takes 4
+//! to 7 bits per value instead of 16. A member that lacks the previous snapshot receives all
+//! values.
 
 use std::time::Duration;
 
@@ -22,30 +22,30 @@ mod seen;
 
 pub(crate) use self::seen::{Between, Seen};
 
-/// Bytes of one column: each value escaped, and who has one.
+/// Maximum size of a column: every value escaped, plus the presence bitmap.
 const COLUMN_BYTES_MAX: usize = SEATS_MAX * 4 + 16;
 
-/// Ones that begin a change too large for the code; it then stands as it is.
+/// Number of one bits that escapes a delta too large for the Rice code; the raw delta follows.
 const ESCAPE: u32 = 12;
 
-/// Largest parameter of the code: beyond it a change is as good as new.
+/// Maximum Rice parameter; larger ones save nothing over raw values.
 const RICE_MAX: u32 = 12;
 
-/// A value in half precision, as a whole number in the order of the values.
+/// A half-precision value as an order-preserving integer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Code(i16);
 
-/// What stands for the key's reach: half precision goes on to twice as much.
+/// Scaled value of the key's maximum magnitude. Half precision reaches twice as far.
 const REACH: f64 = 32_768.0;
-/// Bits of half precision behind the first.
+/// Mantissa bits of half precision, without the implicit one.
 const MANTISSA: i32 = 10;
-/// The least step is 2 to this power; below 2^-14 all steps are.
+/// Exponent of the smallest step, which applies to all values below 2^-14.
 const STEP_LEAST: i32 = -24;
 /// The code of [`REACH`].
 const CODE_MAX: i32 = 30 << MANTISSA;
 
 impl Code {
-    /// The nearest to `x`, which is clamped to the key's range.
+    /// Returns the code nearest to `x`, after clamping to the key's range.
     fn of(x: f64, spec: &KeySpec) -> Self {
         let x = x.clamp(spec.range.0, spec.range.1);
         let y = (x.abs() / spec.reach() * REACH).min(REACH);
@@ -54,7 +54,7 @@ impl Code {
         }
         let (_, above) = libm::frexp(y);
         let step = (above - 1 - MANTISSA).max(STEP_LEAST);
-        // Steps of this binary order of magnitude, which begin where those of the order below end.
+        // The codes of each binary order of magnitude follow those of the order below.
         let steps = libm::rint(libm::scalbn(y, -step));
         let below = f64::from((step - STEP_LEAST) << MANTISSA);
         #[expect(clippy::cast_possible_truncation, reason = "at most 30 << 10")]
@@ -62,26 +62,26 @@ impl Code {
         Self(if x < 0.0 { -code } else { code })
     }
 
-    /// The value, and how far the one that it was made of may be from it.
+    /// Returns the value and its rounding error bound.
     fn value(self, spec: &KeySpec) -> (f64, f64) {
         let code = i32::from(self.0.unsigned_abs());
         let order = ((code >> MANTISSA) - 1).max(0);
         let steps = code - (order << MANTISSA);
         let step = libm::scalbn(spec.reach() / REACH, order + STEP_LEAST);
         let value = f64::from(steps) * step;
-        // The last part is for the arithmetic here.
+        // The last term covers the rounding of this computation.
         let half = step / 2.0 + value * 1e-12;
         (if self.0 < 0 { -value } else { value }, half)
     }
 
-    /// From what a peer said; beyond the greatest there is none.
+    /// Validates a code received from a peer.
     fn from_wire(code: i32) -> Option<Self> {
         (code.abs() <= CODE_MAX).then_some(())?;
         i16::try_from(code).ok().map(Self)
     }
 }
 
-/// Whether a member's value of such a key is one number, and all of its cluster shall know it.
+/// Whether snapshots include this key: its values are single numbers and exact within the cluster.
 pub(crate) const fn is_told(spec: &KeySpec) -> bool {
     let number = matches!(
         spec.function,
@@ -90,7 +90,7 @@ pub(crate) const fn is_told(spec: &KeySpec) -> bool {
     number && spec.exact_in_cluster
 }
 
-/// Of one key: who has a value, and which, in the order of the seats.
+/// The values of one key in slot order, with a bitmap of the slots that have one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Column {
     seats: u64,
@@ -109,7 +109,7 @@ impl Column {
         (0..64_u8).filter(move |slot| seats >> slot & 1 != 0)
     }
 
-    /// By what the column differs from `base`, in as few bits as the best parameter gives.
+    /// Encodes the delta from `base` with the Rice parameter that gives the fewest bytes.
     fn pack(&self, base: &Self) -> Vec<u8> {
         let packed = (0..=RICE_MAX).map(|rice| self.pack_with(base, rice));
         packed.min_by_key(Vec::len).unwrap_or_default()
@@ -136,7 +136,7 @@ impl Column {
         to.finish()
     }
 
-    /// `None`: no column is packed like this.
+    /// Returns `None` for a malformed column.
     fn unpack(bytes: &[u8], base: &Self) -> Option<Self> {
         let mut from = BitReader::new(bytes);
         let mut seats = base.seats;
@@ -187,7 +187,7 @@ fn take_change(from: &mut BitReader<'_>, rice: u32) -> Option<u32> {
     Some((ones << rice) + from.take(rice)?)
 }
 
-/// Small numbers of either sign as small ones without.
+/// Maps small signed numbers to small unsigned ones.
 const fn zigzag(x: i32) -> u32 {
     ((x << 1) ^ (x >> 31)).cast_unsigned()
 }
@@ -196,18 +196,19 @@ const fn unzigzag(x: u32) -> i32 {
     (x >> 1).cast_signed() ^ -((x & 1).cast_signed())
 }
 
-/// What an agent says with a pulse of its members' values.
+/// A snapshot of the members' values, sent with an agent heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Roll {
-    /// Which roll; never 0.
+    /// Snapshot number; never 0.
     pub number: u8,
-    /// On which roll it builds: what is not named is as it was there. 0: on none.
+    /// Number of the snapshot that this one is a delta of, or 0 for a complete one. Omitted values
+    /// are unchanged.
     pub base: u8,
-    /// Digest of the table of keys by which the values are meant.
+    /// Digest of the key table that defines the values.
     pub keys: u16,
-    /// No value in it is older.
+    /// Maximum age of the values.
     pub age: Duration,
-    /// By key.
+    /// Encoded columns, by key.
     pub columns: Few<(KeyId, Few<u8, COLUMN_BYTES_MAX>), KEYS_MAX>,
 }
 
@@ -226,7 +227,7 @@ pub(crate) struct Values {
 }
 
 impl Values {
-    /// Notes a member's value. Members are to be named in the order of their seats.
+    /// Adds a member's value. Callers add members in slot order.
     pub(crate) fn put(&mut self, key: KeyId, slot: u8, x: f64, spec: &KeySpec) {
         let Some(bit) = 1_u64.checked_shl(u32::from(slot)) else {
             return;
@@ -236,7 +237,7 @@ impl Values {
         column.codes.push(Code::of(x, spec));
     }
 
-    /// By what they differ from `base`; everything if there is none.
+    /// Encodes the delta from `base`, or all values without a base.
     fn since(&self, base: Option<&Self>) -> Few<(KeyId, Few<u8, COLUMN_BYTES_MAX>), KEYS_MAX> {
         let nothing = Column::default();
         let before = |key: KeyId| base.and_then(|base| base.columns.get(&key));
@@ -255,7 +256,7 @@ impl Values {
     }
 }
 
-/// An agent's side: the last two rolls.
+/// The agent's last two snapshots.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rolls {
     number: u8,
@@ -267,15 +268,16 @@ pub(crate) struct Rolls {
 }
 
 impl Rolls {
-    /// The values now, by the table of this digest; none of them is older than `age`.
+    /// Stores a new snapshot. `keys` is the digest of the key table, and `age` the maximum age of
+    /// the values.
     pub(crate) fn take(&mut self, now: Time, values: Values, keys: u16, age: Duration) {
         self.number = after(self.number);
         self.before = std::mem::replace(&mut self.last, values);
         (self.keys, self.taken, self.age) = (keys, now, age);
     }
 
-    /// The values of before mean nothing any more: the next roll builds on none. It has a number
-    /// that follows on none which a member may hold.
+    /// Discards the snapshots, so that the next one is complete. Skipping a number ensures that it
+    /// follows no snapshot that a member holds.
     pub(crate) fn restart(&mut self) {
         *self = Self {
             number: after(self.number),
@@ -283,17 +285,17 @@ impl Rolls {
         };
     }
 
-    /// Number of the last one; 0 before the first.
+    /// Number of the latest snapshot; 0 before the first.
     pub(crate) const fn number(&self) -> u8 {
         self.number
     }
 
-    /// Whether nobody has anything that is told, or had in the one before.
+    /// Whether both snapshots are empty.
     pub(crate) fn is_empty(&self) -> bool {
         self.last.columns.is_empty() && self.before.columns.is_empty()
     }
 
-    /// The last one for a member that has the roll `has`; 0 if it has none.
+    /// Encodes the latest snapshot for a member that holds snapshot `has`, or none if `has` is 0.
     pub(crate) fn since(&self, now: Time, has: u8) -> Roll {
         let before = self.number.checked_sub(1).filter(|number| *number > 0);
         let base = before.filter(|before| *before == has);
@@ -307,33 +309,34 @@ impl Rolls {
     }
 }
 
-/// The number of the roll after this one; never 0.
+/// Returns the next snapshot number, skipping 0.
 fn after(number: u8) -> u8 {
     number.checked_add(1).unwrap_or(1)
 }
 
-/// A member's side: the last roll that it was told.
+/// The latest snapshot that a member received.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Told {
     number: u8,
     values: Values,
     at: Time,
     age: Duration,
-    /// Seats that others took, and in how many rolls what is said of them may be of those before.
+    /// Slots whose occupant changed, each with the number of snapshots that may still describe the
+    /// previous occupant.
     changed: Vec<(u8, u8)>,
 }
 
-/// The roll in force when a seat changes hands, and the one that may have been under way.
+/// The snapshot that is current when an occupant changes, plus one that may be in transit.
 const OUTDATED: u8 = 2;
 
 impl Told {
-    /// Number of the roll that we have; 0 if there is none.
+    /// Number of the stored snapshot; 0 if there is none.
     pub(crate) const fn number(&self) -> u8 {
         self.number
     }
 
-    /// Takes a roll that was under way for `transit` at most. False: it builds on one that we lack,
-    /// or is malformed, and everything has to be told again.
+    /// Applies a snapshot that spent at most `transit` in transit. Returns false if it is malformed
+    /// or its base is missing; the agent must then send a complete one.
     pub(crate) fn take(&mut self, now: Time, roll: &Roll, transit: Duration) -> bool {
         let known = roll.base == 0 || roll.base == self.number;
         let values = known.then(|| self.unpacked(roll)).flatten();
@@ -352,8 +355,8 @@ impl Told {
         true
     }
 
-    /// A roll could not be taken: all of the next one has to be told. What we have stands, and
-    /// grows old.
+    /// Notes a missed snapshot, so that the next must be complete. The stored values remain and
+    /// age.
     pub(crate) const fn miss(&mut self) {
         self.number = 0;
     }
@@ -376,19 +379,19 @@ impl Told {
         Some(values)
     }
 
-    /// Somebody else sits there now, or nobody.
+    /// Notes that a slot has a new occupant or is empty.
     pub(crate) fn on_changed(&mut self, slot: u8) {
         self.changed.retain(|(it, _)| *it != slot);
         self.changed.push((slot, OUTDATED));
     }
 
-    /// These keys mean something else now, and the agent begins anew.
+    /// Drops redefined keys. The agent restarts its snapshots too.
     pub(crate) fn forget(&mut self, keys: &[KeyId]) {
         self.miss();
         self.values.columns.retain(|key, _| !keys.contains(key));
     }
 
-    /// What the member at `slot` has of the key.
+    /// Returns the value of `key` for the member at `slot`.
     pub(crate) fn answer(&self, now: Time, key: KeyId, slot: u8, spec: &KeySpec) -> Option<Answer> {
         if !is_told(spec) || self.changed.iter().any(|(it, _)| *it == slot) {
             return None;
@@ -398,7 +401,7 @@ impl Told {
         Some(Answer::of_member(code.value(spec), age, spec))
     }
 
-    /// The seats of which something is known for the key.
+    /// Iterates over the slots with a known value of `key`.
     pub(crate) fn slots(&self, key: KeyId) -> impl Iterator<Item = u8> {
         self.values
             .columns

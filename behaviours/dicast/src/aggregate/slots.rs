@@ -1,14 +1,16 @@
-//! The receiver's side: the last record of each member for each key.
+//! The receiver's side of reports: the last record of each member for each key.
 //!
-//! *Slots are replaced, never added to*, under (incarnation, epoch, number): what was lost,
-//! repeated or overtaken spoils nothing, and the cluster's record is folded from all slots each
-//! time, in slot order. Ages, not clocks: a slot's age is the one its last report named, plus the
-//! time that it was under way, plus the time since. A report freshens the slot only if every set of
-//! changes up to its last is known; else the values that it brought count, the age grows on, and
-//! the caller asks for a full one. (What it brought may even be older than all that the slot held,
-//! since nodes came in with it: so the greater of both ages counts.)
+//! A report replaces a slot's records and never adds to them. Reports are ordered by (incarnation,
+//! epoch, number), so loss, duplication and reordering are harmless. The cluster's record is folded
+//! from all slots each time, in slot order.
 //!
-//! Whoever was in a slot and was lost is *missing* for ten minutes.
+//! Ages need no synchronised clocks: a slot's age is the age in its last report, plus the transit
+//! time, plus the time since arrival. A report refreshes the slot only if all change sets up to its
+//! last are known. Otherwise its values apply, the age keeps growing, and the caller requests a
+//! full report. Those values may cover additional nodes and be older than the slot, so the larger
+//! age counts.
+//!
+//! The nodes of a lost member count as missing for ten minutes.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -27,31 +29,32 @@ use crate::cluster::SEATS_MAX;
 mod column;
 mod verdict;
 
-/// A slot may miss so many times the nodes that it can have: it remembers for ten minutes.
+/// Limit of a slot's missing count, as a multiple of its node limit. Losses accumulate for ten
+/// minutes.
 const MISSING_SHARE: u64 = 64;
 
-/// Under which a sender's reports are numbered.
+/// The scope in which a sender's reports are numbered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Term {
-    /// Of the sender: rises when it restarts, or when another agent speaks for its cluster.
+    /// Increases when the sender restarts, or when its cluster gets another agent.
     pub incarnation: u64,
-    /// Of the receiver: rises when another agent takes the receiving cluster over.
+    /// Increases when another agent takes over the receiving cluster.
     pub epoch: u32,
 }
 
-/// Who takes a slot.
+/// The occupant of a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Occupant {
-    /// A node: it counts as a member itself.
+    /// A node, which counts as one member.
     Leaf,
-    /// A cluster that is said to have so many nodes.
+    /// A cluster with this reported number of nodes.
     Cluster(u64),
 }
 
 /// How a slot became empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Vacated {
-    /// Its nodes are counted elsewhere, or gone for good.
+    /// Its nodes are counted elsewhere or have left permanently.
     Left,
     /// Its nodes may be alive.
     Lost,
@@ -61,9 +64,9 @@ pub enum Vacated {
 #[derive(Clone, Debug)]
 pub struct Slots {
     places: [Option<Place>; SEATS_MAX],
-    /// As many nodes as one slot can stand for.
+    /// Maximum number of nodes that one slot can represent.
     nodes_max: u64,
-    /// A slot whose oldest value is older does not count.
+    /// A slot with older values counts as missing.
     age_max: Duration,
     columns: BTreeMap<KeyId, Column>,
 }
@@ -76,24 +79,24 @@ struct Place {
     beat: u32,
     /// All sets up to this one are known.
     seen: u32,
-    /// Of the oldest value, at `at`, in microseconds: cheaper to compare than a duration.
+    /// Age of the oldest value at `at`, in microseconds, which compare faster than a `Duration`.
     age_us: u64,
     at: Time,
-    /// Whether it ever was fresh.
+    /// Whether a report has ever refreshed the slot.
     known: bool,
-    /// Whether a full report has come since the last key was learnt.
+    /// Whether a full report has arrived since the last key was added.
     answered: bool,
-    /// Nodes it is said to have.
+    /// Reported number of nodes.
     expected: u64,
     counts: Counts,
 }
 
-/// How what a slot says counts.
+/// How a slot contributes to the cluster's record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Counts {
-    /// So many of its nodes may be counted in another slot too.
+    /// It counts, and this many of its nodes may also be counted in another slot.
     Twice(u64),
-    /// Not at all: its nodes may still be counted where they were before, and are missing.
+    /// Its nodes count as missing, because their previous cluster may still count them.
     Held,
 }
 
@@ -104,7 +107,7 @@ impl Default for Slots {
 }
 
 impl Slots {
-    /// No slot is taken; the members are counted.
+    /// Creates empty slots that track only the member count.
     pub fn new() -> Self {
         Self {
             places: [None; SEATS_MAX],
@@ -114,9 +117,8 @@ impl Slots {
         }
     }
 
-    /// The same, of slots that can stand for so many nodes each: who says more is not believed. A
-    /// slot with a value that is older than `age_max` is missing: its nodes may be counted
-    /// elsewhere by then.
+    /// Creates empty slots that reject reports of more than `nodes_max` nodes. A slot with values
+    /// older than `age_max` counts as missing, because its nodes may be counted elsewhere by then.
     pub fn within(nodes_max: u64, age_max: Duration) -> Self {
         Self {
             nodes_max,
@@ -125,11 +127,12 @@ impl Slots {
         }
     }
 
-    /// `node` takes a slot, in place of whoever had it; it is missing until its first full report,
-    /// but for a leaf's membership. Returns false, and does nothing, for a slot beyond the last.
+    /// Assigns a slot to `node`, replacing any occupant. It counts as missing until its first full
+    /// report, except in the member count of a leaf. Returns false and does nothing if `slot` is
+    /// out of range.
     ///
-    /// `since`: reports of earlier terms are ignored, as they were composed under widths that this
-    /// receiver does not know. A new agent gives its own epoch.
+    /// Reports of terms before `since` are ignored, because they used widths that this receiver
+    /// does not know. A new agent passes its own epoch.
     pub fn occupy(
         &mut self,
         slot: u8,
@@ -166,8 +169,7 @@ impl Slots {
         true
     }
 
-    /// What is known of a slot may already be so old: a new agent counts members that it has not
-    /// heard.
+    /// Sets a slot's age. A new agent uses this to count members that have not reported to it yet.
     pub fn presume_age(&mut self, slot: u8, now: Time, age: Duration) {
         if let Some(Some(place)) = self.places.get_mut(usize::from(slot)) {
             let age_us = age.min(AGE_MAX).as_micros();
@@ -176,7 +178,7 @@ impl Slots {
         }
     }
 
-    /// A slot becomes empty.
+    /// Empties a slot.
     pub fn vacate(&mut self, slot: u8, now: Time, how: Vacated) {
         let Some(place) = self.place(slot).copied() else {
             return;
@@ -195,21 +197,21 @@ impl Slots {
         self.places[usize::from(slot)] = None;
     }
 
-    /// So many nodes that sit in no slot may be alive.
+    /// Adds missing nodes that belong to no slot.
     pub fn miss(&mut self, now: Time, nodes: u64) {
         for column in self.columns.values_mut() {
             column.on_gone(now, nodes.min(NODES_MAX));
         }
     }
 
-    /// So many nodes that sit in no slot may be alive.
+    /// Returns the number of missing nodes that belong to no slot.
     pub fn unseated(&self, now: Time) -> u64 {
         let members = self.columns.get(&KeyId::MEMBERS);
         members.map_or(0, |column| column.missing(now))
     }
 
-    /// A key was made known; whoever is in a slot is asked for its value (a full report of each).
-    /// Returns false if there are [`KEYS_MAX`] keys already.
+    /// Adds a key and awaits a full report from every occupied slot. Returns false if there are
+    /// [`KEYS_MAX`] keys already.
     pub fn learn(&mut self, key: KeyId) -> bool {
         if self.columns.contains_key(&key) {
             return true;
@@ -228,15 +230,15 @@ impl Slots {
         true
     }
 
-    /// A key is no more. Key 0 stays.
+    /// Removes a key, except key 0.
     pub fn forget(&mut self, key: KeyId) {
         if key != KeyId::MEMBERS {
             self.columns.remove(&key);
         }
     }
 
-    /// At most so many nodes of the slot are counted in another one too, somewhere in the tree. To
-    /// be kept until every ancestor of the other one may know that they left it.
+    /// Marks up to `nodes` of the slot as possibly counted elsewhere in the tree too. The caller
+    /// keeps the mark until all ancestors of the other slot may know that the nodes left.
     pub fn suspect_double(&mut self, slot: u8, nodes: u64) {
         if let Some(Some(place)) = self.places.get_mut(usize::from(slot))
             && place.counts != Counts::Held
@@ -245,8 +247,8 @@ impl Slots {
         }
     }
 
-    /// While it is held, a slot's nodes are missing, whatever it says: they may be counted
-    /// elsewhere too. To be released as late as a suspicion of double counts ends.
+    /// Holds or releases a slot. The nodes of a held slot count as missing, because they may be
+    /// counted elsewhere. The caller holds it as long as it would mark possible duplicates.
     pub fn hold(&mut self, slot: u8, held: bool) {
         if let Some(Some(place)) = self.places.get_mut(usize::from(slot)) {
             match (place.counts, held) {
@@ -257,8 +259,8 @@ impl Slots {
         }
     }
 
-    /// Takes a report. `transit`: not less than it was under way; `spec_of`: the specs of all keys
-    /// learnt. Changes of other keys are passed over.
+    /// Applies a report. `transit` is an upper bound of its transit time. `spec_of` returns the
+    /// specs of the known keys; changes of other keys are ignored.
     pub fn apply<'s>(
         &mut self,
         slot: u8,
@@ -289,7 +291,7 @@ impl Slots {
         if report.full {
             self.empty(slot, place.leaf, &mut outcome.changed);
             place.answered = true;
-            // The one set there is stands for all before it.
+            // The single set of a full report replaces all earlier ones.
             place.seen = report.seq.saturating_sub(1);
         }
         let lawful = self.take_sets(slot, &mut place, report, spec_of, &mut outcome.changed);
@@ -318,8 +320,9 @@ impl Slots {
         outcome
     }
 
-    /// The cluster's record of a key: all slots in order. `widths`: the greatest width that each
-    /// slot's sender may use, from slot 0 on; 0 for those not named. `None` for an unknown key.
+    /// Folds all slots into the cluster's record of a key. `widths` lists the widest filter that
+    /// each sender may be using, from slot 0 on, and defaults to 0. Returns `None` for an unknown
+    /// key.
     pub fn record(
         &self,
         key: KeyId,
@@ -360,8 +363,8 @@ impl Slots {
         Some(fold.finish())
     }
 
-    /// What the part of a cluster's record is that one slot gives, with the greatest width that its
-    /// sender may use. `None` for an unknown key or an empty slot.
+    /// Returns one slot's contribution to the cluster's record, given the widest filter that its
+    /// sender may be using. Returns `None` for an unknown key or an empty slot.
     pub fn record_of(
         &self,
         slot: u8,
@@ -384,19 +387,19 @@ impl Slots {
         Some(fold.finish())
     }
 
-    /// What a slot's sender last said of a key; its age is [`Slots::age`].
+    /// Returns the last reported record of a key; its age is [`Slots::age`].
     pub fn held(&self, slot: u8, key: KeyId) -> Option<&Record> {
         let column = self.columns.get(&key)?;
         column.get(slot).map(|held| &held.record)
     }
 
-    /// Whether the slot's sender has not yet said of every key what it has.
+    /// Whether the slot's sender still owes a full report.
     pub fn is_awaited(&self, slot: u8) -> bool {
         self.place(slot).is_some_and(|place| !place.answered)
     }
 
-    /// The term under which a slot's sender is heard. Widths are granted under it, and a child
-    /// ignores those of another term of its own.
+    /// The term of a slot's sender. Widths are granted per term, and a child ignores those of other
+    /// terms.
     #[cfg(test)]
     pub(crate) fn term(&self, slot: u8) -> Option<Term> {
         self.place(slot).map(|place| place.term)
@@ -408,8 +411,8 @@ impl Slots {
         Some(Duration::from_micros(place.age_us(now)))
     }
 
-    /// By how much each slot's value of a key moved in a beat, from what was reported in the last
-    /// `beats`: the root of the mean square. For the split of the budget; counting begins anew.
+    /// Returns each slot's root-mean-square change per heartbeat over the last `beats` heartbeats,
+    /// and resets the measurement. The budget split uses this.
     pub fn steps(&mut self, key: KeyId, beats: u32) -> Vec<(u8, f32)> {
         let Some(column) = self.columns.get_mut(&key) else {
             return Vec::new();
@@ -427,8 +430,8 @@ impl Slots {
         self.places.get(usize::from(slot))?.as_ref()
     }
 
-    /// Applies the sets in the order in which they were made; what is known already changes
-    /// nothing. Returns false at a change that cannot be of its key.
+    /// Applies the new change sets, oldest first. Returns false at the first change that is invalid
+    /// for its key.
     fn take_sets<'s>(
         &mut self,
         slot: u8,
@@ -471,7 +474,7 @@ impl Slots {
         true
     }
 
-    /// Drops all that a slot's sender said, but for a leaf's membership.
+    /// Drops all records of a slot, except the member count of a leaf.
     fn empty(&mut self, slot: u8, leaf: bool, changed: &mut Vec<KeyId>) {
         for (key, column) in &mut self.columns {
             if (*key != KeyId::MEMBERS || !leaf) && column.remove(slot) {
@@ -489,7 +492,7 @@ impl Slots {
 }
 
 impl Place {
-    /// Whether it can be true. A leaf is one node, of which it knows all.
+    /// Whether `record` is plausible. A leaf reports exactly one node, without error.
     const fn may_say(&self, record: &Record, nodes_max: u64) -> bool {
         if self.leaf {
             record.count <= 1 && record.missing == 0 && record.double == 0 && record.slack <= 0.0

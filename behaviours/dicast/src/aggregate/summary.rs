@@ -1,9 +1,9 @@
 //! The mergeable value of a record: a number or two, a list, or a sketch, by the key's function.
 //!
-//! Two summaries of disjoint sets of nodes merge into the summary of their union. The *distance* of
-//! two summaries bounds, in the unit of [`Record::slack`](super::Record::slack), how far the
-//! answers made of them can be apart; a sender's filter compares it with its width. It is built so
-//! that distances add up when summaries are merged (for extremes and lists: the greatest counts).
+//! The summaries of two disjoint sets of nodes merge into the summary of their union. The distance
+//! between two summaries bounds the difference of their results, in the unit of
+//! [`Record::slack`](super::Record::slack). A sender's filter compares this distance with its
+//! width. Distances add up when summaries merge; for extremes and lists the maximum applies.
 
 mod distinct;
 mod quantiles;
@@ -25,18 +25,18 @@ use super::{
     key::{Function, KeySpec},
 };
 
-/// What a node gives as its own value of a key.
+/// A node's own value of a key.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Sample {
-    /// A value, for all functions but two.
+    /// A plain number.
     Number(f64),
     /// A value and its weight in `0..=1`, for the weighted mean.
     Weighted(f64, f64),
-    /// A set of items, for the count of different ones.
+    /// A set of items, for a distinct count.
     Items(Box<Distinct>),
 }
 
-/// The value of a record. How many nodes it covers stands in the record beside it.
+/// The value of a record. The record stores the node count separately.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Summary {
     /// No node has a value.
@@ -52,17 +52,17 @@ pub enum Summary {
         /// Sum of weights.
         weight: f64,
     },
-    /// First and second moment about the middle of the key's range, which no node's place moves.
-    /// With `|y| <= span/2` a variance is lost in rounding below 10^-15 of the span squared only.
+    /// First and second moment about the centre of the key's range, which is the same for all
+    /// nodes. With `|y| <= span/2`, rounding hides only variances below 10^-15 of the span squared.
     Moments {
         /// Sum of `y = x - centre`.
         sum: f64,
         /// Sum of `y^2`.
         square: f64,
     },
-    /// The least or greatest value.
+    /// The minimum or maximum.
     Extreme(f32),
-    /// The greatest values and their nodes.
+    /// The largest values and their nodes.
     Top(Box<Top>),
     /// The distribution.
     Quantiles(Box<Quantiles>),
@@ -71,7 +71,8 @@ pub enum Summary {
 }
 
 impl Summary {
-    /// The summary of one node called `node`. `None`: the sample is of another function, or NaN.
+    /// Creates the summary of one node. Returns `None` for NaN or a sample that does not match the
+    /// key's function.
     pub fn of(sample: &Sample, node: u64, spec: &KeySpec) -> Option<Self> {
         match (sample, spec.function) {
             (Sample::Number(x), Function::WeightedMean) => {
@@ -110,7 +111,7 @@ impl Summary {
         })
     }
 
-    /// The value of the one node that it is of, where that is a number.
+    /// Returns the numeric value of a single node's summary.
     pub(crate) fn number(&self) -> Option<f64> {
         match self {
             Self::Sum(x) => Some(*x),
@@ -125,7 +126,7 @@ impl Summary {
         }
     }
 
-    /// Takes the nodes of `other` in. Both must fit the key; what does not is left out.
+    /// Merges `other` into this summary. A summary of another kind is ignored.
     pub fn merge(&mut self, other: &Self, spec: &KeySpec) {
         match (self, other) {
             (Self::Sum(sum), Self::Sum(more)) => *sum += more,
@@ -164,8 +165,8 @@ impl Summary {
         }
     }
 
-    /// How far the answers of the two can be apart, in the unit of the slack, if they cover equally
-    /// many nodes. Infinite if the two are not alike.
+    /// Returns the maximum difference between the results of two summaries with equal node counts,
+    /// in the unit of the error bound. It is infinite for different kinds.
     pub fn distance(&self, other: &Self, spec: &KeySpec) -> f64 {
         match (self, other) {
             (Self::Nothing, Self::Nothing) | (Self::Count, Self::Count) => 0.0,
@@ -177,7 +178,7 @@ impl Summary {
                     weight: other_weight,
                 },
             ) => {
-                // About the centre a change of weight alone moves the least.
+                // Measuring about the centre minimises the effect of a pure weight change.
                 let weight = weight - other_weight;
                 let sum = sum - other_sum - spec.centre() * weight;
                 sum.abs() + spec.span() / 2.0 * weight.abs()
@@ -197,8 +198,8 @@ impl Summary {
         }
     }
 
-    /// Whether this can be the value of `count` nodes of the key; numbers are clamped to what so
-    /// many nodes can have.
+    /// Clamps numbers to the possible range of `count` nodes. Returns false if the summary is
+    /// invalid for the key.
     pub fn clamp(&mut self, count: u64, spec: &KeySpec) -> bool {
         let (n, half) = (count as f64, spec.span() / 2.0);
         match (&mut *self, spec.function) {
@@ -234,8 +235,8 @@ fn length(spec: &KeySpec) -> u8 {
     }
 }
 
-/// A byte for the kind, then: nothing (nothing, count), an `f64` (sum), two (weighted, moments), an
-/// `f32` (extreme), or the list or sketch.
+/// Layout: one byte for the kind, then no payload (nothing, count), one `f64` (sum), two `f64`
+/// (weighted, moments), one `f32` (extreme), or the list or sketch.
 impl Pack for Summary {
     fn pack(&self, to: &mut Writer) {
         let kind: u8 = match self {
@@ -285,7 +286,7 @@ impl Pack for Summary {
             6 => Self::Top(Box::new(Top::unpack(from)?)),
             7 => Self::Quantiles(Box::new(Quantiles::unpack(from)?)),
             8 => Self::Distinct(Box::new(Distinct::unpack(from)?)),
-            _ => return Err(Malformed::Invalid("no such summary")),
+            _ => return Err(Malformed::Invalid("unknown summary kind")),
         })
     }
 }

@@ -1,4 +1,4 @@
-//! The bounds against brute force, and the packed forms against hostile bytes.
+//! Checks the bounds against brute force, and the encodings against arbitrary bytes.
 
 mod bounds;
 mod packed;

@@ -1,4 +1,4 @@
-//! A seat of a cluster, and who sits there.
+//! The entry of one member in a roster.
 
 use opus_core::{
     Contact, Malformed, NodeId,
@@ -8,30 +8,30 @@ use opus_core::{
 use super::{ClusterRef, Place};
 use crate::label::{Label, Marks};
 
-/// Who sits in a cluster: a node at level 1, above it a cluster with its agent.
+/// A member of a cluster: a node at level 1, otherwise a child cluster with its agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seat {
     /// The node, or the agent.
     pub contact: Contact,
-    /// Rises with each start of the node, so that a restart replaces its old self.
+    /// Increases with each start of the node, so that a restarted node replaces its old entry.
     pub incarnation: u64,
-    /// Where it stands.
+    /// Network coordinate.
     pub place: Place,
-    /// What it may hold, whom it lets in, and the cluster that it stands for.
+    /// Uptime, flags and child cluster.
     pub standing: Standing,
-    /// Nodes below; 1 at level 1.
+    /// Number of nodes in the subtree; 1 at level 1.
     pub size: u32,
 }
 
-/// The marks of a seat, and the cluster that it stands for. Most seats have neither label nor
-/// cluster, and every member keeps all seats of its cluster.
+/// Uptime, flags and child cluster of a member entry. Label and child are boxed, because most
+/// entries have neither and every member stores the whole roster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Standing {
-    /// How long it had been up when this was said, seconds.
+    /// Uptime in seconds when the entry was created.
     pub up_s: u32,
     fit: bool,
     closed: bool,
-    /// None, if there would be nothing in it.
+    /// `None` without a label and a child.
     more: Option<Box<More>>,
 }
 
@@ -42,8 +42,7 @@ struct More {
 }
 
 impl Standing {
-    /// Of a seat that has just come up, with these marks; `child`: the cluster that it stands for,
-    /// above level 1.
+    /// Creates a status with zero uptime. Above level 1, `child` is the represented cluster.
     pub fn of(marks: Marks, child: Option<ClusterRef>) -> Self {
         let Marks { fit, label, closed } = marks;
         let some = label.is_some() || child.is_some();
@@ -56,7 +55,7 @@ impl Standing {
         }
     }
 
-    /// The same after so many seconds.
+    /// Sets the uptime.
     #[must_use]
     pub fn after(self, up_s: u32) -> Self {
         Self { up_s, ..self }
@@ -76,27 +75,27 @@ impl Standing {
 }
 
 impl Seat {
-    /// Who sits there.
+    /// Id of the node or agent.
     pub const fn id(&self) -> NodeId {
         self.contact.id
     }
 
-    /// What it may hold, and whom it lets in.
+    /// The member's fitness, label and admission policy.
     pub fn marks(&self) -> Marks {
         self.standing.marks()
     }
 
-    /// The cluster that it stands for, above level 1.
+    /// The represented cluster, above level 1.
     pub fn child(&self) -> Option<ClusterRef> {
         self.standing.child()
     }
 
-    /// Other marks.
+    /// Replaces the flags.
     pub(crate) fn mark(&mut self, marks: Marks) {
         self.standing = Standing::of(marks, self.child()).after(self.standing.up_s);
     }
 
-    /// What members have to know of a seat: all else changes while nobody tells them.
+    /// Writes the fields that digests cover. The others change without notice to the members.
     pub(super) fn note(&self, slot: u8, to: &mut Writer) {
         slot.pack(to);
         self.id().pack(to);
@@ -108,12 +107,12 @@ impl Seat {
         }
     }
 
-    /// 8 bits that mostly differ if two seats do.
+    /// Returns an 8-bit digest of the entry.
     pub(crate) fn digest(&self, slot: u8) -> u8 {
         super::digest(|to| self.note(slot, to)).to_be_bytes()[0]
     }
 
-    /// It stands for this cluster.
+    /// Sets the represented cluster.
     pub(crate) fn stand_for(&mut self, child: ClusterRef) {
         self.standing = Standing::of(self.marks(), Some(child)).after(self.standing.up_s);
     }

@@ -32,7 +32,8 @@ impl Dicast {
         }
     }
 
-    /// Asks our agent at `level` for the seat that we have.
+    /// Sends a join request for the existing membership at `level`, which updates this node's
+    /// entry.
     fn take_seat_anew(&mut self, now: Time, level: u8) {
         let seat = match level {
             1 => Some(self.seat(now, None, 1)),

@@ -1,4 +1,4 @@
-//! The other side of a join: tell the way down, give a seat.
+//! The receiving side of a join: redirecting a request down the tree, or admitting its sender.
 
 use std::time::Duration;
 
@@ -15,15 +15,15 @@ use crate::{
     wire::{Join, Leave, Moved, PLACES_MAX, Places, Welcome},
 };
 
-/// When one who finds no room should ask again.
+/// Retry delay for a joining node that finds no free slot.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Seats that unfit joiners leave free. A cluster with one fit member cannot split before a second
-/// one joins.
+/// Slots reserved for fit nodes. A cluster with one fit member cannot split until a second one
+/// joins.
 pub(super) const KEPT_FOR_FIT: usize = 4;
 
-/// The answer to one who wants a seat at a level that our tree does not have, or who shall not wait
-/// until we have a tree.
+/// The retry delay that means "ask elsewhere": this node's tree lacks the requested level, or this
+/// node has no tree worth waiting for.
 pub(super) const NEVER: Duration = Duration::ZERO;
 
 impl Dicast {
@@ -32,8 +32,8 @@ impl Dicast {
             return;
         }
         let Some(root) = self.root().filter(|_| self.is_in_tree()) else {
-            // Of some who wait for each other the one with the smallest identity waits for none;
-            // but whoever is on its way into a tree is worth waiting for.
+            // Among nodes that wait for each other, the one with the smallest id must not wait. A
+            // node that is already descending a tree is worth waiting for.
             let waits = self.id() < from || self.is_led(now);
             let retry = if waits { RETRY } else { NEVER };
             self.send(now, from, Message::Busy((join.target, retry)));
@@ -43,7 +43,7 @@ impl Dicast {
             self.send(now, from, Message::Busy((join.target, NEVER)));
             return;
         }
-        // Whoever asks a member of the root cluster where the root is has found it.
+        // A member of the root cluster answers a request for the root itself.
         let at = if join.at == 0 && self.view_at(root.level).is_some() {
             root.level
         } else {
@@ -61,18 +61,18 @@ impl Dicast {
         self.send(now, from, Message::Places(answer));
     }
 
-    /// Whether the search for our own seat goes on in a tree.
+    /// Whether this node's own join search has recently received a redirect.
     fn is_led(&self, now: Time) -> bool {
         let led_at = self.seeks.get(&1).and_then(|seek| seek.led_at);
         led_at.is_some_and(|at| now.since(at) < self.config.seek_max)
     }
 
-    /// Whether we hold a post, or a seat that we do not take for lost.
+    /// Whether this node holds an agent role or is not searching for a cluster.
     fn is_in_tree(&self) -> bool {
         !self.posts.is_empty() || !self.seeks.contains_key(&1)
     }
 
-    /// The cluster of this level that we know from within: our post's, or the one we sit in.
+    /// Returns the view of the cluster at `level` that this node leads or belongs to.
     fn view_at(&self, level: u8) -> Option<&View> {
         let post = self.posts.get(&level).map(|post| &post.view);
         post.or_else(|| self.membership(level).map(|m| &m.view))
@@ -95,10 +95,10 @@ impl Dicast {
             self.send(now, to, Message::Busy((level, NEVER)));
             return;
         }
-        // A site's nodes sit together even if their cluster has to split for it.
+        // The nodes of a site are co-located even if their cluster must split for it.
         let kin = label.is_some_and(|label| label::count(roster, label) > 0);
         let waits = join.moves && !(kin && level == 1);
-        // Those of a cluster that is about to come in have no other place to go.
+        // Reserve slots for a cluster that is being absorbed, whose members have no alternative.
         let coming = match &post.phase {
             Phase::Asking(Request::Absorb { other, .. }) => other.view.roster.len(),
             Phase::Acting
@@ -109,7 +109,7 @@ impl Dicast {
         };
         let kept = if seat.marks().fit { 0 } else { KEPT_FOR_FIT };
         let room = roster.len() + coming + kept < SEATS_MAX;
-        // Whoever has a seat elsewhere can wait until a split is over.
+        // A relocating member can wait until a split is over.
         let open = match post.phase {
             Phase::Merging { .. } | Phase::Leaving => false,
             Phase::Acting => !waits || roster.len() < size_split,
@@ -140,13 +140,15 @@ impl Dicast {
         };
         self.welcome(now, level, slot);
         if join.moves && self.membership(level + 1).is_some() {
-            // All above shall know that it is missing before it is counted no more where it was.
+            // The ancestors must learn that it is missing here before its old cluster stops
+            // counting it.
             self.beat(now, level + 1);
         }
         self.look_at_room(now, level);
     }
 
-    /// Splits at once when the last seat but those of a split is taken: others wait for one.
+    /// Starts a split as soon as the cluster reaches the split size, because joining nodes wait for
+    /// it.
     fn look_at_room(&mut self, now: Time, level: u8) {
         let full = self.posts.get(&level).is_some_and(|post| {
             let acting = matches!(post.phase, Phase::Acting) && now >= post.calm_until;
@@ -157,10 +159,10 @@ impl Dicast {
         }
     }
 
-    /// Gives a new seat and tells all members. The seat's holder is told by the caller.
-    /// `counted`: whether its nodes may still be counted where they were. Then they are missing for
-    /// a while, which widens no bounds; the first nodes of a tree count at once, as possibly
-    /// counted twice.
+    /// Adds a member and notifies the others; the caller notifies the new member. If `counted`, its
+    /// previous cluster may still count its nodes. They then count as missing for a while, which
+    /// does not widen the bounds. The first nodes of a tree count immediately, as possible
+    /// duplicates.
     pub(super) fn add_seat(
         &mut self,
         now: Time,
@@ -188,7 +190,8 @@ impl Dicast {
         Some(slot)
     }
 
-    /// A node sits in a cluster once: as itself, or for the one post that it can hold below.
+    /// Removes any other entry of `id`. A node appears once per cluster: as itself, or as the agent
+    /// of one child.
     fn free_other_seat(&mut self, now: Time, level: u8, id: NodeId, but: Option<u8>) {
         let seats = self.posts.get(&level).map(|post| post.view.roster.iter());
         let other = seats
@@ -200,7 +203,7 @@ impl Dicast {
         }
     }
 
-    /// Replaces who sits at `slot`, and tells all members if that says anything new.
+    /// Replaces the entry in `slot`, and notifies the members if it differs.
     pub(super) fn reseat(&mut self, now: Time, level: u8, slot: u8, seat: Seat) {
         self.free_other_seat(now, level, seat.id(), Some(slot));
         let Some(post) = self.posts.get_mut(&level) else {
@@ -221,7 +224,7 @@ impl Dicast {
         }
     }
 
-    /// Frees a seat and tells all members.
+    /// Removes a member and notifies the others.
     pub(super) fn remove_seat(&mut self, now: Time, level: u8, slot: u8) -> Option<Seat> {
         let post = self.posts.get_mut(&level)?;
         let seat = post.view.roster.remove(slot)?;
@@ -230,7 +233,7 @@ impl Dicast {
         Some(seat)
     }
 
-    /// Ranks the deputies anew and tells all members of the seat that changed.
+    /// Ranks the deputies again and sends the changed entry to all other members.
     pub(super) fn on_seat_changed(&mut self, now: Time, level: u8, slot: u8) {
         let before = self
             .posts
@@ -259,7 +262,7 @@ impl Dicast {
         }
     }
 
-    /// Sends all that the holder of `slot` must know.
+    /// Sends the view and the path to the member in `slot`.
     pub(super) fn welcome(&mut self, now: Time, level: u8, slot: u8) {
         let Some(welcome) = self.welcome_for(level, slot) else {
             return;
@@ -294,14 +297,14 @@ impl Dicast {
             if leave.known {
                 post.track.depart(now, slot);
             } else if level > 1 {
-                // It may have gone to another root, of which we do not know.
+                // The child may have joined another tree.
                 post.track.lose(now, slot);
             }
             self.remove_seat(now, level, slot);
         }
     }
 
-    /// A member changed seats, or came, or went.
+    /// Applies a change of one member entry.
     pub(super) fn on_moved(&mut self, now: Time, from: NodeId, moved: Moved) {
         let Some(level) = self.level_of_tag(moved.tag, from) else {
             return;
@@ -311,8 +314,8 @@ impl Dicast {
             return;
         };
         membership.hear(now);
-        // Only what is said of our own seat counts: after a merge the other numbers in our copy are
-        // those of the old cluster, until the agent has answered what we ask.
+        // Trust the update only for this node's own slot. After a merge, the other slots in the
+        // local copy belong to the old cluster until the agent sends the new view.
         let ours = moved.slot == membership.slot;
         let lost = ours && moved.seat.as_ref().is_none_or(|seat| seat.id() != me);
         let (slot, after) = (
@@ -344,7 +347,7 @@ impl Dicast {
 }
 
 impl Dicast {
-    /// Tells our node that another sits at `slot`, unless they sit elsewhere in the cluster too.
+    /// Emits the events for a changed slot, except for nodes that also occupy another slot.
     fn tell_moved(&mut self, slot: u8, before: Option<NodeId>, after: Option<Contact>) {
         let me = self.id();
         let Some(leaf) = &self.leaf else {
@@ -365,7 +368,7 @@ impl Dicast {
     }
 }
 
-/// Whether what is known of a seat is newer than what is offered.
+/// Whether the known entry is newer than the offered one.
 fn is_newer(known: &Seat, offered: &Seat) -> bool {
     if known.id() == offered.id() && known.incarnation > offered.incarnation {
         return true;
@@ -376,13 +379,13 @@ fn is_newer(known: &Seat, offered: &Seat) -> bool {
     }
 }
 
-/// The children of `view` that let in a joiner, the nearest first, or some that are far from each
-/// other if it does not say where it stands; those of its label alone, if there are any.
+/// Lists the children of `view` that admit the joiner: the nearest first, or widely spread ones if
+/// it has no position. If any child has the joiner's label, only those are listed.
 fn children(view: &View, joiner: &Seat) -> Places {
     let label = joiner.marks().label;
     let own = |seat: &Seat| label.is_some() && seat.marks().label == label;
     let kin = view.roster.iter().any(|(_, seat)| own(seat));
-    // A cluster that is a label's own may sit anywhere, and one that finds no other has to.
+    // A dedicated cluster may join any parent, and so may a cluster that no child admits.
     let open = view
         .roster
         .iter()
@@ -395,7 +398,7 @@ fn children(view: &View, joiner: &Seat) -> Places {
     let agents = if joiner.place.is_known() {
         decide::nearest(fitting, joiner.place, PLACES_MAX)
     } else {
-        // Each begins with another one, or all would measure the same.
+        // Start from a hash of the id, so that joiners measure different children.
         let hash = |sum: usize, byte: &u8| sum.wrapping_mul(31).wrapping_add(usize::from(*byte));
         let from = joiner.id().0.iter().fold(0, hash);
         decide::spread(fitting, from, PLACES_MAX)
@@ -407,7 +410,7 @@ fn children(view: &View, joiner: &Seat) -> Places {
     }
 }
 
-/// Whom to ask in this cluster.
+/// Redirects to the agent of this cluster.
 pub(super) fn agent_of(view: &View) -> Places {
     Places {
         level: view.level,
@@ -416,7 +419,7 @@ pub(super) fn agent_of(view: &View) -> Places {
     }
 }
 
-/// Whom to ask at the top.
+/// Redirects to the agent and the deputies of the root.
 fn posts_of(root: &Ancestor) -> Places {
     let agents = root
         .posts()
@@ -429,7 +432,7 @@ fn posts_of(root: &Ancestor) -> Places {
 }
 
 impl Dicast {
-    /// Says that a cluster changed hands.
+    /// Emits an event for a new agent at level 1.
     pub(super) fn tell_agent(&mut self, level: u8) {
         if level == 1
             && let Some(leaf) = &self.leaf

@@ -33,81 +33,81 @@ use crate::{
     wire::{AUDIT_KEYS_MAX, Audit, Audited, BARRED_MAX},
 };
 
-/// How often others than the first deputy ask, and it asks one to whom it has to dial.
+/// Factor by which the other deputies audit less often than the first. The first also dials a
+/// member only once in this many rounds. A dial costs about 5 kB.
 const SELDOM: u32 = 24;
 
-/// How long a cluster has to be as it is, under its agent, before anybody asks.
+/// Time for which a cluster and its agent must be unchanged before an audit.
 const AT_REST: Duration = Duration::from_secs(15);
 
-/// How long a round of questions may take: it needs two rolls, and words are lost.
+/// Timeout of an audit round, which needs two snapshots and may lose messages.
 const ROUND: Duration = Duration::from_secs(30);
 
-/// The parent is asked so long after a roll: what it holds is younger then.
+/// Delay between a snapshot and the request to the parent, so that the parent's record is newer.
 const ASK_AFTER: Duration = Duration::from_secs(4);
 
-/// After this a question is said again; so often in all.
+/// Retransmission interval and maximum attempts of a request.
 const ASK_AGAIN: Duration = Duration::from_secs(2);
 const ASKS: u8 = 4;
 
-/// Rolls in a row that have to be wrong about us.
+/// Consecutive snapshots that must misreport this node's value.
 const WRONG_ROLLS: u8 = 2;
 
-/// Members in a row that have to contradict the rolls.
+/// Consecutive members that must contradict the snapshots.
 const WRONG_MEMBERS: u32 = 3;
 
-/// Questions that are answered between two heartbeats. Overflow: not answered.
+/// Requests answered per heartbeat interval. Overflow: the request is ignored.
 const ANSWERS_MAX: u8 = 64;
 
-/// For how long who lied as an agent holds no post.
+/// How long a misreporting agent is barred from agent roles.
 const BARRED: Duration = Duration::from_secs(3_600);
 
-/// For how long a lie is believed that was not seen again: longer than the parent remembers who
-/// said so.
+/// Lifetime of an unrepeated finding. It exceeds the time for which the parent stores an
+/// accusation.
 const BELIEVED: Duration = Duration::from_secs(90);
 
-/// What a node knows of lies.
+/// A node's state for auditing its agent and for judging accusations.
 #[derive(Clone, Debug)]
 pub(crate) struct Audits {
     pub(super) past: Past,
-    /// The cluster, agent (folded) and seat that we have, and since when.
+    /// The audited membership: cluster, folded agent id and slot. `since` is its start.
     seat: Option<(ClusterRef, u64, u8)>,
     since: Time,
-    /// The last roll that was looked at, and how many in a row were wrong about us.
+    /// Number of the last checked snapshot, and how many in a row misreported this node.
     wrong: (u8, u8),
     next_at: Option<Time>,
     turns: u32,
-    /// Whether the next round is for a member: a fellow found that others contradict.
+    /// Whether the next round must ask a member, because another deputy found contradictions there.
     ask_members: bool,
     round: Option<Box<Round>>,
     doubt: Option<(Doubt, Time)>,
     pub(super) found: Option<Found>,
-    /// By members of clusters below a post of ours, or, at the root, of our own. See
-    /// [`super::depose`].
+    /// Accusations from the members of child clusters or, in a root cluster, from fellow members.
     pub(super) accusations: Vec<Accusation>,
-    /// When we take the post of a cluster without a parent.
+    /// When this node takes over a root cluster from its accused agent.
     pub(super) revolt_at: Option<Time>,
     pub(super) barred: BoundedQueue<(NodeId, Time)>,
     answered: u8,
 }
 
-/// How a lie was found.
+/// The evidence against an agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ground {
-    /// Our own value was told wrong.
+    /// It misreported this node's own value.
     Own,
-    /// Other members contradict.
+    /// Other members contradict its snapshots.
     Members,
-    /// The parent was told something else.
+    /// The parent's record contradicts its snapshots.
     Parent,
 }
 
-/// A lie that was confirmed.
+/// A confirmed misreport.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Found {
     pub(super) at: Time,
-    /// How we know.
+    /// The evidence.
     pub(super) ground: Ground,
-    /// How often it was told.
+    /// Number of accusations sent so far.
     pub(super) told: u8,
 }
 
@@ -142,18 +142,18 @@ impl Audits {
         };
     }
 
-    /// Whether a grant of this cluster is what our accusation asked for.
+    /// Whether this node's accusation has requested a grant of this cluster.
     pub(super) fn awaits(&self, old: ClusterRef) -> bool {
         let ours = self.seat.is_some_and(|(cluster, ..)| cluster == old);
         ours && self.found.is_some()
     }
 
-    /// Whether this node was found to lie as an agent.
+    /// Whether `id` was caught misreporting as an agent.
     pub(super) fn is_barred(&self, id: NodeId) -> bool {
         self.barred.iter().any(|(barred, _)| *barred == id)
     }
 
-    /// Whom an heir of a post of ours shall not trust.
+    /// Returns the barred nodes, for a role transfer.
     pub(super) fn to_hand_on(&self) -> Few<NodeId, BARRED_MAX> {
         Few(self.barred.iter().map(|(id, _)| *id).collect())
     }
@@ -164,7 +164,7 @@ impl Audits {
         }
     }
 
-    /// Forgets what has become too old.
+    /// Drops expired state and resets the reply limit.
     fn sweep(&mut self, now: Time) {
         self.answered = 0;
         self.past.turn(now);
@@ -176,14 +176,14 @@ impl Audits {
         self.forget_old(now);
     }
 
-    /// A round that found nothing is held again at once while there is a doubt.
+    /// Repeats an inconclusive round immediately while a suspicion remains.
     fn go_on(&mut self, now: Time) {
         if self.doubt.is_some() {
             self.next_at = Some(now);
         }
     }
 
-    /// Follows the cluster that we sit in: another name, agent or seat, and all begins anew.
+    /// Resets the audit state if the cluster, its agent or this node's slot changed.
     fn sync(&mut self, now: Time, leaf: Option<&Membership>) {
         let seat = leaf.map(|it| (it.view.cluster, it.view.agent.id.folded(), it.slot));
         if self.seat != seat {
@@ -194,13 +194,13 @@ impl Audits {
         }
     }
 
-    /// Rounds of questions so far.
+    /// Number of audit rounds so far.
     #[cfg(test)]
     pub(super) const fn turns(&self) -> u32 {
         self.turns
     }
 
-    /// All that decides what comes next but values.
+    /// Hashes the state that determines future behaviour, except values.
     #[cfg(test)]
     pub(crate) fn digest(&self, to: &mut impl std::hash::Hasher) {
         use std::hash::Hash;
@@ -218,7 +218,7 @@ impl Audits {
 }
 
 impl Dicast {
-    /// Once a heartbeat.
+    /// Runs once per heartbeat.
     pub(super) fn look_at_audit(&mut self, now: Time) {
         self.audits.sweep(now);
         self.audits.sync(now, self.leaf.as_ref());
@@ -231,7 +231,7 @@ impl Dicast {
         self.begin_round(now);
     }
 
-    /// The agent told a roll.
+    /// Checks a new snapshot from the agent.
     pub(super) fn on_roll(&mut self, now: Time) {
         let Self {
             audits,
@@ -277,8 +277,8 @@ impl Dicast {
         self.end_round(now);
     }
 
-    /// Whom we ask what it holds our cluster to be, over a connection that is kept: the first
-    /// deputy alone does.
+    /// Returns the parent's agent if this node keeps a connection to it for audits. Only the first
+    /// deputy does.
     pub(super) fn audited(&self) -> Option<NodeId> {
         let leaf = self.leaf.as_ref().filter(|_| self.config.audit.is_some())?;
         leaf.link.roll.keys().next()?;
@@ -286,7 +286,7 @@ impl Dicast {
         self.parent_to_ask().map(|parent| parent.id)
     }
 
-    /// The agent above ours, if it is neither ours nor ourselves.
+    /// Returns the parent's agent, unless that is the audited agent or this node.
     fn parent_to_ask(&self) -> Option<Contact> {
         let leaf = self.leaf.as_ref()?;
         let (agent, me) = (leaf.view.agent.id, self.id());
@@ -294,7 +294,7 @@ impl Dicast {
         (agent != me && parent.id != agent && parent.id != me).then(|| parent.clone())
     }
 
-    /// Begins a round of questions if one is due.
+    /// Starts an audit round if one is due.
     fn begin_round(&mut self, now: Time) {
         let (Some(period), Some(leaf)) = (self.config.audit, &self.leaf) else {
             return;
@@ -312,7 +312,7 @@ impl Dicast {
             return;
         };
         let rested = now.since(self.audits.since) >= AT_REST;
-        // The first deputy may have been another before.
+        // This node may have become the first deputy since it set the time.
         let next_at = next_at.min(now + every * 2);
         self.audits.next_at = Some(next_at);
         if self.audits.round.is_some() || !rested || now < next_at {
@@ -325,7 +325,7 @@ impl Dicast {
         self.open_round(now, slot);
     }
 
-    /// The seat of a member to ask; none if it is the parent's turn.
+    /// Selects the slot of a member to ask, or `None` for the parent.
     fn member_to_ask(&mut self) -> Option<u8> {
         let turns = self.audits.turns;
         let asked = match self.audits.doubt {
@@ -379,7 +379,8 @@ impl Dicast {
             slot,
             whom,
             began: now,
-            // The parent's record has to be younger than some roll; a member remembers for longer.
+            // The parent's record must be newer than a snapshot; a member's history reaches further
+            // back.
             from: if slot.is_some() { from } else { told.at() },
             seen,
             roll: told.number(),
@@ -392,7 +393,7 @@ impl Dicast {
         self.go_on_asking(now);
     }
 
-    /// Asks when it is time, and again if there is no answer.
+    /// Sends the request when it is due, and retransmits it until a reply arrives.
     fn go_on_asking(&mut self, now: Time) {
         let (Some(leaf), Some(round)) = (&self.leaf, &mut self.audits.round) else {
             return;
@@ -428,7 +429,7 @@ impl Dicast {
         self.send_to(now, &whom, Message::Audit(audit));
     }
 
-    /// Somebody wants to know what we hold a cluster to be, or what we had.
+    /// Answers an audit request with a child's record or with this node's own values.
     pub(super) fn on_audit(&mut self, now: Time, from: NodeId, audit: &Audit) {
         if self.audits.answered >= ANSWERS_MAX {
             return;
@@ -488,7 +489,7 @@ impl Dicast {
         self.end_round(now);
     }
 
-    /// Judges once all is there that is needed for it.
+    /// Evaluates the round once it is complete.
     fn end_round(&mut self, now: Time) {
         let done = self.audits.round.take_if(|round| round.is_complete());
         let Some(round) = done else {
@@ -505,7 +506,7 @@ impl Dicast {
             Verdict::Honest => self.audits.doubt = None,
             Verdict::Wrong(doubt) => {
                 self.audits.doubt = Some((doubt, now));
-                // The next round begins at once.
+                // Start the next round immediately.
                 self.audits.next_at = Some(now);
                 match doubt {
                     Doubt::Parent(..) if before == Some(doubt) => {
@@ -515,14 +516,15 @@ impl Dicast {
                     Doubt::Members(seats) if seats.count_ones() >= WRONG_MEMBERS => {
                         self.convinced(now, Ground::Members);
                     }
-                    // It may have told the agent what it does not have.
+                    // The member itself may have misreported its value to the agent.
                     Doubt::Members(_) => {}
                 }
             }
         }
     }
 
-    /// A fellow doubts: look at once, at the parent or at what other members say.
+    /// Schedules an immediate round after another member's warning. With `others`, the round asks a
+    /// member.
     pub(super) fn audit_soon(&mut self, now: Time, others: bool) {
         self.audits.ask_members |= others;
         if self.audits.round.is_none() && self.audits.next_at.is_some_and(|at| at > now) {

@@ -13,7 +13,7 @@ use super::{Dicast, Timer};
 use crate::state::Membership;
 
 impl Dicast {
-    /// Comes before whatever is done at `now`.
+    /// Detects a stall of this node. Runs before every input and timeout.
     pub(super) fn look_at_clock(&mut self, now: Time) {
         let late_max = self.config.late_max;
         let due = self.timers.next(|_| "").map(|deadline| deadline.at);
@@ -23,11 +23,11 @@ impl Dicast {
         }
     }
 
-    /// *Time asleep is nobody's silence*: nobody could be heard for the last `slept`. Whoever is
-    /// awaited has time until what waits was read.
+    /// Discounts the last `slept` from the silence of all peers, because a stalled process receives
+    /// nothing. It also postpones reply timeouts, since the driver may deliver timers before the
+    /// queued messages.
     ///
-    /// The dwells that our next pulses tell are too small by that; so ages are too large, never
-    /// too small.
+    /// The next agent heartbeats then understate their dwell times, which only overstates ages.
     fn excuse_others(&mut self, now: Time, slept: Duration) {
         let later = |at: &mut Time| *at = now.min(*at + slept);
         let excuse_agent = |membership: &mut Membership| later(&mut membership.heard);
@@ -47,7 +47,7 @@ impl Dicast {
 }
 
 impl Timer {
-    /// What is due, for whoever looks into a machine.
+    /// Describes the timer for diagnostics.
     pub(super) const fn reason(self) -> &'static str {
         match self {
             Self::Tick => "beat and pulse",
@@ -67,7 +67,7 @@ impl Timer {
         }
     }
 
-    /// Whether it says that others have not answered in time.
+    /// Whether the timer signals a missing reply.
     const fn awaits_others(self) -> bool {
         match self {
             Self::Seek(_)

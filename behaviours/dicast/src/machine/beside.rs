@@ -1,6 +1,7 @@
-//! Records of siblings on their way down: the agent of an upper cluster knows those of its
-//! children, tells them to all of these, and they pass them on. So each node knows how the regions
-//! near it are, and roughly how those further away are.
+//! Pushing the records of sibling clusters.
+//!
+//! The agent of an upper cluster sends the records of all children to each child, and the children
+//! forward them. Every node thus knows nearby regions in detail and distant ones coarsely.
 
 use std::time::Duration;
 
@@ -15,14 +16,14 @@ use crate::{
     state::Post,
 };
 
-/// A share for siblings from which on nothing is told of them: any value would do.
+/// Sibling tolerance from which no sibling records are sent, because any value would satisfy it.
 const NO_SHARE: f32 = 1.0;
 
-/// How long it may take until members are told that a sibling has a few nodes more or less.
+/// Maximum delay before members learn of a small change in a sibling's node count.
 const AFTER_ALL: Duration = Duration::from_secs(300);
 
-/// Whether what was told of a sibling is too far from what it is now. A few nodes more or less are
-/// told after a while: in a large network some come or go at any time.
+/// Whether a sibling's published record must be replaced. Small changes of the node count wait,
+/// because a large network always has some churn.
 fn is_due(now: Time, (told, at): (&Down, Time), record: &Record, spec: &KeySpec) -> bool {
     if stands(told, record, spec) {
         return false;
@@ -36,7 +37,7 @@ fn is_due(now: Time, (told, at): (&Down, Time), record: &Record, spec: &KeySpec)
 }
 
 impl Post {
-    /// The cluster of one of our members, as members are told of it.
+    /// Returns the origin under which a child's record is published.
     const fn origin_of(&self, slot: u8) -> Origin {
         Origin {
             level: self.view.level.saturating_sub(1),
@@ -45,7 +46,7 @@ impl Post {
         }
     }
 
-    /// The record of the cluster at `slot`, with the filter that it may use.
+    /// Returns the record of the child in `slot`, including its filter width.
     pub(super) fn record_of(
         &self,
         now: Time,
@@ -60,7 +61,7 @@ impl Post {
         (record.count > 0).then_some(record)
     }
 
-    /// What came from above of the siblings of our clusters; of ourselves our members know more.
+    /// Iterates over the sibling records received from the parent, except that of this cluster.
     fn told_from_above(&self, now: Time) -> impl Iterator<Item = Down> {
         let level = self.view.level;
         let ours = self.up.as_ref().map(|up| up.slot.saturating_add(1));
@@ -76,8 +77,8 @@ impl Post {
 }
 
 impl Dicast {
-    /// Brings what members are told of siblings up to date, if it is time. `along`: other things
-    /// are told now anyway.
+    /// Updates the published sibling records if they are due. `along` is set if other records are
+    /// being pushed anyway.
     pub(super) fn refresh_beside(&mut self, now: Time, level: u8, along: bool) {
         let Self { posts, keys, .. } = self;
         let Some(post) = posts.get_mut(&level) else {
@@ -119,7 +120,8 @@ impl Dicast {
             (!told.is_gone() && known.binary_search(&whose).is_err()).then_some(whose)
         });
         let unknown: Vec<_> = unknown.collect();
-        // What we know from above is empty for a moment when all of it is told anew.
+        // The received records are briefly empty during a full replacement, so a sibling must be
+        // absent twice.
         let before = std::mem::replace(&mut post.track.unknown, unknown.clone());
         let gone = unknown.iter().filter(|whose| before.contains(whose));
         fresh.extend(gone.map(|(key, origin)| Down::gone(*key, *origin)));
@@ -128,7 +130,8 @@ impl Dicast {
         }
     }
 
-    /// How old what members were told of siblings is at most: as the newest that it stands for.
+    /// Returns the age of a published sibling record: that of the newest record that it still
+    /// represents, or else `age`.
     pub(super) fn age_beside(
         &self,
         now: Time,

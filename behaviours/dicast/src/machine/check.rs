@@ -11,17 +11,17 @@ use crate::{
     wire::{Accuse, Verdict},
 };
 
-/// Pings under way that other members asked for.
+/// Maximum number of pings in progress at which requests from other members are still served.
 const OBSERVED_MAX: usize = 32;
 
 /// Pings before a suspect counts as silent.
 const TRIES: u8 = 2;
 
-/// Heartbeats of silence after which no other member is asked about one who is only late: once is
-/// enough, since it takes a dial.
+/// Heartbeat intervals of silence after which a late member triggers no further indirect ping. One
+/// suffices, and each costs a dial.
 const EARLY: u32 = 3;
 
-/// Between two reports that one peer is unresponsive.
+/// Minimum interval between two reports of the same unresponsive peer.
 const UNRESPONSIVE_APART: Duration = Duration::from_secs(5);
 
 impl Dicast {
@@ -39,8 +39,8 @@ impl Dicast {
         self.check(now, agent, Why::Agent(level));
     }
 
-    /// Pings `of`; [`Why`] says who learns the outcome. Overflow: nobody does; there is always room
-    /// for pings of our own agents, and others cannot use up that for our members.
+    /// Pings `of` for the purpose `why`. Overflow: the ping is dropped. Pings of this node's agents
+    /// always fit, and requests from other members cannot displace pings of its own members.
     pub(super) fn check(&mut self, now: Time, of: Contact, why: Why) {
         let room = match why {
             Why::Agent(_) => CHECKS_MAX,
@@ -62,8 +62,8 @@ impl Dicast {
         let Some(check) = self.checks.get_mut(&nonce) else {
             return;
         };
-        // A stranger has to be dialled first, which takes three round trips; and who is silent for
-        // other reasons shall not be put out for being far.
+        // An unconnected peer needs a dial of three round trips first. Members get more attempts
+        // too, so that distance does not cause an eviction.
         let near = matches!(check.why, Why::Agent(_)) && self.links.is_connected(check.of.id);
         let tries = if near { TRIES } else { 2 * TRIES };
         if check.tries >= tries {
@@ -93,7 +93,7 @@ impl Dicast {
         child.is_some_and(|child| child.trial.is_some())
     }
 
-    /// Tells our node that a connected peer did not answer in time.
+    /// Reports a connected peer that did not reply in time to the node.
     pub(super) fn report_unresponsive(&mut self, now: Time, peer: NodeId) {
         let reported = &mut self.unresponsive;
         reported.retain(|_, at| now.since(*at) < UNRESPONSIVE_APART);
@@ -132,8 +132,8 @@ impl Dicast {
         }
     }
 
-    /// An answer to a ping that was given up: one who stalled answers all of them when it wakes,
-    /// while its first beat may be lost.
+    /// Handles the reply to an expired ping. A stalled member answers all pings when it resumes,
+    /// whereas its first heartbeat may be lost.
     fn on_late_alive(&mut self, now: Time, from: NodeId) {
         let on_trial = self.posts.iter().find_map(|(&level, post)| {
             let slot = post.view.roster.find(from)?;
@@ -145,13 +145,14 @@ impl Dicast {
         }
     }
 
-    /// The agent of the cluster at `level` answers.
+    /// Handles a ping reply from the agent at `level`.
     fn acquit_agent(&mut self, now: Time, level: u8, from: NodeId) {
         let membership = self.membership(level);
         let Some(membership) = membership.filter(|it| it.view.agent.id == from) else {
             return;
         };
-        // Else a connection closed, or it merely spoke more seldom than before.
+        // If the agent was not overdue, the cause was a closed connection or a lower sending rate,
+        // and local health is unaffected.
         let late = now.since(membership.heard) > membership.promised(&self.config);
         if late {
             self.health.on_refuted();
@@ -189,7 +190,7 @@ impl Dicast {
         }
     }
 
-    /// Asks another member whether it reaches `about`.
+    /// Asks member `to` to ping `about`.
     pub(super) fn question(&mut self, now: Time, to: &Contact, about: Contact, what: Question) {
         if self.questions.len() >= ASKED_MAX
             && let Some((oldest, _)) = self.questions.pop_first()
@@ -204,12 +205,12 @@ impl Dicast {
         self.send_to(now, to, Message::Accuse(Accuse { nonce, about }));
     }
 
-    /// Whether another member is being asked this.
+    /// Whether an indirect ping for this purpose is in progress.
     pub(super) fn is_asking(&self, what: Question) -> bool {
         self.questions.values().any(|asked| asked.what == what)
     }
 
-    /// Whether `about` is an agent of ours whose pings went unanswered.
+    /// Whether `about` is an agent of this node and failed to answer its pings.
     fn is_found_silent(&self, about: NodeId) -> bool {
         let levels = self.membership_levels().into_iter();
         let mut seats = levels.filter_map(|level| self.membership(level));
@@ -219,7 +220,7 @@ impl Dicast {
         })
     }
 
-    /// Whether `peer` sits in a cluster of ours, or is its agent.
+    /// Whether `peer` is a member or the agent of one of this node's clusters.
     fn is_acquainted(&self, peer: NodeId) -> bool {
         let levels = self.membership_levels().into_iter();
         let mut seats = levels.filter_map(|level| self.membership(level));
@@ -233,7 +234,7 @@ impl Dicast {
             nonce: accuse.nonce,
         };
         if !self.is_acquainted(from) {
-            // Strangers shall not make us dial whom they like.
+            // Unknown peers must not make this node dial arbitrary addresses.
             return;
         }
         let ours = accuse.about.id == self.id();
@@ -294,7 +295,7 @@ impl Dicast {
         }
     }
 
-    /// A closed connection is a reason to look, not a death.
+    /// A closed connection to an agent starts a suspicion, but proves no crash.
     pub(super) fn on_disconnected(&mut self, now: Time, peer: NodeId) {
         self.links.on_gone(peer);
         for level in self.membership_levels() {
@@ -305,7 +306,7 @@ impl Dicast {
         }
     }
 
-    /// There is no way to this peer: pings of it are unanswered, and it gives us no seat.
+    /// Fails all pings and the join request that wait for this peer.
     pub(super) fn on_dial_failed(&mut self, now: Time, peer: NodeId) {
         self.links.on_gone(peer);
         let pings = self.checks.iter().filter(|(_, check)| check.of.id == peer);

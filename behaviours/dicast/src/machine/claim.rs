@@ -1,8 +1,12 @@
-//! What a member does about a silent agent: claim the post from the parent; without a parent, and
-//! with a second member that finds the agent silent too, take it under a new name.
+//! Replacing a silent agent.
 //!
-//! *A parent grants an epoch once; whoever acts without a grant renames the cluster.* So no two
-//! agents ever hold the same cluster and epoch, also when a cut leaves both sides without a parent.
+//! A member pings the agent and then claims its role from the parent. If no parent replies and a
+//! second member confirms the silence, the member takes the role under a new cluster name.
+//!
+//! A parent grants each epoch once, and a member that acts without a grant renames the cluster. Two
+//! agents therefore never hold the same cluster and epoch, even if a partition leaves both sides
+//! without a parent. A quorum of two members would not suffice: two disjoint pairs could each grant
+//! the epoch.
 
 use opus_core::{ClusterRef, Contact, NodeId, Time, pack::Few};
 use rand::{RngExt, seq::SliceRandom};
@@ -15,20 +19,20 @@ use crate::{
     wire::{Claim, Grant, Places, Welcome},
 };
 
-/// Members that are asked at once whether they too find an agent silent.
+/// Number of members asked in parallel to confirm the agent's silence.
 const WITNESSES: usize = 3;
 
-/// The claims of those that are no deputies spread over as many turns.
+/// Number of claim intervals over which the claims of non-deputies are spread.
 const OTHERS: f64 = 5.0;
 
 impl Dicast {
-    /// Our pings to the agent of the cluster at `level` were not answered.
+    /// Handles failed pings of the agent at `level`.
     pub(super) fn on_agent_silent(&mut self, now: Time, level: u8) {
         let apart = self.config.claim_apart;
         let (succeeds, dissolves) = (self.may_succeed(level), self.dissolves(level));
         let expelled = self.config.member_silence;
-        // Who heard the agent nearly as often as deputies do and began to doubt so much later knows
-        // that it has been dead for long: deputies that live would have claimed.
+        // A leaf with frequent messages from the agent suspects it later than the deputies do. Live
+        // deputies would have claimed by then.
         let late = self.membership(level).is_some_and(|membership| {
             let often = membership.is_heard_often(&self.config);
             often && now.since(membership.heard) >= membership.patience(&self.config)
@@ -40,7 +44,7 @@ impl Dicast {
             return;
         }
         if dissolves && now.since(membership.heard) >= expelled {
-            // If the agent lives, it does not hear us, and has expelled us.
+            // Even a live agent has evicted this node by now.
             self.lose_seat(now, level);
             return;
         }
@@ -54,7 +58,8 @@ impl Dicast {
         let turn = if let Some(rank) = rank.and_then(|rank| u32::try_from(rank).ok()) {
             apart * rank
         } else {
-            // They are many, and most of those before us may be dead too; the parent grants once.
+            // Non-deputies are many, and most higher-ranked members may have crashed too. The
+            // parent grants only one claim.
             let before = if late { 1 } else { DEPUTIES };
             apart.mul_f64(before as f64 + self.rng.random_range(0.0..OTHERS))
         };
@@ -71,7 +76,7 @@ impl Dicast {
         };
         let posts = membership.path.0.first().map(Ancestor::posts);
         let posts: Vec<Contact> = posts.into_iter().flatten().cloned().collect();
-        // All were asked, and some twice: whoever is not reached by then is dead.
+        // All contacts were asked, and some twice; those still unconnected have crashed.
         let asked = tries as usize > posts.len() + 1;
         let lost = asked && !posts.iter().any(|post| self.links.is_connected(post.id));
         let gives_up = posts.is_empty() || tries >= claims_max || lost;
@@ -91,7 +96,7 @@ impl Dicast {
         self.claim(now, level, whom);
     }
 
-    /// Claims the post of the cluster at `level` from `whom`.
+    /// Claims the agent role at `level` from a contact in the parent cluster.
     fn claim(&mut self, now: Time, level: u8, whom: &Contact) {
         let Some(cluster) = self.membership(level).map(|m| m.view.cluster) else {
             return;
@@ -106,7 +111,7 @@ impl Dicast {
         self.send_to(now, whom, Message::Claim(claim));
     }
 
-    /// Whoever sits in the parent cluster knows a newer agent of it.
+    /// Repeats a claim to the newer parent agent that a redirect names.
     pub(super) fn on_claim_redirected(&mut self, now: Time, from: NodeId, places: &Places) {
         let claims = |level: &u8| {
             let membership = self.membership(*level);
@@ -127,7 +132,7 @@ impl Dicast {
         }
     }
 
-    /// Whom we asked for the post has no seat for our cluster, and knows nobody who has.
+    /// Handles the reply to a claim that the parent does not know this cluster.
     pub(super) fn on_claim_unknown(&mut self, now: Time, from: NodeId, tag: u16) {
         let asked = |level: u8| {
             let membership = self.membership(level)?;
@@ -155,7 +160,7 @@ impl Dicast {
         self.seek_second_accuser(now, level);
     }
 
-    /// No parent answers. Another member must find the agent silent too.
+    /// Asks other members to confirm the agent's silence, because no parent replies.
     fn seek_second_accuser(&mut self, now: Time, level: u8) {
         let Some(membership) = self.membership(level) else {
             return;
@@ -169,18 +174,18 @@ impl Dicast {
             .filter(|(other, seat)| *other != slot && seat.id() != agent.id && seat.id() != me);
         let mut others: Vec<_> = others.map(|(_, seat)| seat.contact.clone()).collect();
         if others.is_empty() {
-            // Two members, one of them silent: the other goes on alone.
+            // With no other member to ask, this node continues alone.
             self.fork(now, level);
             return;
         }
-        // Some may be dead too: the first that answers counts.
+        // Some may have crashed too; the first reply counts.
         let (asked, _) = others.partial_shuffle(&mut self.rng, WITNESSES);
         for whom in asked {
             self.question(now, whom, agent.clone(), Question::Agent(level));
         }
     }
 
-    /// Whether another member reaches the agent that we do not; `None` if it does not answer.
+    /// Handles the result of an indirect ping of the agent; `None` is a timeout.
     pub(super) fn on_agent_verdict(&mut self, now: Time, level: u8, alive: Option<bool>) {
         let Some(membership) = self.membership_mut(level) else {
             return;
@@ -191,19 +196,19 @@ impl Dicast {
         match alive {
             Some(false) => self.fork(now, level),
             Some(true) => {
-                // Others reach it: the fault is on our side.
+                // Another member reaches the agent, so the fault is local.
                 self.health.on_refuted();
                 self.lose_seat(now, level);
             }
             None if self.is_asking(Question::Agent(level)) => {}
-            // Round again: others may answer, until we count as orphans.
+            // Try other members until the orphan timeout expires.
             None => self.seek_second_accuser(now, level),
         }
     }
 
-    /// Takes the post without a grant, under a new name.
+    /// Takes the agent role without a grant, under a new cluster name.
     pub(super) fn fork(&mut self, now: Time, level: u8) {
-        // The old agent may go on beyond a cut.
+        // The old agent may be alive beyond a partition.
         let agent = self.membership(level).map(|it| it.view.agent.clone());
         if let Some(agent) = agent {
             self.remember(agent);
@@ -233,8 +238,8 @@ impl Dicast {
         }
     }
 
-    /// A seat for the cluster whose post we claimed from this peer: the grant was lost. None, if it
-    /// is of another cluster, or under an epoch that is over.
+    /// Interprets a welcome from the parent as the lost grant of this node's claim. Returns `None`
+    /// if it concerns another cluster or an old epoch.
     pub(super) fn as_grant(&self, from: NodeId, welcome: &Welcome) -> Option<Grant> {
         let level = welcome.view.level.checked_sub(1)?;
         let membership = self.membership(level)?;
@@ -260,7 +265,7 @@ impl Dicast {
         })
     }
 
-    /// Becomes the agent of the cluster at `level`, in which we sit.
+    /// Makes this node the agent of its cluster at `level`.
     fn succeed(&mut self, now: Time, level: u8, cluster: ClusterRef, up: Option<Membership>) {
         self.timers.clear(Timer::Doubt(level));
         let Some(membership) = self.membership_mut(level) else {

@@ -1,16 +1,15 @@
-//! What becomes of an agent that its members found to lie: it loses its post, and gets none for an
+//! Removal of an agent that misreports. It loses its role and is barred from agent roles for an
 //! hour.
 //!
-//! *Two accusers*, as for an agent that is silent: two of those who compared what the agent says to
-//! different ears. Whoever knows but that its own value was told wrong may itself have said another
-//! one; it takes a quarter of the cluster, and three at least, to be believed by that. An agent
-//! that tells fewer values wrong moves its cluster by no more than these members could alone.
+//! Removal takes two accusers that compared the agent's statements to different receivers. A member
+//! that only saw its own value misreported may have sent that value itself. Such accusers must
+//! therefore be a quarter of the cluster, and at least three. An agent that misreports fewer values
+//! shifts the result no further than those members could.
 //!
-//! The parent does not know who sits in a cluster below: *who knows its name and epoch is believed
-//! to belong to it*, unless it is an agent among the parent's own members. It grants the next epoch
-//! to the first fit accuser in the order of the deputies, as if that had claimed the post of a
-//! silent agent. Where there is no parent, the deputies hear each other, and the first of them that
-//! is fit takes the post under a new name.
+//! The parent does not know the members of its children. It accepts any accuser that knows the
+//! child's name and epoch and is not one of its own members. It grants the next epoch to the first
+//! fit accuser in deputy order, as for a silent agent. Without a parent, the deputies exchange
+//! their accusations, and the first fit one takes the role under a new name.
 
 use std::time::Duration;
 
@@ -26,27 +25,27 @@ use crate::{
     wire::Liar,
 };
 
-/// How long an accusation counts.
+/// Lifetime of an accusation.
 const COUNTS: Duration = Duration::from_secs(60);
 
-/// Accusations that are remembered, in all and of one cluster. Overflow: the oldest is forgotten.
+/// Maximum number of stored accusations, in total and per cluster. Overflow: the oldest is dropped.
 const ACCUSATIONS_MAX: usize = 64;
 const OF_CLUSTER_MAX: usize = 16;
 
-/// Of those who compared.
+/// Required accusers that compared statements to different receivers.
 const ACCUSERS: usize = 2;
 
-/// Of those whose own values were told wrong: so many, or a share of the cluster.
+/// Required accusers otherwise: this minimum, and one in `OWN_SHARE` members.
 const OWN_ACCUSERS: usize = 3;
 const OWN_SHARE: usize = 4;
 
-/// How often an accusation is said, once a heartbeat: words are lost.
+/// Transmissions of an accusation, one per heartbeat, to tolerate loss.
 const TELLS: u8 = 3;
 
-/// Between the revolts of two deputies.
+/// Delay between the takeovers of consecutive deputies in a root cluster.
 const REVOLT_APART: Duration = Duration::from_secs(2);
 
-/// Who accuses the agent of which cluster.
+/// A stored accusation against the agent of a cluster.
 #[derive(Clone, Debug)]
 pub(super) struct Accusation {
     pub(super) cluster: ClusterRef,
@@ -83,8 +82,8 @@ impl Audits {
         self.accusations.push(accusation);
     }
 
-    /// Who follows the agent of a cluster of `size` nodes, if enough accuse it.
-    /// `unfit_too`: whether an unfit accuser may follow if none is fit.
+    /// Returns the successor of the agent of a cluster of `size` nodes, if there are enough
+    /// accusations. With `unfit_too`, an unfit accuser is eligible when none is fit.
     fn successor(
         &self,
         (cluster, agent): (ClusterRef, NodeId),
@@ -105,7 +104,7 @@ impl Audits {
 }
 
 impl Dicast {
-    /// Our agent lies.
+    /// Records a confirmed misreport and accuses the agent.
     pub(super) fn convinced(&mut self, now: Time, ground: Ground) {
         let Some(agent) = self.leaf.as_ref().map(|leaf| leaf.view.agent.id) else {
             return;
@@ -124,7 +123,7 @@ impl Dicast {
         self.accuse_again(now);
     }
 
-    /// Tells of a lie that we believe in, until it was said often enough.
+    /// Sends the accusation, unless it has been sent often enough.
     pub(super) fn accuse_again(&mut self, now: Time) {
         let found = self.audits.found.as_mut();
         let Some(found) = found.filter(|found| found.told < TELLS) else {
@@ -143,7 +142,7 @@ impl Dicast {
         self.tell_deputies(now, &liar);
     }
 
-    /// Our fellows shall look too.
+    /// Prompts the other deputies to audit too.
     pub(super) fn warn_deputies(&mut self, now: Time) {
         if let Some(liar) = self.accusation(now, Ground::Parent, false) {
             self.tell_deputies(now, &liar);
@@ -200,7 +199,7 @@ impl Dicast {
         }
     }
 
-    /// A member of the cluster at `slot` accuses its agent, and would follow it.
+    /// Handles an accusation against the agent of the child in `slot`.
     fn on_child_accused(&mut self, now: Time, slot: u8, liar: Liar) {
         let level = 2;
         let from = liar.seat.id();
@@ -211,7 +210,7 @@ impl Dicast {
             return;
         };
         if seat.child() != Some(liar.cluster) {
-            // It was done already: the answer may be lost.
+            // The agent was already replaced, but the grant may have been lost.
             if seat.id() != liar.agent {
                 let to = seat.id();
                 self.grant(now, to, level, slot, liar.cluster);
@@ -236,7 +235,7 @@ impl Dicast {
         }
     }
 
-    /// Where no parent hears it, fellows remember who accuses the agent.
+    /// Stores a fellow member's accusation in a cluster without a parent.
     fn note_fellow(&mut self, now: Time, liar: &Liar) {
         let Some(leaf) = self.leaf.as_ref().filter(|leaf| leaf.path.0.is_empty()) else {
             return;
@@ -254,7 +253,7 @@ impl Dicast {
         self.audits.revolt_at.get_or_insert(now + turn);
     }
 
-    /// Takes the post, if it is our turn and nobody did before us.
+    /// Takes over a root cluster from its accused agent, once this deputy's turn has come.
     pub(super) fn look_at_revolt(&mut self, now: Time) {
         let due = self.audits.revolt_at.take_if(|at| *at <= now).is_some();
         let leaf = self.leaf.as_ref().filter(|leaf| leaf.path.0.is_empty());

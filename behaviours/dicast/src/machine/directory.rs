@@ -14,24 +14,24 @@ use rand::RngExt;
 use super::{Dicast, heal::PAUSES};
 use crate::{Event, Name, Refusal};
 
-/// Contacts taken from one answer: half of what is remembered, so that no answer drives out all
-/// that was known before.
+/// Contacts used from one result. This is half the seed capacity, so that one result cannot
+/// displace all known seeds.
 const FOUND_MAX: usize = 8;
 
-/// Contacts of one answer that a root greets: as many as it has posts to be asked for.
+/// Contacts of one result to which a root announces itself: one agent and three deputies.
 const GREETED: usize = 4;
 
-/// After how much of the time between two greetings whoever has become a root looks first: not all
-/// halves of a tree at once.
+/// Range of the delay before a new root's first query, as a fraction of the announcement interval.
+/// It keeps the parts of a split tree from querying together.
 const SOON: (f64, f64) = (0.1, 0.5);
 
-/// So long after a look a root publishes, if it still is one: what it found answers within that.
+/// Delay between a root's query and its publication. Any tree found replies within this time.
 const LOOKED: Duration = Duration::from_secs(5);
 
-/// The longest pause is at most 2 to this times the first.
+/// Maximum number of doublings of an interval.
 const DOUBLINGS_MAX: u32 = 16;
 
-/// A pause that began as `first` and was doubled so many `times`, but no longer than `longest`.
+/// Returns `first` doubled `times` times, but at most `longest`.
 pub(super) fn doubled(first: Duration, times: u32, longest: Duration) -> Duration {
     (first * (1 << times.min(DOUBLINGS_MAX))).min(longest)
 }
@@ -41,16 +41,16 @@ pub(super) fn doubled(first: Duration, times: u32, longest: Duration) -> Duratio
 pub(crate) struct Directory {
     /// When which name was wanted last.
     wanted: FlatMap<Name, Time>,
-    /// When we next look, as a root.
+    /// Time of the next query.
     look_at: Option<Time>,
-    /// When we next publish, as a root.
+    /// Time of the next publication.
     publish_at: Option<Time>,
-    /// Looks since we became a root.
+    /// Queries since this node became a root.
     looks: u32,
 }
 
 impl Dicast {
-    /// Others who may be in the tree. What the directory has under a `name` goes first.
+    /// Handles new contacts. Those from the directory, which have a `name`, are asked first.
     pub(super) fn on_found(
         &mut self,
         now: Time,
@@ -65,14 +65,14 @@ impl Dicast {
         contacts.truncate(FOUND_MAX);
         let mut seen = BTreeSet::from([self.id()]);
         contacts.retain(|contact| contact.check().is_ok() && seen.insert(contact.id));
-        // Anybody may write into the directory: what it says is tried, but drives out nobody.
+        // Any peer can write to the directory, so its results are tried but never displace a seed.
         let known = name.is_some();
         let mut news = false;
         for contact in contacts.iter().filter(|_| !known) {
             news |= self.remember(contact.clone());
         }
         if !known {
-            // They are connected, so they answer at once, whatever they are asked.
+            // These peers are connected and will reply immediately.
             for seek in self.seeks.values_mut() {
                 seek.note(&contacts);
             }
@@ -81,7 +81,7 @@ impl Dicast {
         if contacts.is_empty() || !known && !news {
             return;
         }
-        // A search that waits for an answer or a measurement has somebody better.
+        // A search that awaits a reply or a measurement already has a better lead.
         let targets = self.seeks.keys().copied();
         let pausing: Vec<u8> = targets.filter(|target| self.is_paused(*target)).collect();
         let at = u8::from(matches!(name, Some(Name::Label(_))));
@@ -102,7 +102,7 @@ impl Dicast {
         }
     }
 
-    /// A root greets peers that its node has just met, or knows: they may sit in another tree.
+    /// Announces a root to newly connected peers, which may belong to another tree.
     fn greet_met(&mut self, now: Time, contacts: &[Contact]) {
         if self.crowned().is_some() && now.since(self.met_at) >= self.config.heartbeat {
             self.met_at = now;
@@ -110,7 +110,7 @@ impl Dicast {
         }
     }
 
-    /// A root greets whom the directory named, unless they sit in its own cluster.
+    /// Announces a root to those contacts that are not its members.
     fn greet_found(&mut self, now: Time, contacts: &[Contact]) {
         let Some(level) = self.crowned() else {
             return;
@@ -123,7 +123,7 @@ impl Dicast {
         }
     }
 
-    /// Asks the directory, unless it was asked lately. Returns whether it was asked.
+    /// Queries the directory, unless `name` was queried recently. Returns whether it did.
     pub(super) fn want(&mut self, now: Time, name: Name) -> bool {
         let apart = self.config.want_apart;
         let wanted = &mut self.directory.wanted;
@@ -136,7 +136,7 @@ impl Dicast {
         true
     }
 
-    /// What a root looks for and tells; looked at each heartbeat.
+    /// Runs a root's directory queries and publications. Called once per heartbeat.
     pub(super) fn keep_record(&mut self, now: Time) {
         let root = self.crowned().filter(|_| self.leaving_since.is_none());
         let Some(level) = root else {
@@ -153,7 +153,7 @@ impl Dicast {
             Some(at) if now < at => return,
             Some(_) => {
                 if !self.want(now, Name::Root) {
-                    // We asked as one that sought: what came of that led nowhere.
+                    // The join search has just queried the directory without success.
                     self.directory.look_at = Some(now + self.config.want_apart);
                     return;
                 }
@@ -170,7 +170,7 @@ impl Dicast {
         self.directory.look_at = Some(now + pause);
     }
 
-    /// The next look of a root comes after about so long.
+    /// Returns the interval until the next query, before jitter.
     fn pause(&self) -> Duration {
         doubled(self.config.hello, self.directory.looks, self.config.publish)
     }

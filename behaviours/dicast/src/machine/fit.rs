@@ -1,13 +1,13 @@
 //! Fitness for agent roles.
 //!
-//! A node is *fit* for an agent role if strangers can dial it and it is healthy. In most networks
-//! few nodes are: home routers drop the dials of strangers. *Unfit members hold agent roles only
-//! while there is no fit one*, as in a new network, or in a local network without a public node. An
-//! agent that strangers cannot dial hands over to the first fit deputy as soon as that deputy has
-//! sent a heartbeat.
+//! A node is *fit* for an agent role if arbitrary peers can dial it and it is healthy. In most
+//! networks few nodes are, because home routers drop incoming dials. Unfit members hold agent roles
+//! only while there is no fit one, as in a new network or in a local network without a public node.
+//! An unreachable agent transfers its role to the first fit deputy as soon as that deputy has sent
+//! a heartbeat.
 //!
-//! A new agent cannot dial its unfit members either. They find it: a member that cannot replace its
-//! silent agent asks the deputies once a heartbeat which of them has the role.
+//! A new agent cannot dial its unfit members either, so they find it: a member that cannot replace
+//! its silent agent asks the deputies once per heartbeat which of them has the role.
 
 use std::time::Duration;
 
@@ -22,11 +22,11 @@ use crate::{
     wire::Fenced,
 };
 
-/// Members that are asked whether they reach the first deputy, and how many of them have to.
+/// Number of members asked to ping the first deputy, and how many must succeed.
 const MEETING_ASKED: usize = 6;
 const REACHED_MIN: u8 = 4;
 
-/// Between two such rounds of questions.
+/// Minimum interval between two such reachability tests.
 const MEETING_APART: Duration = Duration::from_secs(30);
 
 fn has_one_fit_member(roster: &Roster) -> bool {
@@ -40,12 +40,12 @@ fn has_fit_member(roster: &Roster, but: [NodeId; 2]) -> bool {
 }
 
 impl Dicast {
-    /// Whether strangers can dial this node, and it is healthy.
+    /// Whether arbitrary peers can dial this node, and it is healthy.
     pub(super) const fn is_fit(&self) -> bool {
         self.me.reachable && self.health.is_fit()
     }
 
-    /// The first deputy of the cluster at `level` whose agent we are.
+    /// Returns the first deputy of the cluster that this node leads at `level`.
     fn heir(&self, level: u8) -> Option<(u8, &Seat)> {
         let view = &self.posts.get(&level)?.view;
         let &slot = view.deputies.0.first()?;
@@ -58,8 +58,8 @@ impl Dicast {
         heir.is_some_and(|(_, seat)| seat.marks().fit)
     }
 
-    /// Whether the agent role at `level` has to go to the first deputy at once: strangers can dial
-    /// that one and not us. The deputy must have sent a heartbeat lately.
+    /// Whether the role at `level` must pass to the first deputy immediately: it is fit and has
+    /// sent a recent heartbeat, and this node is unreachable.
     pub(super) fn has_to_resign(&self, now: Time, level: u8) -> bool {
         if self.me.reachable || !self.has_fit_heir(level) {
             return false;
@@ -70,29 +70,29 @@ impl Dicast {
         child.is_some_and(|child| child.seq > 0 && now.since(child.heard) <= lately)
     }
 
-    /// Whether the agent role at `level` goes to the first deputy because we are not healthy.
+    /// Whether poor local health requires transferring the role at `level`.
     pub(super) fn resigns(&self, level: u8) -> bool {
         self.health.resigns() && self.has_fit_heir(level)
     }
 
-    /// Whether the first deputy at `level` may replace us: an unfit one may not replace a fit
-    /// agent.
+    /// Whether the first deputy at `level` may replace this node. An unfit deputy may not replace a
+    /// fit agent.
     pub(super) fn may_yield(&self, level: u8) -> bool {
         self.has_fit_heir(level) || !self.is_fit()
     }
 
-    /// Whether we may replace the agent of the cluster at `level`, in which we sit.
+    /// Whether this node may replace the agent of its cluster at `level`.
     pub(super) fn may_succeed(&self, level: u8) -> bool {
         let Some(view) = self.membership(level).map(|membership| &membership.view) else {
             return false;
         };
-        // What our own member entry says may be out of date: changes are sent to the others.
+        // This node's own entry may be outdated, because changes are sent only to the other
+        // members.
         self.is_fit() || !has_fit_member(&view.roster, [view.agent.id, self.id()])
     }
 
-    /// Whether the members of the cluster at `level` join others when its agent is gone: that is
-    /// its only fit member. There are fit agents elsewhere, whereas few members could dial an unfit
-    /// one.
+    /// Whether the cluster at `level` dissolves when it loses its agent, which is its only fit
+    /// member. Other clusters have fit agents, whereas few members could dial an unfit one.
     pub(super) fn dissolves(&self, level: u8) -> bool {
         let Some(membership) = self.membership(level).filter(|_| level == 1) else {
             return false;
@@ -106,19 +106,20 @@ impl Dicast {
             && !has_fit_member(&view.roster, [view.agent.id, self.id()])
     }
 
-    /// Whether our cluster at `level` has a sibling with a fit agent and room for its members.
+    /// Whether the cluster at `level` has a sibling with a fit agent and enough free slots.
     pub(super) fn has_fit_sibling(&self, level: u8) -> bool {
         let Some(post) = self.posts.get(&level) else {
             return false;
         };
         let free = SEATS_MAX - post.view.roster.len();
-        // Above level 1 a seat's size is that of its whole subtree.
+        // Above level 1 an entry's size is that of its whole subtree.
         let has_room = |seat: &Seat| level > 1 || seat.size as usize <= free;
         let mut siblings = post.up.iter().flat_map(Membership::siblings);
         siblings.any(|(_, seat)| seat.marks().fit && has_room(seat))
     }
 
-    /// Whether both halves of our cluster at `level` would have an agent that their members reach.
+    /// Whether both halves of the cluster at `level` would have an agent that their members can
+    /// reach.
     pub(super) fn may_split(&self, level: u8) -> bool {
         let Some(post) = self.posts.get(&level) else {
             return false;
@@ -129,8 +130,8 @@ impl Dicast {
         !has_one_fit_member(&post.view.roster) || meet
     }
 
-    /// A full cluster with one fit member splits only if its members reach each other all the same,
-    /// through relays or in a local network: some are asked whether they reach the first deputy.
+    /// Asks some members of a full cluster with one fit member to ping the first deputy. The
+    /// cluster splits only if they reach it, through relays or in a local network.
     pub(super) fn look_at_meeting(&mut self, now: Time, level: u8) {
         let Some(post) = self.posts.get_mut(&level) else {
             return;
@@ -171,14 +172,14 @@ impl Dicast {
         let others: Vec<Contact> = others.map(|seat| seat.contact.clone()).collect();
         let tag = view.cluster.tag();
         for to in others {
-            // Where the agent does not answer, all our connections may be dead.
+            // If the agent is silent, all connections of this node may be dead.
             self.report_unresponsive(now, to.id);
             self.send_to(now, &to, Message::Ask(tag));
         }
     }
 
-    /// Sends the present name and epoch to a member that knows an earlier one. False if `to` is not
-    /// a member.
+    /// Sends the current name and epoch to a member that uses an earlier one. Returns false if `to`
+    /// is not a member.
     pub(super) fn answer_member_once(&mut self, now: Time, to: NodeId, tag: u16) -> bool {
         let former = self.formers.iter().rfind(|former| {
             let ours = self.posts.values().any(|post| {

@@ -1,9 +1,9 @@
-//! The parent's side: who may hold the post of a child, under which name and epoch.
+//! The parent's side of a change of agent: granting roles, names and epochs to child clusters.
 //!
-//! *A parent grants an epoch once, and only of clusters that have their name from it.* A child that
-//! came from elsewhere (with the post, from a merged sibling, after a cut) is renamed at its first
-//! grant: whoever granted its epochs before may still be doing so on the other side of a cut. So no
-//! two agents ever hold the same cluster and epoch, without any quorum.
+//! A parent grants each epoch once, and only for clusters that it named. A child that was inherited
+//! with the role, came from a merged sibling or rejoined after a partition is renamed at its first
+//! grant. Its previous parent may still be granting epochs beyond a partition. Two agents therefore
+//! never hold the same cluster and epoch, without any quorum.
 
 use opus_core::{ClusterRef, NodeId, Time};
 
@@ -18,7 +18,8 @@ use crate::{
 };
 
 impl Dicast {
-    /// A deputy, or the agent for its successor, asks for the next epoch of a child.
+    /// Handles a request for a child's next epoch, from a deputy or from the agent on behalf of its
+    /// successor.
     pub(super) fn on_claim(&mut self, now: Time, from: NodeId, claim: Claim) {
         if !claim.yields && claim.seat.id() != from {
             return;
@@ -42,14 +43,14 @@ impl Dicast {
         let child = post.children.get(&slot);
         let unheard = child.is_none_or(|child| child.seq == 0);
         let patience = if unheard {
-            // All beat at once when they hear of a new parent.
+            // Children send a heartbeat as soon as they learn of a new parent.
             self.config.heartbeat / 2
         } else {
             self.config.heartbeat * self.config.missed_max
         };
         let silent = child.is_none_or(|child| now.since(child.heard) > patience);
         if unheard && !silent && !claim.yields {
-            // Whether its agent lives we cannot tell yet: the claim will come again.
+            // It is too early to judge the agent, and the claim will be repeated.
             return;
         }
         let lawful = if claim.yields {
@@ -57,7 +58,8 @@ impl Dicast {
         } else {
             silent
         };
-        // An unfit member replaces an unfit agent only; who yields knows that there is no fit one.
+        // An unfit member may replace only an unfit agent. An agent that transfers its role has
+        // already checked for fit members.
         let fit = claim.seat.marks().fit || claim.yields || !seat.marks().fit;
         if current != claim.cluster
             || !lawful
@@ -76,7 +78,7 @@ impl Dicast {
         self.install(now, from, (level, slot), claim.cluster, claim.seat);
     }
 
-    /// Gives the child's post to whom `agent` seats, and tells `to`.
+    /// Makes `agent` the agent of the child in `slot`, and sends the grant to `to`.
     pub(super) fn install(
         &mut self,
         now: Time,
@@ -100,7 +102,7 @@ impl Dicast {
         self.grant(now, to, level, slot, old);
     }
 
-    /// A claim that is for the agent of a cluster in which we sit: the claimant knows an older one.
+    /// Redirects a claim that was meant for the agent of a cluster in which this node is a member.
     fn redirect_claim(&mut self, now: Time, to: NodeId, claim: &Claim) {
         let me = self.id();
         let seats_it = |membership: &&Membership| {
@@ -114,7 +116,7 @@ impl Dicast {
             self.send(now, to, Message::Places(answer));
             return;
         }
-        // Where its cluster is known, if by hearsay, somebody will have the post that can grant.
+        // If this node's view lists the cluster, some agent will be able to grant the claim.
         let levels = self.membership_levels().into_iter();
         let mut seats = levels.filter_map(|level| self.membership(level));
         let known = seats.any(|it| it.view.roster.find_child(claim.cluster).is_some());
@@ -123,7 +125,7 @@ impl Dicast {
         }
     }
 
-    /// The seat's cluster under the next name or epoch.
+    /// Advances the child in `slot` to its next epoch or a new name.
     fn promote(&mut self, now: Time, level: u8, slot: u8, mut seat: Seat) {
         let Some(before) = seat.child() else {
             return;
@@ -156,7 +158,8 @@ impl Dicast {
         self.send(now, to, Message::Grant(grant));
     }
 
-    /// Our post and seat under which this cluster is, or was before our last grant.
+    /// Returns the level and slot of a child cluster, by its current name or the one before the
+    /// last grant.
     pub(super) fn child_of(&self, cluster: ClusterRef) -> Option<(u8, u8)> {
         self.posts.iter().find_map(|(&level, post)| {
             let by_name = post.view.roster.find_child(cluster);
@@ -169,13 +172,15 @@ impl Dicast {
         })
     }
 
-    /// Whether the post itself is about to go to another, who will grant from then on.
+    /// Whether the role at `level` is about to pass to another agent, which will issue all further
+    /// grants.
     pub(super) fn is_giving_away(&self, level: u8) -> bool {
         let post = self.posts.get(&level);
         post.is_none_or(|post| matches!(post.phase, Phase::Merging { .. } | Phase::Leaving))
     }
 
-    /// A child splits, or takes in a sibling: it needs its next epoch, and both change at once.
+    /// Grants the next epoch to a child that splits or absorbs a sibling, and updates both clusters
+    /// in one step.
     pub(super) fn on_twin(&mut self, now: Time, from: NodeId, twin: Twin) {
         let Some((level, slot)) = self.child_of(twin.cluster) else {
             return;
@@ -188,7 +193,7 @@ impl Dicast {
         let added_at = added.and_then(|child| post.view.roster.find_child(child));
         let full = twin.add.is_some() && post.view.roster.len() >= SEATS_MAX;
         if seat.child() != Some(twin.cluster) {
-            // Asked again: the answer was lost.
+            // This is a retransmission after a lost reply.
             if added.is_some() == added_at.is_some() {
                 self.answer_twin(now, from, level, slot, (twin.cluster, added_at));
             }
@@ -242,7 +247,7 @@ impl Dicast {
         }
     }
 
-    /// What a child says of its cluster differs from what we know.
+    /// Resolves a difference between a child's reported name or epoch and its entry.
     pub(super) fn reconcile(&mut self, now: Time, level: u8, slot: u8, child: ClusterRef) {
         let Some(post) = self.posts.get(&level) else {
             return;

@@ -1,4 +1,5 @@
-//! Trees that find each other become one: the smaller yields.
+//! Tree merge after a partition: trees announce themselves to each other, and the smaller joins the
+//! larger.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -17,29 +18,31 @@ use crate::{
     wire::Hello,
 };
 
-/// While much of the tree is missing, an agent that is not near the root looks for other trees once
-/// in so many times, ...
+/// Interval multiplier for the announcements of agents far from the root, while much of the tree is
+/// missing.
 const OTHERS_SELDOM: u32 = 6;
 
-/// ... and at other times once in so many: whom all of them know are the few at the top, and each
-/// greeting takes a dial.
+/// Interval multiplier for non-root agents at other times. They all know the same few nodes at the
+/// top, and each announcement costs a dial.
 const OTHERS_RARELY: u32 = 60;
 
-/// Between which shares of the pause the real one is drawn.
+/// Jitter range of announcement and query intervals.
 pub(super) const PAUSES: (f64, f64) = (0.75, 1.25);
 
-/// How long a root is young, and greets many at once: it may have found none but the dead.
+/// Time for which a new root announces itself to many contacts at once, because those tried first
+/// may all have crashed.
 const YOUNG: Duration = Duration::from_secs(15);
 
-/// Contacts that a post greets at once when it loses its parent, the posts of two clusters; and a
-/// young root of those that it knows.
+/// Contacts addressed at once by a cluster that lost its parent or by a new root: the agents and
+/// deputies of two clusters.
 const CALLED: usize = 8;
 
-/// Contacts that are greeted at once by a root that has lost a part of the tree: most may be dead.
+/// Contacts addressed at once by a root that misses part of its tree, because most may have
+/// crashed.
 const GREETED: usize = 3;
 
 impl Dicast {
-    /// The post at `level` has no parent any more: another one is sought.
+    /// Starts the search for a new parent after the cluster at `level` lost its own.
     pub(super) fn orphan(&mut self, now: Time, level: u8) {
         let whole = self.whole(now);
         let Some(post) = self.posts.get_mut(&level) else {
@@ -55,7 +58,7 @@ impl Dicast {
             std::iter::once(near).chain(up.path.0.iter().cloned())
         });
         let posts = above.flat_map(|ancestor| ancestor.posts().cloned().collect::<Vec<_>>());
-        // The siblings last: they are asked first, and the likeliest to be there.
+        // Siblings come last, so they are asked first; they are the most likely to be alive.
         let siblings = up.iter().flat_map(|up| up.view.roster.iter());
         let siblings = siblings.map(|(_, seat)| seat.contact.clone());
         let contacts: Vec<Contact> = posts.chain(siblings).collect();
@@ -66,14 +69,14 @@ impl Dicast {
         let above = self.all_above(level);
         self.on_path_changed(level);
         self.rename_without_parent(now, level);
-        // All at once, which tree they are in now: a search asks one after the other, and most may
-        // be dead.
+        // Ask all ancestors at once for their current tree. The search asks sequentially, and most
+        // may have crashed.
         for to in above {
             self.greet_one(now, level, &to);
         }
     }
 
-    /// Whom our post at `level` may ask at once which tree they are in, the nearest first.
+    /// Returns the agents and deputies of the ancestors above `level`, nearest first.
     fn all_above(&self, level: u8) -> Vec<Contact> {
         let me = self.id();
         let ancestors = self.leaf.iter().flat_map(|leaf| &leaf.path.0);
@@ -88,8 +91,7 @@ impl Dicast {
         all
     }
 
-    /// A post of ours that seeks a parent hears of a tree that may have one: that is asked first.
-    /// Tells whether there is such a post.
+    /// Points the search for a parent at an announced tree. Returns whether there is such a search.
     fn follow_hello(&mut self, now: Time, hello: &Hello) -> bool {
         let join_wait = self.config.join_wait;
         let mut orphans = self.seeks.iter_mut();
@@ -100,8 +102,8 @@ impl Dicast {
         let Some(agent) = hello.posts.0.first() else {
             return true;
         };
-        // Several name the same one at once, who may have told us the way by then; and strangers
-        // shall not lead us about.
+        // Several peers announce the same root, which may have replied already. The limit keeps
+        // unknown peers from extending the search forever.
         let led = seek.led_at.is_some_and(|at| now.since(at) < join_wait);
         if seek.asked != Some(agent.id) && !led && seek.named < NAMED_MAX {
             seek.asked = None;
@@ -111,8 +113,8 @@ impl Dicast {
         true
     }
 
-    /// The post at `level` has no parent any more. The one that it had may grant this name to
-    /// another: on the other side of a cut, or before it hears that it is the parent no more.
+    /// Renames a cluster that lost its parent. The former parent may still grant the old name,
+    /// beyond a partition or before it learns of the change.
     pub(super) fn rename_without_parent(&mut self, now: Time, level: u8) {
         let post = self.posts.get(&level);
         if post.is_some_and(|post| !matches!(post.phase, Phase::Leaving)) {
@@ -121,7 +123,7 @@ impl Dicast {
         }
     }
 
-    /// The level of our post at the top of a tree, if we hold it.
+    /// Returns the level of the root cluster if this node is its agent.
     pub(super) fn crowned(&self) -> Option<u8> {
         let (&level, _) = self.posts.last_key_value()?;
         self.is_root(level).then_some(level)
@@ -138,8 +140,8 @@ impl Dicast {
         }
     }
 
-    /// Agents look for other trees: the root often, the others now and then, since they know
-    /// others.
+    /// Announces this tree to possible other trees. The root does so often; other agents do so
+    /// occasionally, because they have different contacts.
     pub(super) fn greet(&mut self, now: Time) {
         let Some((&level, _)) = self.posts.last_key_value() else {
             self.greet_connected(now);
@@ -148,7 +150,8 @@ impl Dicast {
         let root = self.is_root(level);
         let lower = self.posts.range(..level).map(|(&it, _)| it);
         let alone: Vec<u8> = lower.filter(|&it| self.is_root(it)).collect();
-        // Who sits at the top looks harder; if all did, the strangers would have much to answer.
+        // Only agents near the root announce more often, or the few known contacts would be
+        // flooded.
         let lost = self.has_lost_many(now) || !alone.is_empty();
         let many = (root || self.sits_at_top(level)) && lost;
         let pause = match (root || many, lost) {
@@ -161,14 +164,14 @@ impl Dicast {
             if self.hello_at <= now + wait.mul_f64(PAUSES.1) {
                 return;
             }
-            // What was planned is too late now. Whoever has just become a root greets at once, the
-            // others not all at once.
+            // The scheduled time is too far away for the current interval. A new root announces
+            // immediately, and other agents after a random delay.
             if !root {
                 self.hello_at = now + wait.mul_f64(self.rng.random_range(0.0..PAUSES.1));
                 return;
             }
         }
-        // A lower one of ours that found no parent in time has one here.
+        // A lower cluster of this node that found no parent in time can join this one.
         for lower in alone {
             self.seek(now, lower + 1);
         }
@@ -181,7 +184,7 @@ impl Dicast {
         let ours = |id: NodeId| roster.find(id).is_some() || above.contains(&id);
         let seeds = known.filter(|seed| !ours(seed.id));
         let mut seeds: Vec<Contact> = seeds.cloned().collect();
-        // Not all at once after a cut.
+        // Jitter spreads the announcements after a partition.
         self.hello_at = now + wait.mul_f64(self.rng.random_range(PAUSES.0..PAUSES.1));
         if root {
             self.tell(Event::WantSeeds);
@@ -202,8 +205,8 @@ impl Dicast {
         }
     }
 
-    /// A leaf tells now and then one of whom it is connected to, for whatever reason, which tree it
-    /// is in: the roots of two trees may know nobody of each other. Nobody is dialled for that.
+    /// Occasionally announces a leaf's tree to a connected peer, without dialling. The roots of two
+    /// trees may have no contacts in each other.
     fn greet_connected(&mut self, now: Time) {
         if now < self.hello_at {
             return;
@@ -222,13 +225,13 @@ impl Dicast {
         }
     }
 
-    /// Whether our post at `level` has its seat in the root's cluster.
+    /// Whether the cluster at `level` is a child of the root.
     fn sits_at_top(&self, level: u8) -> bool {
         let up = self.posts.get(&level).and_then(|post| post.up.as_ref());
         up.is_some_and(|up| up.path.0.is_empty())
     }
 
-    /// Whether more than a twentieth of the tree is missing: there may be another.
+    /// Whether more than 5 % of the tree is missing, which suggests a second tree.
     fn has_lost_many(&self, now: Time) -> bool {
         let members = self.view(now, KeyId::MEMBERS, Scope::Root);
         members.is_some_and(|it| it.missing_max > it.count / 20)
@@ -248,12 +251,12 @@ impl Dicast {
             if self.follow_hello(now, &hello) {
                 return;
             }
-            // A size of 0 says that the sender speaks for a root which it is not.
+            // A size of 0 marks a sender that is not the root's agent.
             let hint = Self::hello(&root, 0);
             if hello.size > 0 && root.agent.id != self.id() {
                 self.send(now, from, Message::Hello(hint));
             }
-            // Of two roots one may be behind a router: then only that one can dial the other.
+            // One of two roots may be behind a router, and then only that one can dial the other.
             if !hello.relayed
                 && root.agent.id != self.id()
                 && now.since(self.hint_at) >= self.config.heartbeat
@@ -284,7 +287,7 @@ impl Dicast {
         }
     }
 
-    /// Our whole tree goes below, or beside, a larger one.
+    /// Merges this tree's root into an equally tall one, or makes it a descendant of a taller one.
     fn yield_to(&mut self, now: Time, level: u8, hello: &Hello) {
         let acting = matches!(self.posts[&level].phase, Phase::Acting);
         if !acting {

@@ -1,4 +1,4 @@
-//! Keys and our own values: what our node sets, and how all nodes come to the same table.
+//! Commands for keys and values, and synchronisation of the key table.
 
 use std::collections::BTreeMap;
 
@@ -12,15 +12,15 @@ use crate::{
     wire::Specs,
 };
 
-/// Numbers below this are well known, and stay whether somebody has a value or not.
+/// Keys below this number are well known and never expire.
 const KEPT: u16 = 64;
 
-/// When what was done last for the table of keys.
+/// Schedules the flooding of the key table and the expiry of unused keys.
 #[derive(Clone, Debug, Default)]
 pub(super) struct KeyCare {
-    /// At the top: since when nobody has a value of which key.
+    /// At the root: when each key was first seen without values.
     unused: BTreeMap<KeyId, Time>,
-    /// When all neighbours were told of it last.
+    /// When the table was last sent to all neighbours.
     told: Option<Time>,
 }
 
@@ -84,14 +84,14 @@ impl Dicast {
                 if self.keys.get(key) == Some(&definition) {
                     return;
                 }
-                // There is no later version than the one that stands.
+                // The version is saturated, so the existing definition wins.
                 Refusal::Owned(known.map_or(me, |known| known.owner))
             }
         };
         self.refuse(id, refusal);
     }
 
-    /// Takes what is newer, and tells all neighbours but the one it comes from.
+    /// Stores newer definitions and forwards the table to all neighbours except `from`.
     fn learn(&mut self, now: Time, table: Vec<(KeyId, Definition)>, from: Option<NodeId>) {
         let mut changed = Vec::new();
         for (key, definition) in table {
@@ -118,8 +118,7 @@ impl Dicast {
         }
     }
 
-    /// Tells all neighbours of the table but the one from whom it comes: once a heartbeat at most,
-    /// however often somebody changes it.
+    /// Sends the table to all neighbours except `from`. Callers limit this to once per heartbeat.
     pub(super) fn spread_keys(&mut self, now: Time, from: Option<NodeId>) {
         self.key_care.told = Some(now);
         self.timers.clear(Timer::Keys);
@@ -136,7 +135,7 @@ impl Dicast {
         Message::Specs(Specs { table })
     }
 
-    /// Our agents and our members.
+    /// Returns this node's agents and members.
     fn neighbours(&self) -> Vec<NodeId> {
         let levels = self.membership_levels().into_iter();
         let agents = levels.filter_map(|level| Some(self.membership(level)?.view.agent.id));
@@ -153,15 +152,14 @@ impl Dicast {
         }
         let Few(table) = specs.table;
         self.learn(now, table.clone(), Some(from));
-        // Only the member answers: the agent, who speaks first, will see by the next beat.
+        // Only members reply. An agent learns the result from the member's next heartbeat.
         if self.keys.table() != table && self.has_agent(from) {
             let specs = self.specs();
             self.send(now, from, specs);
         }
     }
 
-    /// As who holds the post at the top: a key of which nobody has a value for long is gone. And
-    /// all forget what was gone for long enough.
+    /// Drops old tombstones. At the root, also expires keys that have had no value for too long.
     pub(super) fn look_for_unused(&mut self, now: Time) {
         self.keys.sweep(now);
         let top = self.posts.last_key_value();
@@ -197,7 +195,7 @@ impl Dicast {
         memberships.any(|membership| membership.view.agent.id == id)
     }
 
-    /// A member's table is another than ours.
+    /// Sends the key table to a member whose digest differs.
     pub(super) fn tell_keys(&mut self, now: Time, to: NodeId) {
         let specs = self.specs();
         self.send(now, to, specs);

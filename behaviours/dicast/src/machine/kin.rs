@@ -1,13 +1,13 @@
-//! The nodes of one label find each other, and sit together.
+//! Co-location of the nodes that share a label.
 //!
-//! The agent of each cluster of level 1 in which some of a label sit looks into the directory for
-//! where others do, and asks there how many. The fewer go to the more, one by one, or as a cluster
-//! in which nobody else sits; whoever has the most publishes where they are, and newcomers begin
-//! there. Of d and more that sit with others
-//! their cluster makes a cluster of their own.
+//! Each level-1 agent with labelled members looks up the label in the directory and asks the listed
+//! agents for their counts. The smaller group joins the larger: member by member, or as a whole
+//! cluster if it has no other members. The largest group publishes its location, and new nodes
+//! start there. Once d nodes of a label share a cluster with others, they split off into a
+//! dedicated cluster.
 //!
-//! Only answers count, of agents whom the directory names or whom those name: another stranger can
-//! make an agent look, and no more.
+//! Only replies from agents that the directory lists, directly or through a deputy, move members.
+//! Any other peer can at most trigger a lookup.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -22,59 +22,60 @@ use crate::{
     state::Doubt,
 };
 
-/// How soon an agent looks that has found members of a label in its cluster.
+/// Range of the delay before the first lookup of a label, as a fraction of the announcement
+/// interval.
 const SOON: (f64, f64) = (0.02, 0.1);
 
-/// So long after a look it publishes, unless it has found more of them by then.
+/// Delay between a lookup and the publication, which is cancelled if a larger group is found.
 const LOOKED: Duration = Duration::from_secs(2);
 
-/// How soon after members were told to go elsewhere they are told again.
+/// Interval at which the instruction to move is repeated.
 const AGAIN: Duration = Duration::from_secs(4);
 
-/// Of the contacts that the directory names so many are asked, and of those whom these name.
+/// Directory contacts asked per lookup, and the limit including the agents that they refer to.
 const ASKED: usize = 2;
 const ASKED_MAX: usize = 4;
 
-/// After so many looks at which nobody had gone to those who say that they are more, we publish
-/// all the same: they may lie.
+/// Lookups without any move after which this agent publishes anyway, because the larger group may
+/// be a false claim.
 const IDLE_MAX: u32 = 4;
 
-/// Labels that are looked for in one heartbeat: others wait for the next.
+/// Lookups per heartbeat; further labels wait for the next one.
 const LOOKS_MAX: usize = 4;
 
-/// The first pause between two looks is so much of that between two greetings of a root: what came
-/// to sit apart while the tree formed shall not do so for long.
+/// First interval between lookups, as a fraction of the announcement interval. It is short, so that
+/// groups separated while the tree formed unite soon.
 const FIRST: f64 = 0.25;
 
-/// An agent's search for the others of a label in its cluster.
+/// An agent's search for the other nodes of one label.
 #[derive(Clone, Debug)]
 pub(crate) struct Watch {
     look_at: Time,
     looks: u32,
     publish_at: Option<Time>,
     asked: Vec<NodeId>,
-    /// Where there are more, and we, who hold the post, have to go too.
+    /// Whether this agent has the label and must follow its members to the larger group.
     away: bool,
-    /// When members were last told to go to a sibling.
+    /// When members were last sent to a sibling.
     told_at: Time,
-    /// When somebody who was not asked last said that there are more with it.
+    /// When an unsolicited message last reported a larger group.
     hinted_at: Time,
-    /// Below which parent we looked, and whether the cluster was the label's own.
+    /// The parent's id and whether the cluster was dedicated when the search started.
     at: (Option<u64>, bool),
-    /// How many there were at the last look, and at how many looks before it as many.
+    /// The group's size at the last lookup; `idle` counts the consecutive lookups without a change.
     nodes: u32,
     idle: u32,
 }
 
-/// Where nodes of a label sit.
+/// The size and location of a label's local group.
 struct Home {
-    /// As many as [`Kin::nodes`] says.
+    /// See [`Kin::nodes`].
     nodes: u32,
     cluster: ClusterRef,
     agent: Contact,
-    /// The cluster above.
+    /// Id of the parent cluster.
     above: Option<u64>,
-    /// Its agent, if the cluster is the label's own.
+    /// The parent's agent, if the cluster is dedicated to the label.
     parent: Option<Contact>,
 }
 
@@ -95,11 +96,11 @@ fn parent_of(kin: &Kin) -> Option<NodeId> {
     kin.parent.as_ref().map(|parent| parent.id)
 }
 
-/// The least of two goes to the other: who sits with others to whose cluster is the label's own,
-/// then the fewer to the more. Of as many, all below one parent go to those below the other.
+/// Orders two groups; the lower one moves. Dedicated clusters rank above shared ones, then larger
+/// groups above smaller ones. The parent's id breaks ties, so that siblings move together.
 fn rank(kin: &Kin) -> (bool, u32, NodeId) {
     let whose = parent_of(kin).unwrap_or(kin.agent.id);
-    // As many as can sit below one parent are believed.
+    // Clamp the claimed size to what fits below one parent.
     (kin.parent.is_some(), kin.nodes.min(nodes_max(3)), whose)
 }
 
@@ -112,7 +113,7 @@ impl Dicast {
         self.me.label = label;
     }
 
-    /// Whom our post at `level` lets in.
+    /// Returns the flags of the cluster that this node leads at `level`.
     pub(super) fn marks_of_post(&self, level: u8) -> Marks {
         let fit = Marks::of(self.is_fit());
         let Some(post) = self.posts.get(&level) else {
@@ -132,14 +133,15 @@ impl Dicast {
         Marks { closed, ..fit }
     }
 
-    /// Whether our post at `level` takes in a node of this label. A tree of one cluster has to.
+    /// Whether the cluster at `level` admits a node with this label. A tree of one cluster admits
+    /// all.
     pub(super) fn lets_in(&self, level: u8, label: Option<Label>) -> bool {
         level > 1 || self.is_root(level) || self.marks_of_post(level).lets_in(label)
     }
 
-    /// The seats that go to a cluster of their own: of d or more of one label that sit with
-    /// others, or these others. None if those that stay would find no place, or who goes could
-    /// hold no post.
+    /// Returns the slots to split off when d or more members of a label share the cluster with
+    /// others: either that group or the others. Returns `None` if the others would fit nowhere, or
+    /// if no departing member is fit.
     pub(super) fn to_part(&self, level: u8) -> Option<Vec<u8>> {
         let post = self.posts.get(&level).filter(|_| level == 1)?;
         let (size_min, roster) = (self.config.size_min, &post.view.roster);
@@ -162,7 +164,7 @@ impl Dicast {
             })
     }
 
-    /// Whether a sibling of our cluster of level 1 could take in so many that have no label.
+    /// Whether a sibling of the level-1 cluster could admit this many nodes without a label.
     fn is_room_for(&self, nodes: usize) -> bool {
         let up = self.posts.get(&1).and_then(|post| post.up.as_ref());
         up.is_some_and(|up| {
@@ -173,7 +175,7 @@ impl Dicast {
         })
     }
 
-    /// Once a heartbeat: where the others are of each label in our cluster.
+    /// Advances the search for each label in the cluster. Called once per heartbeat.
     pub(super) fn look_for_kin(&mut self, now: Time) {
         let post = self.posts.get(&1).filter(|_| self.leaving_since.is_none());
         let groups = post.map_or_else(BTreeMap::new, |post| label::groups(&post.view.roster));
@@ -221,8 +223,8 @@ impl Dicast {
         self.tell(Event::Want(Name::Label(label)));
     }
 
-    /// What was found holds for where our cluster was, whose it was, and while most of the label
-    /// are there: else the search is young again.
+    /// Restarts the search if the parent or the dedication changed, or if more than half of the
+    /// group has left.
     fn watch_anew(&mut self, now: Time, label: Label) {
         let Some(home) = self.home(label) else {
             return;
@@ -248,8 +250,8 @@ impl Dicast {
         self.kin.insert(label, watch);
     }
 
-    /// Members of a label that sit with others go to a sibling that is their label's own, if there
-    /// is one. Returns whether there is.
+    /// Sends a label's members from a shared cluster to a dedicated sibling. Returns whether there
+    /// is one.
     fn gather_beside(&mut self, now: Time, label: Label) -> bool {
         let own = self.home(label).is_some_and(|home| home.parent.is_some());
         let up = self.posts.get(&1).and_then(|post| post.up.as_ref());
@@ -280,7 +282,7 @@ impl Dicast {
         });
     }
 
-    /// The directory names some who may sit with others of this label: an agent first.
+    /// Handles the directory's contacts for a label, of which the first is an agent.
     pub(super) fn on_kin_found(&mut self, now: Time, label: Label, contacts: &[Contact]) {
         let me = self.id();
         let Some(post) = self.posts.get(&1) else {
@@ -299,7 +301,7 @@ impl Dicast {
         }
     }
 
-    /// Asks how many of a label sit there.
+    /// Asks a contact for the size of its group.
     fn ask_kin(&mut self, now: Time, label: Label, whom: &Contact) {
         let (Some(home), Some(watch)) = (self.home(label), self.kin.get_mut(&label)) else {
             return;
@@ -310,7 +312,7 @@ impl Dicast {
         }
     }
 
-    /// What we know of a label in the cluster of level 1 that we lead, or else sit in.
+    /// Describes a label's group in the level-1 cluster that this node leads or belongs to.
     fn home(&self, label: Label) -> Option<Home> {
         let post = self.posts.get(&1);
         let leaf = self.leaf.as_ref().map(|leaf| &leaf.view);
@@ -355,7 +357,7 @@ impl Dicast {
         let more = rank(kin) > rank(&ours);
         if kin.asks {
             if more && now.since(watch.hinted_at) >= apart {
-                // It publishes when it has our answer; then the directory leads us there.
+                // The sender publishes once it has the reply, and the next lookup finds it.
                 watch.hinted_at = now;
                 watch.look_at = watch.look_at.min(now + AGAIN);
             }
@@ -365,7 +367,7 @@ impl Dicast {
             return;
         }
         if from != kin.agent.id {
-            // A deputy knows little of what is above.
+            // A deputy knows too little about the parent cluster.
             self.ask_kin(now, label, &kin.agent);
         } else if more && watch.idle < IDLE_MAX {
             watch.publish_at = None;
@@ -377,8 +379,8 @@ impl Dicast {
         }
     }
 
-    /// Our members of a label go where more of them are; or their cluster does, if nobody else
-    /// sits there.
+    /// Moves a label's members to the larger group, or the whole cluster if it has no other
+    /// members.
     fn follow_kin(&mut self, now: Time, kin: &Kin) {
         let post = self.posts.get(&1);
         let alone = post.is_some_and(|post| label::common(&post.view.roster) == Some(kin.label));
@@ -388,7 +390,8 @@ impl Dicast {
         }
     }
 
-    /// Our members of this label shall go to that agent. We follow once another has the post.
+    /// Instructs the members of a label to join `agent`. This node follows after it has transferred
+    /// its role.
     fn gather(&mut self, now: Time, label: Label, agent: &Contact) {
         let me = self.id();
         let Some(post) = self.posts.get(&1) else {
@@ -412,17 +415,17 @@ impl Dicast {
         }
     }
 
-    /// Whether we have to give our post of level 1 away to follow the others of our label.
+    /// Whether this node must transfer its level-1 role to follow the other nodes of its label.
     pub(super) fn has_to_follow(&self, level: u8) -> bool {
         let ours = self.me.label.and_then(|label| self.kin.get(&label));
         level == 1 && ours.is_some_and(|watch| watch.away)
     }
 
-    /// Our agent knows where more of our label are.
+    /// Handles the agent's instruction to join a larger group of this node's label.
     pub(super) fn on_gather(&mut self, now: Time, from: NodeId, gather: &Gather) {
         let ours = self.me.label == Some(gather.label);
         let told = self.level_of_tag(gather.tag, from) == Some(1);
-        // A cluster of ours that is about to move goes first.
+        // A pending move of a cluster that this node leads takes precedence.
         let free = self.posts.is_empty() || self.scout.wanted.is_none();
         if ours && told && free && gather.agent.id != from && self.may_follow() {
             self.scout.wanted = Some(gather.agent.id);
@@ -430,8 +433,8 @@ impl Dicast {
         }
     }
 
-    /// Whether nothing speaks against a seat beside others of our label. Who leads a cluster above
-    /// level 1 need not sit in it.
+    /// Whether this node may move to its label's group. An agent above level 1 need not be a member
+    /// of its cluster.
     pub(super) fn may_follow(&self) -> bool {
         let settled = self
             .leaf

@@ -1,4 +1,4 @@
-//! A member's side: what the agent tells, and who it is.
+//! A member's handling of messages from and about its agent.
 
 use std::time::Duration;
 
@@ -13,22 +13,22 @@ use crate::{
     wire::{Compare, Fenced, Pulse, Takeover, Welcome},
 };
 
-/// So often a parent may say that it hears an agent that a member does not hear; then the member
-/// looks for another cluster.
+/// Number of times that the parent may vouch for an agent that this node cannot reach, before the
+/// node joins another cluster.
 const VOUCHED_MAX: u8 = 3;
 
 impl Dicast {
     pub(super) fn on_pulse(&mut self, now: Time, from: NodeId, pulse: &Pulse) {
         let again = self.config.heartbeat;
         let Some(level) = self.level_of_tag(pulse.tag, from) else {
-            // It has not heard that we left.
+            // The sender may have missed this node's departure.
             let left = self.vacated.as_ref().filter(|left| left.agent == from);
             let leave = left.map(|left| left.leave);
             if let Some(leave) = leave.filter(|leave| leave.tag == pulse.tag) {
                 self.send(now, from, Message::Leave(leave));
                 return;
             }
-            // It counts us among its members: it shall say as what.
+            // The sender considers this node a member, so ask for the membership that it assumes.
             if now.since(self.stray_at) >= again {
                 self.stray_at = now;
                 self.send(now, from, Message::Ask(pulse.tag));
@@ -51,7 +51,7 @@ impl Dicast {
         let link = &mut membership.link;
         link.inbox.vouch(now, pulse.pushed, level, ages);
         if let Some(roll) = pulse.roll.as_ref().filter(|_| level == 1) {
-            // It names seats and keys. If it builds on one that we lack, our beats say so.
+            // A snapshot needs the same roster and key table. Heartbeats report a missing base.
             if whole || roll.keys != digest {
                 link.roll.miss();
             } else {
@@ -74,7 +74,7 @@ impl Dicast {
         }
     }
 
-    /// What is above one of our clusters changed.
+    /// Applies a new path of one of this node's clusters.
     pub(super) fn on_path(&mut self, now: Time, from: NodeId, tag: u16, path: Path) {
         let Some(level) = self.level_of_tag(tag, from) else {
             return;
@@ -95,10 +95,10 @@ impl Dicast {
         }
     }
 
-    /// A newer view of the cluster at `level` from its agent.
+    /// Applies a newer view of the cluster at `level` from its agent.
     pub(super) fn refresh(&mut self, now: Time, level: u8, welcome: Welcome) {
         self.note_far(&welcome.path);
-        // We may have given the seat up for lost: the agent says that it is ours.
+        // The agent confirms a membership that this node may have considered lost.
         self.seeks.remove(&level);
         self.timers.clear(Timer::Seek(level));
         if level == 1 && self.timers.get(Timer::Scout).is_none() {
@@ -124,12 +124,12 @@ impl Dicast {
         }
     }
 
-    /// A new agent, or the old one under a new name. Both sit in the cluster; whom we do not know
-    /// there will pulse us, and be asked.
+    /// Handles a new agent, or a new cluster name under the old one. The sender must be known in
+    /// the cluster; an unknown agent is queried when its heartbeats arrive.
     pub(super) fn on_takeover(&mut self, now: Time, from: NodeId, takeover: Takeover) {
         let Some(level) = self.level_of(takeover.old.id) else {
             if self.leaf.is_some() {
-                // It will pulse us too, if we do not sit there.
+                // Count this as the first offer; the agent's heartbeats will repeat it.
                 self.is_offered_again(now, (takeover.cluster.id, takeover.slot));
             }
             return;
@@ -146,7 +146,7 @@ impl Dicast {
         let newer = if now_at.id == then.id {
             then.epoch > now_at.epoch
         } else {
-            // A cluster under another name ends the one that the sender knew, not a later one.
+            // A rename ends the epoch that the sender knew, but not a later one.
             takeover.old.epoch >= now_at.epoch
         };
         if !lawful || !newer {
@@ -167,7 +167,7 @@ impl Dicast {
         membership.slot = takeover.slot;
         membership.hear(now);
         if merged {
-            // Our copy is of a cluster that is no more: nobody shall be its deputy.
+            // The local roster belongs to the absorbed cluster, so its deputies are void.
             membership.view.deputies = Few(Vec::new());
             membership.asked_at = Some(now);
             let agent = membership.view.agent.id;
@@ -182,7 +182,7 @@ impl Dicast {
         self.beat(now, level);
     }
 
-    /// The level at which we sit in the cluster with this id.
+    /// Returns the level at which this node is a member of the cluster with this id.
     pub(super) fn level_of(&self, id: u64) -> Option<u8> {
         let is_it = |level: &u8| {
             let cluster = self.membership(*level).map(|m| m.view.cluster);
@@ -191,7 +191,7 @@ impl Dicast {
         self.membership_levels().into_iter().find(is_it)
     }
 
-    /// We acted on an epoch that is over.
+    /// Handles the notice that this node acted on an outdated epoch.
     pub(super) fn on_fenced(&mut self, now: Time, from: NodeId, fenced: &Fenced) {
         self.on_office_confirmed(now, from, fenced);
         let mut posts = self.posts.iter();
@@ -223,39 +223,39 @@ impl Dicast {
             self.tell_agent(level);
             self.beat(now, level);
         } else if membership.doubt != Doubt::None && fenced.agent == membership.view.agent {
-            // The parent hears the agent that we do not.
+            // The parent still receives heartbeats from the suspected agent.
             let vouched = membership.vouched + 1;
             membership.hear(now);
             membership.vouched = vouched;
             self.health.on_refuted();
             if vouched >= VOUCHED_MAX {
-                // It lives, but we do not reach it.
+                // The agent is alive but unreachable from here.
                 self.lose_seat(now, level);
             }
         }
     }
 
-    /// The agent has no seat for us.
+    /// Handles the notice that this node is not a member.
     pub(super) fn on_stranger(&mut self, now: Time, from: NodeId, tag: u16) {
         let Some(level) = self.level_of_tag(tag, from) else {
             self.on_claim_unknown(now, from, tag);
             return;
         };
-        // The parent frees the seat of a cluster that merges a moment before that cluster hears.
+        // The parent removes a merging cluster shortly before that cluster learns of the merge.
         let below = self.posts.get(&(level - 1));
         let merging = below.is_some_and(|post| matches!(post.phase, Phase::Merging { .. }));
         if !merging {
             let agent = self.membership(level).map(|it| it.view.agent.clone());
             self.lose_seat(now, level);
             if let Some(agent) = agent.filter(|_| level == 1) {
-                // It did not hear us, and may give us another seat.
+                // The agent evicted this node as silent, and may admit it again.
                 self.freed_by = Some(agent.id);
                 self.ask_first(now, 1, &[agent], 1);
             }
         }
     }
 
-    /// Seeks another seat. The view is kept for its contacts until there is one.
+    /// Starts the search for another cluster. The old view is kept for its contacts until then.
     pub(super) fn lose_seat(&mut self, now: Time, level: u8) {
         self.timers.clear(Timer::Doubt(level));
         if let Some(membership) = self.membership_mut(level) {
@@ -276,7 +276,7 @@ impl Dicast {
         }
     }
 
-    /// Whether the agent of the cluster at `level` has been silent for too long.
+    /// Checks whether the agent at `level` has been silent for too long.
     pub(super) fn look_at_agent(&mut self, now: Time, level: u8) {
         let config = &self.config;
         let Some(membership) = self.membership(level) else {
@@ -287,7 +287,7 @@ impl Dicast {
             self.lose_seat(now, level);
             return;
         }
-        // Before we seek another cluster we ping in any case.
+        // Always ping the agent before the orphan timeout expires.
         let patience = self.health.patience(membership.patience(config));
         let patience = patience.min(config.orphan_silence * 3 / 4);
         if membership.doubt != Doubt::None {
@@ -296,7 +296,7 @@ impl Dicast {
         if silent > patience {
             self.doubt(now, level);
         } else if silent + config.heartbeat > patience {
-            // Not only at the next tick.
+            // The timeout expires before the next tick.
             let due = membership.heard + patience + Duration::from_micros(1);
             self.timers.set(Timer::Silence(level), due);
         }

@@ -1,4 +1,4 @@
-//! A cluster that is too small goes into its nearest sibling; a root with one child goes away.
+//! Merging an undersized cluster into its nearest sibling, or one root into another.
 
 use std::time::Duration;
 
@@ -15,19 +15,19 @@ use crate::{
     wire::{Entry, Leave, Merge, Merged, Takeover, Twinned},
 };
 
-/// When one who could not merge should try again.
+/// Retry delay after a refused merge.
 const RETRY: Duration = Duration::from_secs(2);
 
-/// For how long a root that was a part of a tree may have members that are counted in another part
-/// too: until agents that stalled when it came off have woken and know who follows them.
+/// Time after a partition in which a new root's members may also be counted in another part. It
+/// lets agents that stalled during the partition resume and learn of their successors.
 const APART: Duration = Duration::from_secs(30);
 
-/// The chance to begin a merge in a heartbeat: the pause before it is 0 to 5 s for most, so that
-/// two small siblings rarely ask each other at once.
+/// Probability per heartbeat of starting a merge. Most wait 0 to 5 s, so two small siblings rarely
+/// ask each other simultaneously.
 const MERGE_CHANCE: f64 = 0.4;
 
 impl Dicast {
-    /// Splits, merges, drops a level or hands over, if it is time for one of them.
+    /// Starts a split, a merge, a role transfer or the removal of a level, if one is due.
     pub(super) fn look_at_size(&mut self, now: Time, level: u8) {
         let Some(post) = self.posts.get(&level) else {
             return;
@@ -50,9 +50,9 @@ impl Dicast {
         } else if self.has_to_follow(level) && post.track.is_orderly(now) {
             self.begin_yield(now, level);
         } else if seats < self.config.size_min && siblings > 1 && self.may_go(level) {
-            // Who was refused has waited for its turn already.
+            // A refused cluster has already waited its turn.
             let refused = post.busy.is_some();
-            // Among members that may be dead the size means nothing yet.
+            // The size is meaningless while some members may have crashed.
             if self.is_settled(now, level) && (refused || self.rng.random_bool(MERGE_CHANCE)) {
                 self.begin_merge(now, level);
             }
@@ -66,7 +66,7 @@ impl Dicast {
         }
     }
 
-    /// Whether a sibling lets our members in, or our cluster may go below another parent.
+    /// Whether a sibling admits this cluster's members, or the cluster may move to another parent.
     fn may_go(&self, level: u8) -> bool {
         let post = self.posts.get(&level);
         let Some((post, up)) = post.and_then(|post| Some((post, post.up.as_ref()?))) else {
@@ -78,7 +78,7 @@ impl Dicast {
             || self.may_have_another_parent(level)
     }
 
-    /// Whether the first deputy is so much nearer to the members that the post is better with it.
+    /// Whether the first deputy is so much more central that it should take the role.
     fn has_better_deputy(&self, now: Time, level: u8) -> bool {
         let Some(post) = self.posts.get(&level).filter(|_| level == 1) else {
             return false;
@@ -88,12 +88,12 @@ impl Dicast {
         let (Some(first), Some(ours)) = (first, view.roster.find(self.id())) else {
             return false;
         };
-        // Who leads a cluster above gives lower posts away: it would come back at once.
+        // The agent of a higher cluster would pass the role on immediately.
         let busy = view
             .roster
             .get(first)
             .is_some_and(|it| post.leads_above(it.id()));
-        // Coordinates drift: what was given as to a better one does not go on at once.
+        // Coordinates drift, so a role that was just transferred stays for longer.
         let wait = if post.given {
             self.config.scout
         } else {
@@ -105,13 +105,13 @@ impl Dicast {
             && self.is_settled(now, level)
     }
 
-    /// Whether our cluster of this level is at the top of its tree.
+    /// Whether this node leads the cluster at `level`, and it neither has nor seeks a parent.
     pub(super) fn is_root(&self, level: u8) -> bool {
         let orphan = self.seeks.contains_key(&(level + 1));
         self.posts.get(&level).is_some_and(|post| post.up.is_none()) && !orphan
     }
 
-    /// The root has one child or none: the child is the root.
+    /// Dissolves a root with at most one child, which becomes the root.
     fn crown(&mut self, now: Time, level: u8) {
         let Some(post) = self.posts.get(&level) else {
             return;
@@ -137,7 +137,7 @@ impl Dicast {
         let Some(post) = self.posts.get_mut(&level) else {
             return;
         };
-        // Whom the cluster above missed we miss from now on.
+        // This cluster takes over the old root's count of missing nodes.
         post.lost = whole;
         if let Some(up) = post.up.take() {
             post.alone_since = now;
@@ -179,9 +179,9 @@ impl Dicast {
         }
         let open = open.into_iter();
         let fitting = open.filter(|(_, seat)| level > 1 || seat.size as usize <= free);
-        // One that was busy may be so for long: its turn comes after that of another.
+        // A busy sibling may stay busy, so try another one first.
         let busy = post.busy.take();
-        // Above level 1 a seat's size is that of its whole subtree.
+        // Above level 1 an entry's size is that of its whole subtree.
         let room = if level == 1 {
             self.config.size_min..self.config.size_split()
         } else {
@@ -226,10 +226,10 @@ impl Dicast {
             let agent = roster.find(from).and_then(|slot| roster.get(slot));
             let post = &self.posts[&level];
             let acting = matches!(post.phase, Phase::Acting);
-            // If both do not fit into one cluster, ours has to split first.
+            // If both do not fit into one cluster, this one has to split first.
             let fits = post.view.roster.len() + roster.len() <= SEATS_MAX;
             if acting && fits && agent.is_some_and(|agent| agent.marks().fit) {
-                // Its members could not dial us: ours go there instead.
+                // The sender's members could not dial this node, so merge in the other direction.
                 self.send(now, from, Message::Busy((level, RETRY)));
                 self.merge_into(now, level, &merge.view.agent);
                 return;
@@ -237,7 +237,7 @@ impl Dicast {
         }
         let lets_in = self.lets_in(level, label::common(&merge.view.roster));
         let open = self.posts.get_mut(&level).filter(|post| {
-            // A root takes in what another tree has; others only what sits beside them.
+            // A root absorbs other roots; other clusters absorb only their siblings.
             let sibling = post.up.as_ref().and_then(|up| {
                 let slot = up.view.roster.find_child(merge.view.cluster)?;
                 up.view.roster.get(slot)
@@ -264,8 +264,8 @@ impl Dicast {
         }
     }
 
-    /// Two roots of one height that do not fit into one cluster: ours becomes two below a new root,
-    /// below which the other finds a seat when it hears of it.
+    /// Splits this root if it cannot absorb an equally tall one. The other root joins the new top
+    /// level once it learns of it.
     fn make_room(&mut self, now: Time, level: u8, others: usize) {
         let root = self.is_root(level);
         let crowded = self.posts.get(&level).is_some_and(|post| {
@@ -306,7 +306,7 @@ impl Dicast {
             (Phase::Asking(Request::Absorb { .. }), _) => {
                 self.finish_absorb(now, level, twinned.cluster);
             }
-            // What was asked for was given up, but is granted.
+            // The request timed out locally, but the parent granted it.
             (Phase::Acting, _) => self.rename(now, level, twinned.cluster),
             (
                 Phase::Asking(_) | Phase::Dividing { .. } | Phase::Merging { .. } | Phase::Leaving,
@@ -315,7 +315,7 @@ impl Dicast {
         }
     }
 
-    /// Seats the small cluster's members here.
+    /// Adds the members of the absorbed cluster.
     fn finish_absorb(&mut self, now: Time, level: u8, next: ClusterRef) {
         let Some(post) = self.posts.get_mut(&level) else {
             return;
@@ -339,7 +339,8 @@ impl Dicast {
         let (mut seats, mut added) = (Vec::new(), Vec::new());
         for (slot, seat) in other.roster.iter() {
             let roster = &post.view.roster;
-            // Its cluster, or the node for a post that it no longer holds or has not told of yet.
+            // The roster may already list the child, or its agent for an outdated or unannounced
+            // role.
             let again = roster.find_seat(seat).or_else(|| roster.find(seat.id()));
             let haunted = |slot| post.track.is_haunted(slot);
             let new = again.or_else(|| post.view.roster.add_but(seat.clone(), haunted));
@@ -349,7 +350,7 @@ impl Dicast {
                 added.extend(again.is_none().then_some((slot, new)));
             }
         }
-        // All members see by the digest that there is more to know, and ask.
+        // The members see the new digest and request the view.
         self.rank_deputies(now, level);
         self.keep_books(now, level, &added, books.0, apart);
         self.on_path_changed(level);
@@ -361,8 +362,8 @@ impl Dicast {
         self.send(now, from, Message::Merged(merged));
     }
 
-    /// How the seats that came from another cluster (old, new) count, by the books of that.
-    /// `held`: they are missing for a while, whatever the books say.
+    /// Applies the absorbed cluster's count adjustments. `seats` maps old slots to new ones. With
+    /// `held`, all new members are provisional regardless of the adjustments.
     fn keep_books(
         &mut self,
         now: Time,
@@ -390,7 +391,7 @@ impl Dicast {
         }
     }
 
-    /// How our seats count for whoever takes in all of them.
+    /// Returns the count adjustments for the agent that absorbs this cluster.
     fn books_of_all(&self, now: Time, level: u8) -> Few<Entry, SEATS_MAX> {
         let Some(post) = self.posts.get(&level) else {
             return Few(Vec::new());
@@ -399,7 +400,7 @@ impl Dicast {
         if !self.may_overlap(now, level) {
             return Few(post.track.books(now, roster));
         }
-        // Trees of one cluster count all at once, as possibly counted twice.
+        // A tree of one cluster counts all members immediately, as possible duplicates.
         let double = u32::from(level == 1);
         let held = roster.iter().map(|(slot, _)| Entry {
             slot,
@@ -409,8 +410,8 @@ impl Dicast {
         Few(held.collect())
     }
 
-    /// How many nodes our post at `level` misses beside those in its seats; of a root, of the whole
-    /// that it was a part of.
+    /// Returns the missing nodes that belong to no slot at `level`. For a root, this includes the
+    /// rest of its former tree.
     fn missing_beside(&self, now: Time, level: u8) -> u32 {
         let Some(post) = self.posts.get(&level) else {
             return 0;
@@ -423,14 +424,14 @@ impl Dicast {
         })
     }
 
-    /// Whether our root's members may be in another tree too, of which ours or which was a part of
-    /// ours: a part that came off lately has taken in members of the rest, and the other way round.
+    /// Whether this root's members may also be in another tree. After a recent partition, each part
+    /// may have admitted members of the other.
     fn may_overlap(&self, now: Time, level: u8) -> bool {
         let post = self.posts.get(&level).filter(|_| self.is_root(level));
         post.is_some_and(|it| it.lost.is_some() && now.since(it.alone_since) < APART)
     }
 
-    /// Whom the other cluster misses, we miss from now on.
+    /// Takes over the absorbed cluster's count of missing nodes.
     fn miss_with(&mut self, now: Time, level: u8, other: &View, missing: u32) {
         let root = self.is_root(level);
         let ours = self.whole(now).filter(|_| root);
@@ -441,12 +442,12 @@ impl Dicast {
         if !root {
             post.track.slots.miss(now, u64::from(missing));
         } else if ours.is_none_or(|(ours, _)| ours < theirs) {
-            // Two trees may have been parts of one: what one misses may be the other.
+            // Both trees may be parts of one, so the nodes that one misses may be in the other.
             post.lost = Some((theirs, now + LOST));
         }
     }
 
-    /// Our members sit in the sibling: tell them, and hold the post no more.
+    /// Sends the members their new slots in the absorbing cluster, and drops the role.
     pub(super) fn on_merged(&mut self, now: Time, from: NodeId, merged: &Merged) {
         let found = self.posts.iter().find(|(_, post)| {
             let into = matches!(&post.phase, Phase::Merging { into } if into.id == from);

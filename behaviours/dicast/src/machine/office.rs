@@ -1,4 +1,4 @@
-//! Posts that change hands while both are alive: to a split-off sibling's agent, to a deputy.
+//! Role transfers between live nodes: to a deputy, or to the agent of a new sibling after a split.
 
 use opus_core::{ClusterRef, Contact, NodeId, Time, pack::Few};
 
@@ -11,18 +11,18 @@ use crate::{
     wire::{Fenced, Grant, Leave, OFFICE_FAR_MAX, Office, Takeover, Welcome},
 };
 
-/// How often an office is sent before its receiver counts as lost.
+/// Transmissions of a role transfer before its receiver counts as lost.
 const TRIES: u8 = 5;
 
 impl Dicast {
-    /// Whether we hold a higher post too, for long enough to let this one go.
+    /// Whether this node has held a higher role for long enough to give up the one at `level`.
     pub(super) fn has_higher_post(&self, now: Time, level: u8) -> bool {
         let two_posts = self.config.two_posts;
         let mut higher = self.posts.range(level + 1..);
         higher.any(|(_, post)| now.since(post.since) >= two_posts)
     }
 
-    /// Gives the post at `level` to the first deputy, once the parent grants it.
+    /// Starts transferring the role at `level` to the first deputy, which needs the parent's grant.
     pub(super) fn begin_yield(&mut self, now: Time, level: u8) {
         let Some(post) = self.posts.get_mut(&level) else {
             return;
@@ -44,7 +44,8 @@ impl Dicast {
         }
     }
 
-    /// The parent agrees that our successor takes over. False if that is not what was granted.
+    /// Handles the parent's grant of a role transfer. Returns false if the grant is for something
+    /// else.
     pub(super) fn on_yield_granted(&mut self, now: Time, from: NodeId, grant: &Grant) -> bool {
         let asked = self.posts.iter().find_map(|(&level, post)| {
             let Phase::Asking(Request::Yield { to }) = &post.phase else {
@@ -81,8 +82,8 @@ impl Dicast {
         }
     }
 
-    /// The office of these seats of our post at `level`: what becomes of them is `cluster`, under
-    /// another agent. Beside them so many nodes may be `missing`, and so many counted twice.
+    /// Builds the transfer of the members in `roster`, which become `cluster` under `agent`.
+    /// `missing` and `double` count the nodes that belong to no slot.
     pub(super) fn office(
         &self,
         now: Time,
@@ -113,13 +114,13 @@ impl Dicast {
         })
     }
 
-    /// Who may lead to another tree, the newest first.
+    /// Returns contacts that may lead to another tree, newest first.
     fn known_elsewhere(&self) -> Few<Contact, OFFICE_FAR_MAX> {
         let known = self.seeds.iter().rev().chain(self.far.iter().rev());
         Few(known.take(OFFICE_FAR_MAX).cloned().collect())
     }
 
-    /// Sends an office to the agent whom it names, until that confirms it.
+    /// Sends a role transfer to the new agent, and retransmits it until it is confirmed.
     pub(super) fn hand_over(&mut self, now: Time, office: Office) {
         let level = office.view.level;
         let handover = Handover { office, tries: 0 };
@@ -143,7 +144,7 @@ impl Dicast {
         self.send_to(now, &to, Message::Office(Box::new(office)));
     }
 
-    /// A post for us, from the one who holds it.
+    /// Accepts a role from its current holder.
     pub(super) fn on_office(&mut self, now: Time, from: NodeId, office: Office) {
         let level = office.view.level;
         let cluster = office.view.cluster;
@@ -177,8 +178,8 @@ impl Dicast {
             let nodes = (u64::from(office.missing), u64::from(office.double));
             self.take_over(now, old, view, up, nodes);
             if let Some(post) = self.posts.get_mut(&level) {
-                // Below a parent the cluster is a part and will be told of what; a root has to
-                // remember of what larger whole it may be one.
+                // A child cluster learns the tree's size from its parent; only a root must remember
+                // it.
                 post.lost.take_if(|_| post.up.is_some());
                 post.track.take_books(now, &office.books.0);
                 post.given = whole;
@@ -192,8 +193,8 @@ impl Dicast {
         self.send(now, from, Message::Fenced(confirmed));
     }
 
-    /// Holds the post and tells all members, ourselves among them. Beside those in its seats so
-    /// many nodes may be `missing`, and so many counted twice.
+    /// Assumes an existing cluster's role and notifies all members, including this node. `missing`
+    /// and `double` count the nodes that belong to no slot.
     pub(super) fn take_over(
         &mut self,
         now: Time,
@@ -203,9 +204,9 @@ impl Dicast {
         (missing, double): (u64, u64),
     ) {
         let level = view.level;
-        // Before our cluster seems to be the whole.
+        // Read the size first, because afterwards this cluster may look like the whole tree.
         let whole = self.whole(now);
-        // Members that we cannot dial ask for the cluster under its old name.
+        // Members that this node cannot dial will ask for the cluster under its old name.
         self.formers.push(Former {
             old,
             cluster: view.cluster,
@@ -224,8 +225,8 @@ impl Dicast {
         }
     }
 
-    /// How many nodes the last agent of a cluster, who died, said that it missed, and may count
-    /// twice. Those that it did not count yet may still be counted where they were.
+    /// Returns the missing nodes and possible duplicates that a crashed agent last published.
+    /// Members that it did not count yet may still be counted in their previous cluster.
     pub(super) fn uncertain_in(&self, view: &View) -> (u64, u64) {
         let Some(membership) = self.membership(view.level) else {
             return (0, 0);
@@ -239,8 +240,7 @@ impl Dicast {
         })
     }
 
-    /// Tells all members of our post at `level`, ourselves among them, what the cluster that they
-    /// know as `old` is.
+    /// Announces the successor of cluster `old` to all members at `level`, including this node.
     pub(super) fn tell_takeover(&mut self, now: Time, level: u8, old: ClusterRef) {
         let Some(post) = self.posts.get(&level) else {
             return;
@@ -260,7 +260,7 @@ impl Dicast {
         }
     }
 
-    /// The receiver of an office says that it holds it.
+    /// Handles the new agent's confirmation of a role transfer.
     pub(super) fn on_office_confirmed(&mut self, now: Time, from: NodeId, fenced: &Fenced) {
         let given = self.handovers.iter().find(|(_, handover)| {
             let view = &handover.office.view;
@@ -280,18 +280,19 @@ impl Dicast {
         if post.is_some_and(|post| matches!(post.phase, Phase::Leaving)) {
             self.remember_former(now, office.old, office.view.cluster, office.view.agent);
             self.drop_post(level);
-            // Who was an agent sits where its members are, not where it is near another.
+            // An agent stays with its members, so a nearer cluster may exist for this node.
             self.look_again(now);
         }
     }
 
-    /// Another holds the post.
+    /// Drops a role that another node now holds.
     pub(super) fn lose_post(&mut self, now: Time, level: u8, fenced: &Fenced) {
         self.remember_former(now, fenced.old, fenced.cluster, fenced.agent.clone());
         self.drop_post(level);
     }
 
-    /// The agent of a cluster of level 1 sits in it; one that sits elsewhere holds no such post.
+    /// Drops the level-1 role if this node belongs to another cluster; a level-1 agent must be a
+    /// member.
     pub(super) fn drop_outdated_post(&mut self) {
         let Some(post) = self.posts.get(&1) else {
             return;
@@ -305,7 +306,7 @@ impl Dicast {
         }
     }
 
-    /// Holds the post at `level` no more.
+    /// Drops the role at `level` with its search, transfer and timers.
     pub(super) fn drop_post(&mut self, level: u8) {
         self.posts.remove(&level);
         self.seeks.remove(&(level + 1));
@@ -324,7 +325,7 @@ impl Dicast {
         }
     }
 
-    /// A split, merge or handover takes too long; or its question is due again.
+    /// Retries or abandons the split, merge or role transfer at `level`.
     pub(super) fn on_change_due(&mut self, now: Time, level: u8) {
         let Some(post) = self.posts.get(&level) else {
             return;
@@ -346,7 +347,7 @@ impl Dicast {
         }
     }
 
-    /// Nothing was changed, and nothing shall be for a while.
+    /// Abandons the current operation and pauses before the next.
     pub(super) fn give_up_change(&mut self, now: Time, level: u8) {
         self.timers.clear(Timer::Change(level));
         if let Some(post) = self.posts.get_mut(&level) {
@@ -355,11 +356,11 @@ impl Dicast {
         }
     }
 
-    /// Begins to leave the tree: first the posts go to their deputies.
+    /// Starts leaving the tree by transferring all agent roles.
     pub(super) fn on_leave_command(&mut self, now: Time) {
         if self.running && self.leaving_since.is_none() {
             self.leaving_since = Some(now);
-            // One that is about something else follows once that is done.
+            // A role with an operation in progress follows when that has finished.
             let posts = self.posts.iter();
             let acting = posts.filter(|(_, post)| matches!(post.phase, Phase::Acting));
             let levels = acting.map(|(level, _)| *level);
@@ -370,8 +371,8 @@ impl Dicast {
         }
     }
 
-    /// Gives the post at `level` to the first deputy, because we leave. If that is unfit and we are
-    /// not, most members could not dial it: they all go to a sibling instead.
+    /// Gives up the role at `level` before leaving. It goes to the first deputy, unless that would
+    /// replace a fit agent with an unfit one; the cluster then merges into a sibling.
     pub(super) fn give_away(&mut self, now: Time, level: u8) {
         if !self.may_yield(level) && self.has_fit_sibling(level) {
             self.begin_merge(now, level);
@@ -380,14 +381,15 @@ impl Dicast {
         }
     }
 
-    /// Whether nobody but us sits in any cluster of ours: there is none to hand it to.
+    /// Whether this node is the only member of all clusters that it leads, so that no successor
+    /// exists.
     fn is_alone(&self) -> bool {
         let me = self.id();
         let mut posts = self.posts.values();
         posts.all(|post| post.view.roster.iter().all(|(_, seat)| seat.id() == me))
     }
 
-    /// Leaves once no post is held that another could have, or has not been given away in time.
+    /// Completes the departure once all roles are transferred or the timeout has expired.
     pub(super) fn look_at_leaving(&mut self, now: Time) {
         let Some(since) = self.leaving_since else {
             return;

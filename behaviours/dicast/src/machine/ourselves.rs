@@ -11,7 +11,7 @@ use crate::{
 };
 
 impl Dicast {
-    /// Notes one who may lead to a tree later. Returns whether it is news.
+    /// Stores a seed contact. Returns whether it is new.
     pub(super) fn remember(&mut self, contact: Contact) -> bool {
         let known = contact.id == self.id() || self.seeds.iter().any(|seed| seed.id == contact.id);
         if !known {
@@ -20,7 +20,7 @@ impl Dicast {
         !known
     }
 
-    /// Notes who is at the top of this path.
+    /// Stores the root's agent and deputies from this path as remote contacts.
     pub(super) fn note_far(&mut self, path: &Path) {
         let Some(top) = path.0.last() else {
             return;
@@ -56,14 +56,14 @@ impl Dicast {
         });
     }
 
-    /// A number that nothing under way has. It need not be secret: answers count only from those
-    /// who were asked.
+    /// Returns an unused request number. It need not be secret, because replies count only from the
+    /// asked peer.
     pub(super) fn next_number(&mut self) -> u64 {
         self.number += 1;
         self.number
     }
 
-    /// A name that no cluster ever had.
+    /// Draws a new random cluster name.
     pub(super) fn new_name(&mut self) -> ClusterRef {
         ClusterRef {
             id: self.rng.random(),
@@ -71,7 +71,7 @@ impl Dicast {
         }
     }
 
-    /// Our seat, as others shall know it; for the cluster of `child` if it is given.
+    /// Builds this node's member entry, as the agent of `child` if one is given.
     pub(super) fn seat(&self, now: Time, child: Option<ClusterRef>, size: u32) -> Seat {
         let up_s = now.since(self.me.started).as_secs();
         let up_s = u32::try_from(up_s).unwrap_or(u32::MAX);
@@ -88,7 +88,7 @@ impl Dicast {
         }
     }
 
-    /// The seat of our post at `level` as its parent shall know it.
+    /// Builds the entry of the cluster that this node leads at `level`, for its parent.
     pub(super) fn seat_of_post(&self, now: Time, level: u8) -> Option<Seat> {
         let view = &self.posts.get(&level)?.view;
         let mut seat = self.seat(now, Some(view.cluster), view.roster.size());
@@ -98,7 +98,7 @@ impl Dicast {
         Some(seat)
     }
 
-    /// Our membership in a cluster of `level`.
+    /// Returns this node's membership at `level`.
     pub(super) fn membership(&self, level: u8) -> Option<&Membership> {
         match level {
             0 => None,
@@ -115,14 +115,14 @@ impl Dicast {
         }
     }
 
-    /// The levels at which we sit in a cluster.
+    /// Returns the levels at which this node is a member.
     pub(super) fn membership_levels(&self) -> Vec<u8> {
         let leaf = self.leaf.iter().map(|_| 1);
         let above = self.posts.iter().filter(|(_, post)| post.up.is_some());
         leaf.chain(above.map(|(level, _)| level + 1)).collect()
     }
 
-    /// The level at which we sit in the cluster of this tag, under this agent.
+    /// Returns the level at which this node is a member of the cluster with this tag and agent.
     pub(super) fn level_of_tag(&self, tag: u16, agent: NodeId) -> Option<u8> {
         let is_it = |level: &u8| {
             let view = self.membership(*level).map(|m| &m.view);
@@ -131,7 +131,7 @@ impl Dicast {
         self.membership_levels().into_iter().find(is_it)
     }
 
-    /// The post of this tag.
+    /// Returns the level of the role whose cluster has this tag.
     pub(super) fn post_of_tag(&self, tag: u16) -> Option<u8> {
         let mut posts = self.posts.iter();
         posts
@@ -139,7 +139,7 @@ impl Dicast {
             .map(|(&level, _)| level)
     }
 
-    /// The post that had this tag before it had another name or epoch.
+    /// Returns the level of the role whose cluster had this tag under an earlier name or epoch.
     pub(super) fn post_once(&self, now: Time, tag: u16) -> Option<u8> {
         let formers = self.formers.iter();
         let mut formers = formers.filter(|it| it.old.tag() == tag && it.until > now);
@@ -149,7 +149,7 @@ impl Dicast {
         post.map(|(&level, _)| level)
     }
 
-    /// Forgets everything but who we are.
+    /// Clears the state of this run. Identity, contacts, keys and values remain.
     pub(super) fn stop(&mut self) {
         self.running = false;
         self.leaving_since = None;

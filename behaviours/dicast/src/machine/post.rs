@@ -17,11 +17,11 @@ use crate::{
     wire::{Beat, Fenced, Pulse},
 };
 
-/// How often a member may be found alive without a beat of its own in between.
+/// Times that a member may answer pings without a heartbeat in between, before it is removed.
 const ACQUITTED_MAX: u8 = 3;
 
 impl Post {
-    /// Whether this node is the agent of a cluster above.
+    /// Whether `id` is the agent of an ancestor.
     pub(crate) fn leads_above(&self, id: NodeId) -> bool {
         self.up.as_ref().is_some_and(|up| {
             let mut above = up.path.0.iter();
@@ -29,7 +29,7 @@ impl Post {
         })
     }
 
-    /// The clusters above this one's members.
+    /// Returns the path that the members of this cluster store.
     pub(crate) fn path(&self) -> Path {
         let Some(up) = &self.up else {
             return Few(Vec::new());
@@ -37,14 +37,14 @@ impl Post {
         let above = up.path.0.iter().cloned();
         let path = std::iter::once(up.view.ancestor()).chain(above);
         let mut path: Vec<_> = path.take(usize::from(opus_core::LEVELS_MAX)).collect();
-        // Every member keeps it.
+        // Every member stores a copy.
         path.shrink_to_fit();
         Few(path)
     }
 }
 
 impl Dicast {
-    /// Holds the post of `view` from this moment on.
+    /// Makes this node the agent of `view`.
     pub(super) fn take_post(&mut self, now: Time, mut view: View, up: Option<Membership>) {
         let level = view.level;
         view.roster.free_twice();
@@ -71,7 +71,7 @@ impl Dicast {
         };
         self.posts.insert(level, Box::new(post));
         self.seeks.remove(&(level + 1));
-        // A seat that was asked for as a member would take us from those whom we lead.
+        // A pending relocation would take this node away from its members.
         self.scout.forget();
         if self.timers.get(Timer::Scout).is_none() {
             self.plan_scout(now, true);
@@ -80,8 +80,7 @@ impl Dicast {
         self.on_path_changed(level);
     }
 
-    /// Follows a change of the roster. Chooses the deputies anew: three, and above level 1 all
-    /// members that can hold the role.
+    /// Ranks the deputies after a roster change: three at level 1, and all eligible members above.
     pub(super) fn rank_deputies(&mut self, now: Time, level: u8) {
         let (proven, me) = (self.config.proven, self.id());
         let Self { posts, audits, .. } = self;
@@ -91,7 +90,7 @@ impl Dicast {
         let roster = &post.view.roster;
         let may = |seat: &Seat| seat.id() != me && !audits.is_barred(seat.id());
         let mut ranked = decide::deputies(&post.view.deputies.0, roster, proven, may);
-        // Who leads a cluster above already takes this one only if nobody else can.
+        // The agent of an ancestor comes last.
         let busy = |slot: &u8| {
             roster
                 .get(*slot)
@@ -106,7 +105,8 @@ impl Dicast {
         post.track.sync(now, &post.view);
     }
 
-    /// The cluster at `level`, or what is above it, changed: those below will ask.
+    /// Updates the digests after the cluster at `level` or its path changed. Members then request
+    /// the changes.
     pub(super) fn on_path_changed(&mut self, level: u8) {
         if let Some(post) = self.posts.get_mut(&level) {
             post.path_digest = path_digest(&post.path());
@@ -124,7 +124,7 @@ impl Dicast {
         };
         let seat = post.view.roster.get_mut(beat.slot);
         let Some(seat) = seat.filter(|seat| seat.id() == from) else {
-            // It sits elsewhere since a merge, or nowhere.
+            // The sender has another slot since a merge, or none.
             match post.view.roster.find(from) {
                 Some(slot) => self.welcome(now, level, slot),
                 None => self.send(now, from, Message::Stranger(beat.tag)),
@@ -139,7 +139,7 @@ impl Dicast {
             seat.place = beat.place;
         }
         let speaks = seat.child() == beat.child;
-        // Which site a node is of it says but once.
+        // A node announces its label only when it joins.
         let marks = match level {
             1 => Marks {
                 fit: beat.marks.fit,
@@ -175,7 +175,7 @@ impl Dicast {
         self.on_values(now, from, level, beat, transit, speaks);
     }
 
-    /// A beat for a post that we do not hold any more: tell where it went.
+    /// Answers a heartbeat for an outdated cluster tag with the cluster's successor.
     fn answer_former(&mut self, now: Time, to: NodeId, tag: u16, slot: u8) {
         let me = self.id();
         let holds = |cluster| self.posts.values().any(|post| post.view.cluster == cluster);
@@ -184,7 +184,7 @@ impl Dicast {
                 .slots
                 .as_ref()
                 .is_none_or(|slots| slots.contains(&slot));
-            // What was ours again and was lost again leads nowhere.
+            // Skip entries that point to a role which this node has lost again.
             let leads = former.agent.id != me || holds(former.cluster);
             former.old.tag() == tag && named && leads && former.until > now
         };
@@ -199,7 +199,7 @@ impl Dicast {
         self.send(now, to, answer);
     }
 
-    /// One heartbeat of the post at `level`.
+    /// Runs the periodic work of the role at `level`.
     pub(super) fn round(&mut self, now: Time, level: u8) {
         self.look_at_values(now, level);
         self.pulse(now, level);
@@ -235,8 +235,8 @@ impl Dicast {
         }
     }
 
-    /// Tells the member at `slot` that we live, and what we vouch for.
-    /// `ages`: of the oldest values behind what members were told; `roll`: of the other members.
+    /// Sends an agent heartbeat to the member in `slot`. `ages` are the ages of the published
+    /// records, and `roll` is the member's snapshot.
     pub(super) fn pulse_one(
         &mut self,
         now: Time,
@@ -292,7 +292,7 @@ impl Dicast {
         self.send(now, from, answer);
     }
 
-    /// Members that are silent for too long are looked after.
+    /// Starts and advances suspicions against silent members.
     fn look_at_members(&mut self, now: Time, level: u8) {
         let trial = self.config.trial;
         let silences = self.config.silences(level);
@@ -306,7 +306,7 @@ impl Dicast {
                 continue;
             };
             let patience = health.patience(child.patience(silences));
-            // A trial without a verdict is held again.
+            // A suspicion without a result starts over.
             let under_way = |trial: Trial| now.since(trial.began) < patience;
             if child.trial.is_some_and(under_way) {
                 tried.push(slot);
@@ -329,8 +329,8 @@ impl Dicast {
         self.look_at_late(now, level);
     }
 
-    /// Pings members of level 1 whose beat did not come. *Who has just answered stalls at most*: a
-    /// stall that begins while beats are lost, or their way is cut, must not add up with that.
+    /// Pings level-1 members whose heartbeat is late. A reply restarts the silence, so that a later
+    /// stall does not add to lost heartbeats or a broken path.
     fn look_at_late(&mut self, now: Time, level: u8) {
         let (late, me) = (self.config.heartbeat + self.config.grace, self.id());
         let Some(post) = self.posts.get_mut(&level).filter(|_| level == 1) else {
@@ -356,7 +356,8 @@ impl Dicast {
         }
     }
 
-    /// Asks another member about a silent one; if all are silent, our own pings decide.
+    /// Asks another member to ping a silent one. If all members are silent, the direct pings
+    /// decide.
     pub(super) fn call_witness(&mut self, now: Time, level: u8, slot: u8) {
         let me = self.id();
         let Some(post) = self.posts.get_mut(&level) else {
@@ -374,7 +375,7 @@ impl Dicast {
         let witnesses = post.view.roster.iter().filter(|(other, seat)| {
             heard.contains(other) && *other != slot && seat.id() != me && seat.id() != about.id
         });
-        // Those that spoke last are the likeliest to answer.
+        // The most recently active members are the most likely to reply.
         let mut witnesses: Vec<_> = witnesses
             .map(|(slot, seat)| (slot, seat.contact.clone()))
             .collect();
@@ -395,8 +396,8 @@ impl Dicast {
         self.question(now, &whom, about, Question::Member(level, slot));
     }
 
-    /// The member answers, to us or to another. One that reaches us and does not beat sits
-    /// elsewhere.
+    /// Handles a suspect's reply to a direct or indirect ping. A member that keeps replying
+    /// directly without sending heartbeats has joined another cluster.
     pub(super) fn acquit(&mut self, now: Time, level: u8, slot: u8, to_us: bool) {
         let Some(post) = self.posts.get_mut(&level) else {
             return;
@@ -405,7 +406,7 @@ impl Dicast {
             return;
         };
         if child.trial.is_none() {
-            // It was not accused: one beat is late.
+            // There is no suspicion yet, only a late heartbeat.
             child.reached = now;
             child.spared |= !to_us;
             return;
@@ -417,15 +418,15 @@ impl Dicast {
         self.health.on_refuted();
         if child.acquitted >= ACQUITTED_MAX {
             if level > 1 {
-                // Its cluster may be below another root, of which we do not know.
+                // The child may have joined another tree.
                 post.track.lose(now, slot);
             }
             self.remove_seat(now, level, slot);
         }
     }
 
-    /// Expels a member that neither we nor another member reach, once it has been silent for long
-    /// enough.
+    /// Evicts a member that failed both direct and indirect pings, once its silence timeout has
+    /// expired.
     pub(super) fn judge(&mut self, now: Time, level: u8, slot: u8) {
         let silences = self.config.silences(level);
         let Some(post) = self.posts.get_mut(&level) else {
@@ -444,7 +445,8 @@ impl Dicast {
             return;
         }
         if std::mem::take(&mut child.spared) {
-            // It lived though we did not hear it, and may have stalled for as long as the trial.
+            // It was recently alive without heartbeats and may have stalled during this suspicion,
+            // so it gets a second one.
             child.trial = None;
             child.heard = now;
             return;
@@ -455,12 +457,12 @@ impl Dicast {
         }
         let expelled = self.remove_seat(now, level, slot);
         if let Some(seat) = expelled.filter(|_| self.is_root(level)) {
-            // It may live beyond a cut, in a tree that only we may find.
+            // It may be alive beyond a partition, in a tree that only this node can find.
             self.remember(seat.contact);
         }
     }
 
-    /// Judges all that are on trial, and pings who is late.
+    /// Advances all suspicions and pings late members.
     pub(super) fn judge_all(&mut self, now: Time, level: u8) {
         let post = self.posts.get(&level);
         let children = post.into_iter().flat_map(|post| &post.children);
@@ -472,7 +474,7 @@ impl Dicast {
         self.look_at_late(now, level);
     }
 
-    /// Whether all members were heard lately: none of them may be dead already.
+    /// Whether all members have sent a recent heartbeat.
     pub(super) fn is_settled(&self, now: Time, level: u8) -> bool {
         let lately = self.config.often();
         let post = self.posts.get(&level);

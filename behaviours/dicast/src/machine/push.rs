@@ -1,4 +1,4 @@
-//! Records on their way down: the agent's own cluster and those above it, told to every member.
+//! Pushing the records of an agent's cluster and its ancestors to all members.
 
 use std::time::Duration;
 
@@ -20,29 +20,26 @@ use crate::{
     wire::{Got, PUSH_MAX, Push},
 };
 
-/// How long what came from above is gathered before it goes on.
+/// Time for which records from the parent are batched before they are forwarded.
 const GATHER: Duration = Duration::from_millis(20);
 
-/// How often members are told of a cluster that is not the whole tree, if nothing else is told, and
-/// along with other things; of the whole tree's count of members, along with other things or if
-/// many came or went, and alone; and of its other lazy keys.
+/// Minimum interval between updates of a non-root cluster's record when nothing else is pushed.
 pub(super) const SELDOM: Duration = Duration::from_secs(10);
 pub(super) const ALONG: Duration = Duration::from_secs(6);
 const MEMBERS: Duration = Duration::from_secs(2);
 const MEMBERS_ALONE: Duration = Duration::from_secs(10);
 const LAZY: Duration = Duration::from_secs(1);
 
-/// One node of so many is a few: in a large tree some come or go at any time.
+/// A change of at most one node in this many is minor; a large tree always has some churn.
 const FEW: u64 = 256;
 
-/// Bytes of records in one push, so that it fits one datagram; a sketch may be larger and goes
-/// alone.
+/// Maximum bytes of records in a push, so that it fits one datagram. A larger sketch travels alone.
 const BYTES_MAX: usize = 1_060;
 
-/// How often a push is said before the member's beats decide.
+/// Transmissions of a push before further ones depend on the member's heartbeats.
 const TRIES: u8 = 3;
 
-/// How long after the last push a member whose beat shows that it lacks records gets them again.
+/// Delay before records are pushed again to a member whose heartbeat shows a gap.
 const AGAIN: Duration = Duration::from_secs(1);
 
 fn is_eager(keys: &Keys, key: KeyId) -> bool {
@@ -51,25 +48,25 @@ fn is_eager(keys: &Keys, key: KeyId) -> bool {
 }
 
 impl Uplink {
-    /// How long an answer may take.
+    /// Returns the retransmission timeout.
     pub(super) fn patience(&self) -> Duration {
         patience(self.rtt)
     }
 }
 
-/// Whether what was told holds for the newest record too, within the width kept for it.
+/// Whether the published record still represents `record` within its downward filter.
 pub(super) fn stands(told: &Down, record: &Record, spec: &KeySpec) -> bool {
     told.strays(record, spec) <= down_width(told, spec)
 }
 
-/// Whether the value holds, if perhaps for other nodes.
+/// Like [`stands`], but ignores the node counts.
 pub(super) fn stands_in_value(told: &Down, record: &Record, spec: &KeySpec) -> bool {
     told.strays_in_value(record, spec) <= down_width(told, spec)
 }
 
-/// Whether the whole has but a few nodes more or less than was told lately.
+/// Whether the tree's node counts differ only slightly from a recently published record.
 fn few_came(now: Time, (told, at): (&Down, Time), record: &Record) -> bool {
-    // As they stand on the wire.
+    // Compare at wire precision.
     let rounded = |nodes| Up8::of(nodes).value();
     let few = |a: u64, b: u64| a.abs_diff(b) <= record.count / FEW;
     now.since(at) < MEMBERS_ALONE
@@ -84,7 +81,7 @@ fn patience(rtt: Duration) -> Duration {
 }
 
 impl Dicast {
-    /// Once a heartbeat: what the members should know, and how wide their filters may be.
+    /// Updates the published records and the filter widths. Called once per heartbeat.
     pub(super) fn look_at_values(&mut self, now: Time, level: u8) {
         if let Some(post) = self.posts.get_mut(&level) {
             post.track.sweep(now);
@@ -95,7 +92,7 @@ impl Dicast {
         }
     }
 
-    /// Brings what members are told up to date. Tells whether there is anything new.
+    /// Updates the published records. Returns whether any changed.
     fn refresh_told(&mut self, now: Time, level: u8) -> bool {
         let Some(before) = self.posts.get(&level).map(|post| post.track.pushed) else {
             return false;
@@ -115,7 +112,7 @@ impl Dicast {
         pushed.is_some_and(|pushed| pushed != before)
     }
 
-    /// Tells members what came from above. Returns what that is of.
+    /// Publishes the records received from the parent, and returns their keys and origins.
     fn pass_on(&mut self, now: Time, level: u8) -> Vec<(KeyId, Origin)> {
         let Self { posts, keys, .. } = self;
         let mut lawful = Vec::new();
@@ -138,8 +135,8 @@ impl Dicast {
         lawful
     }
 
-    /// Tells members what our cluster is, as often as it is due. `before`: the last record that was
-    /// told before this round. Returns what there is.
+    /// Publishes this cluster's own records where due, and returns their keys and origins. `before`
+    /// is the highest record number before this round.
     fn tell_ours(&mut self, now: Time, level: u8, before: u32) -> Vec<(KeyId, Origin)> {
         let root = self.is_root(level);
         let Self { posts, keys, .. } = self;
@@ -149,7 +146,7 @@ impl Dicast {
         };
         let slot = match &post.up {
             Some(up) => up.slot.saturating_add(1),
-            // One that seeks another parent is not the whole.
+            // A cluster that seeks a parent is not the root.
             None => u8::from(!root),
         };
         let ours = Origin {
@@ -157,14 +154,14 @@ impl Dicast {
             slot,
             beside: false,
         };
-        // What is not the whole tree's goes along, or seldom.
+        // Non-root records are piggybacked on other pushes, or else sent rarely.
         let along = post.track.pushed != before;
         let approximate = |spec: &KeySpec| spec.urgency == Urgency::Lazy && spec.is_approximate();
-        // Many keys that drift go together, or each would take a push of its own.
+        // Approximate keys share one schedule, or each would cause its own push.
         let together = keys.iter().filter(|(_, spec)| approximate(spec));
         let together = together.filter_map(|(key, _)| Some(post.track.told((key, ours))?.1));
         let together = together.max();
-        // The members last: they go along with the others.
+        // The member count comes last, so that it can piggyback on the other keys.
         let (members, others): (Vec<_>, Vec<_>) =
             keys.iter().partition(|(key, _)| *key == KeyId::MEMBERS);
         for (key, spec) in others.into_iter().chain(members) {
@@ -190,7 +187,7 @@ impl Dicast {
             let by_itself = root && key == KeyId::MEMBERS && post.track.pushed == before;
             let can_wait = by_itself && told.is_some_and(|told| few_came(now, told, &record));
             let stands = told.is_some_and(|(told, at)| {
-                // Whom a value holds for may change with every node that comes; it can wait.
+                // Node counts change with every join, so that alone can wait.
                 let recent = now.since(at) < MEMBERS;
                 stands(told, &record, spec) || recent && stands_in_value(told, &record, spec)
             });
@@ -204,9 +201,8 @@ impl Dicast {
         lawful
     }
 
-    /// No value behind what members were told is older now: of our cluster, and of those above. A
-    /// record that stands for the newest one is as old as that; one that is due but not told again
-    /// yet is as old as it was, and older.
+    /// Returns the maximum value ages of the published records. A record that still represents the
+    /// newest one has that one's age; an outdated record keeps ageing.
     pub(super) fn oldest_told(&self, now: Time, level: u8) -> Ages {
         let mut ages = Ages::default();
         let Some(post) = self.posts.get(&level) else {
@@ -237,7 +233,7 @@ impl Dicast {
         ages
     }
 
-    /// Records may be due to the members of our post at `level`.
+    /// Sends the due pushes to the members at `level`.
     pub(super) fn on_push_due(&mut self, now: Time, level: u8) {
         self.refresh_told(now, level);
         let Self { posts, keys, .. } = self;
@@ -257,7 +253,7 @@ impl Dicast {
                 Some(_) | None => (None, 0),
             };
             let due = said.map_or(now, |at| at + patience(child.rtt));
-            // Beats say what came of a push that does not ask for an answer.
+            // Heartbeats acknowledge pushes that are not urgent.
             if tries >= TRIES || (tries > 0 && child.acked >= urgent) {
                 continue;
             }
@@ -280,7 +276,7 @@ impl Dicast {
         }
     }
 
-    /// Sends the member what it is not known to have, as much as fits.
+    /// Sends a member as many of its unacknowledged records as fit.
     fn push(&mut self, now: Time, level: u8, slot: u8) {
         let Self { posts, keys, .. } = self;
         let Some(post) = posts.get_mut(&level) else {
@@ -323,7 +319,7 @@ impl Dicast {
         self.send_to(now, &to, Message::Push(push));
     }
 
-    /// A member's beat says which records it knows.
+    /// Schedules a push if a member's heartbeat shows that it lacks records.
     pub(super) fn look_at_push(&mut self, now: Time, level: u8, slot: u8) {
         let Some(post) = self.posts.get_mut(&level) else {
             return;
@@ -333,7 +329,7 @@ impl Dicast {
             return;
         };
         if child.acked > pushed {
-            // It speaks of a term that is over.
+            // The acknowledgement belongs to an earlier term.
             child.acked = 0;
         }
         let lacks = child.acked < pushed;
@@ -370,7 +366,7 @@ impl Dicast {
         self.forward(now, level);
     }
 
-    /// What came down at `level` goes on to the members of our post below.
+    /// Schedules forwarding the records received at `level` to the members one level down.
     fn forward(&mut self, now: Time, level: u8) {
         if level > 1 {
             self.timers
@@ -396,7 +392,7 @@ impl Dicast {
         if got.pushed <= pushed && got.pushed > child.acked {
             child.acked = got.pushed;
             if got.pushed < pushed {
-                // There was more than fitted.
+                // Not all records fitted into the push.
                 child.push = None;
                 self.timers.set_earliest(Timer::Push(level), now);
             }

@@ -10,7 +10,7 @@ use crate::{
 };
 
 impl Dicast {
-    /// A member's view is not ours.
+    /// Answers a member's view digests with a delta.
     pub(super) fn on_compare(&mut self, now: Time, from: NodeId, compare: &Compare) {
         let level = self.post_of_tag(compare.tag);
         let post = level.and_then(|level| self.posts.get(&level));
@@ -24,7 +24,7 @@ impl Dicast {
         self.send(now, from, answer);
     }
 
-    /// What our view lacked.
+    /// Applies a view delta, or requests the full view if the delta does not fit.
     pub(super) fn on_renewed(&mut self, now: Time, from: NodeId, renewed: Renewed) {
         let me = self.id();
         let Some(level) = self.level_of_tag(renewed.tag, from) else {

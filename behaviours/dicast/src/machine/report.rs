@@ -1,4 +1,4 @@
-//! Values on their way up: beats carry a member's reports, the agent folds them.
+//! Reporting values upward: heartbeats carry a member's reports, and the agent applies them.
 
 use std::time::Duration;
 
@@ -14,28 +14,28 @@ use crate::{
     wire::Beat,
 };
 
-/// How long an agent gathers changes before it tells them: of eager keys, and of others that are
-/// exact. What is approximate has drifted when it leaves its filter, and goes with the next beat:
-/// at once it would be most of what the agents of large clusters hear.
+/// Time for which an agent batches changes of eager keys, and of other exact keys. Approximate keys
+/// wait for the next heartbeat, because immediate reports would dominate the traffic of upper
+/// agents.
 const GATHER_EAGER: Duration = Duration::from_millis(50);
 const GATHER_LAZY: Duration = Duration::from_millis(100);
 
-/// How often a beat is said again that was to be answered at once.
+/// Transmissions of an urgent heartbeat.
 const TRIES: u8 = 3;
 
-/// How long a new agent waits for its members before it speaks for its cluster.
+/// Time for which a new agent waits for its members' reports before it reports for its cluster.
 const SPEAK_AFTER: Duration = Duration::from_secs(1);
 
-/// How soon after a member was told of all keys it is told again.
+/// Minimum interval between sending the key table to one member.
 const KEYS_AGAIN: Duration = Duration::from_millis(500);
 
-/// Beyond the round trips: how long an answer may take before a word is said again.
+/// Margin added to two round trips for the retransmission timeout.
 pub(super) const PATIENCE: Duration = Duration::from_millis(50);
 
-/// A round trip that was not measured yet.
+/// Round-trip time assumed before the first measurement.
 pub(super) const RTT_UNKNOWN: Duration = Duration::from_millis(300);
 
-/// What we would report of a key.
+/// The current value of a key, ready to report.
 struct Current {
     key: KeyId,
     spec: KeySpec,
@@ -63,8 +63,8 @@ impl Current {
 }
 
 impl Dicast {
-    /// All that we would report to the agent of the cluster at `level`; none while a new post does
-    /// not know its members yet, since the parent then knows more.
+    /// Returns the values to report to the agent at `level`. Returns `None` while a new agent
+    /// awaits its members' reports, because the parent's records are better until then.
     fn current(&self, now: Time, level: u8) -> Option<Vec<Current>> {
         let height = self.height().unwrap_or(level);
         let post = self.posts.get(&(level - 1)).filter(|_| level > 1);
@@ -96,12 +96,12 @@ impl Dicast {
         Some(current.collect())
     }
 
-    /// Tells the agent of the cluster at `level` that we live, and our values.
+    /// Sends a heartbeat with a report to the agent at `level`.
     pub(super) fn beat(&mut self, now: Time, level: u8) {
         self.beat_again(now, level, 0);
     }
 
-    /// `tries`: how often it was said before and not answered.
+    /// `tries` is the number of unacknowledged earlier transmissions.
     fn beat_again(&mut self, now: Time, level: u8, tries: u8) {
         let below = self.posts.get(&(level - 1)).map(|post| &post.view);
         let size = below.map_or(1, |view| view.roster.size());
@@ -159,7 +159,7 @@ impl Dicast {
         self.send_to(now, &agent, Message::Beat(beat));
     }
 
-    /// Values of ours, as a node or for our post below, may be due to the agent at `level`.
+    /// Sends an early heartbeat to the agent at `level` if a value is due.
     pub(super) fn on_report_due(&mut self, now: Time, level: u8) {
         let Some(membership) = self.membership(level) else {
             return;
@@ -189,8 +189,8 @@ impl Dicast {
         }
     }
 
-    /// What a beat says beside that the member lives. `speaks`: whether it speaks for the cluster
-    /// that sits there.
+    /// Handles the aggregation fields of a heartbeat. `speaks` is whether the sender reports for
+    /// the cluster in its entry.
     pub(super) fn on_values(
         &mut self,
         now: Time,
@@ -254,7 +254,7 @@ impl Dicast {
         self.on_changed(now, level, &outcome.changed);
     }
 
-    /// Records of our post at `level` have other values: some may be due above and below.
+    /// Schedules reports and pushes after the records at `level` changed.
     fn on_changed(&mut self, now: Time, level: u8, changed: &[KeyId]) {
         if changed.is_empty() {
             return;
@@ -268,13 +268,13 @@ impl Dicast {
             self.timers
                 .set_earliest(Timer::Report(level + 1), now + gather);
         }
-        // What is not the whole tree's goes down with the next round.
+        // Lazy records of a non-root cluster go down with the next heartbeat.
         if top || eager {
             self.timers.set_earliest(Timer::Push(level), now + gather);
         }
     }
 
-    /// The agent lacks some of our values.
+    /// Handles the agent's request for a full report.
     pub(super) fn on_full(&mut self, now: Time, from: NodeId, tag: u16) {
         let Some(level) = self.level_of_tag(tag, from) else {
             return;

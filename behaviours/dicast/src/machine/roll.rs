@@ -1,4 +1,4 @@
-//! The values of a cluster's members, told to each of them: a node knows its own cluster exactly.
+//! Snapshots of the members' values, which give every node exact knowledge of its own cluster.
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ use super::Dicast;
 use crate::aggregate::{Roll, Values, is_told};
 
 impl Dicast {
-    /// Notes what all members have now: the next pulse to each tells it. Who has not reported of
-    /// late is left out, for one age stands for all.
+    /// Takes the snapshot for the next agent heartbeats. Members without a recent report are
+    /// omitted, because one age applies to all values.
     pub(super) fn take_roll(&mut self, now: Time) {
         let lately = self.config.often();
         #[cfg(test)]
@@ -38,7 +38,7 @@ impl Dicast {
         post.track.rolls.take(now, values, keys.digest(), oldest);
     }
 
-    /// What the member at `slot` has not been told of the others; nothing if it was.
+    /// Returns the snapshot for the member in `slot`, unless it is up to date.
     pub(super) fn roll_for(&mut self, now: Time, slot: u8) -> Option<Roll> {
         let post = self.posts.get_mut(&1)?;
         let child = post.children.get_mut(&slot)?;

@@ -1,11 +1,10 @@
-//! The look for a nearer cluster, by a node that has a seat, or for the cluster of its post.
+//! Relocation: moving a node to a nearer cluster, or a cluster to a nearer parent.
 //!
-//! Whoever joins a tree that is young, or does not know yet where it stands, is rarely led to the
-//! nearest cluster. So it looks again soon after: among the siblings of its cluster, as its own
-//! agent knows them, and down from the root. Later it looks seldom, and measures a stranger only if
-//! the coordinates promise that it is worth a dial. An agent looks for a nearer parent for its
-//! cluster, by the centres of clusters. The new seat is taken before the old one is
-//! left, and the new agent counts the node once all may know that it left.
+//! A node that joins a young tree, or has no coordinate yet, rarely finds the nearest cluster. It
+//! therefore searches again soon after the join, alternating between its cluster's siblings and a
+//! descent from the root. Later attempts are rare, and measure a candidate only if its coordinate
+//! justifies the dial. An agent compares parents by their centroids. A node joins the new cluster
+//! before it leaves the old one, and is counted there once all ancestors may know that it left.
 //!
 //! Source: Opus 3.3, clusters of nodes that are near each other.
 
@@ -22,30 +21,31 @@ use crate::{
     wire::{Join, Places},
 };
 
-/// A cluster is nearer if its agent is at most at so many hundredths of the delay to ours, ...
+/// A cluster is nearer only if the delay to its agent is at most this percentage of the current
+/// one.
 const NEARER_PERCENT: u64 = 85;
 
-/// ... and nearer by so many microseconds: below, jitter decides.
+/// Minimum gain in microseconds; smaller differences are jitter.
 const NEARER_US: u64 = 1_000;
 
-/// Agents that are measured in one look, each of which may take a dial.
+/// Agents measured per attempt, each of which may cost a dial.
 const MEASURED_MAX: usize = 4;
 
-/// One whose coordinate promises so many hundredths of the delay to ours is worth a dial, while we
-/// hardly know where we are.
+/// In the early phase, an agent is measured if its estimated delay is below this percentage of the
+/// current one.
 const WORTH_PERCENT: u64 = 95;
 
-/// A coordinate whose relative error is so many thousandths says hardly where we stand.
+/// Relative error, in thousandths, above which a coordinate is unreliable.
 const LOST_ERROR: u16 = 200;
 
-/// So many times as many looks as those with which a node begins follow soon, at most.
+/// Factor by which the early phase may be extended.
 const LOOKS_TIMES: u32 = 3;
 
-/// Between which shares of the pause the real one is drawn.
+/// Jitter range of the interval between attempts.
 const PAUSES: (f64, f64) = (0.5, 1.5);
 
 impl Dicast {
-    /// Sets when we look next. `anew`: whether we have just taken a seat.
+    /// Schedules the next attempt. `anew` abandons the current one.
     pub(super) fn plan_scout(&mut self, now: Time, anew: bool) {
         if anew {
             self.scout.forget();
@@ -60,13 +60,13 @@ impl Dicast {
         self.timers.set(Timer::Scout, now + pause.mul_f64(draw));
     }
 
-    /// Whether the next look is one of those with which we begin, or follows what a look brought.
+    /// Whether the next attempt belongs to the early phase.
     fn looks_soon(&self) -> bool {
         self.scout.looks < self.config.scouts_soon + self.scout.more
     }
 
-    /// We sit where we have not looked around yet, or know of a nearer cluster that had no seat:
-    /// a quarter of the looks with which we began follows soon, rounded up.
+    /// Extends the early phase by a quarter of its attempts, rounded up. Used in a new cluster, and
+    /// after a nearer cluster refused the join.
     pub(super) fn look_again(&mut self, now: Time) {
         let soon = self.config.scouts_soon;
         let until = (self.scout.looks + soon.div_ceil(4)).min(soon * LOOKS_TIMES);
@@ -78,15 +78,15 @@ impl Dicast {
         }
     }
 
-    /// Asks for clusters that may be nearer than ours.
+    /// Starts an attempt by asking for clusters that may be nearer.
     pub(super) fn on_scout_due(&mut self, now: Time) {
         let early = self.looks_soon();
-        // Who has a label sits with its like, wherever that is.
+        // A node with a label stays with its group regardless of distance.
         let looks = self.posts.is_empty() && self.me.label.is_none();
         let may = looks && self.may_move();
         let post = self.movable_post();
         let from_root = self.scout.looks % 2 == 1;
-        // Who cannot look just now has not looked.
+        // An early attempt that cannot run now does not count.
         if may || !looks || !early {
             self.scout.looks = self.scout.looks.saturating_add(1);
         }
@@ -110,7 +110,7 @@ impl Dicast {
         self.ask_for_clusters(now, &whom, (1, at));
     }
 
-    /// The highest of our posts whose cluster might sit below another parent than it does.
+    /// Returns the highest level at which this node's cluster could move to another parent.
     fn movable_post(&self) -> Option<u8> {
         let alone = |post: &Post| post.up.as_ref().is_some_and(|up| !sits_with_kin(up));
         let mut posts = self.posts.iter().rev();
@@ -119,7 +119,7 @@ impl Dicast {
         Some(level)
     }
 
-    /// Whether our cluster of this level may go below another parent for which it asked.
+    /// Whether the cluster at `level` may join the parent that it asked.
     fn may_move_post(&self, level: u8) -> bool {
         let forced = self.scout.forced == Some(level) && self.may_have_another_parent(level);
         forced || self.movable_post() == Some(level)
@@ -133,8 +133,7 @@ impl Dicast {
         stays && beside && post.is_some_and(|post| matches!(post.phase, Phase::Acting))
     }
 
-    /// Our cluster of level 1, which is a label's own, goes below the parent of others of that
-    /// label.
+    /// Moves a dedicated level-1 cluster to the parent of its label's other clusters.
     pub(super) fn follow(&mut self, now: Time, parent: &Contact) {
         if self.may_have_another_parent(1) {
             self.scout.wanted = Some(parent.id);
@@ -143,8 +142,8 @@ impl Dicast {
         }
     }
 
-    /// Our cluster of this level is too small, and none of its siblings lets its members in: it
-    /// goes below the nearest other parent who has children that do.
+    /// Moves an undersized cluster to the nearest other parent, because no sibling admits its
+    /// members.
     pub(super) fn flee(&mut self, now: Time, level: u8) {
         if self.may_have_another_parent(level) {
             self.scout.forced = Some(level);
@@ -152,7 +151,7 @@ impl Dicast {
         }
     }
 
-    /// Asks our parent which siblings it has: they may be nearer to our cluster of this level.
+    /// Asks the parent for its siblings, which may be nearer to the cluster at `level`.
     fn look_above(&mut self, now: Time, level: u8) {
         let up = self.posts.get(&level).and_then(|post| post.up.as_ref());
         if let Some(parent) = up.map(|up| up.view.agent.clone()) {
@@ -160,7 +159,7 @@ impl Dicast {
         }
     }
 
-    /// Where clusters are we know by their centres alone, so nobody is measured.
+    /// Selects a nearer parent. Clusters are compared by their centroids, without measurements.
     fn move_post(&mut self, now: Time, target: u8, places: &Places) {
         let post = self.posts.get(&(target - 1));
         let Some((post, up)) = post.and_then(|post| Some((post, post.up.as_ref()?))) else {
@@ -183,7 +182,7 @@ impl Dicast {
         }
     }
 
-    /// Whether nothing speaks against another seat: agents stay, and so does who doubts or leaves.
+    /// Whether this node may relocate: it has no agent role, suspects no agent and is not leaving.
     fn may_move(&self) -> bool {
         let settled = self
             .leaf
@@ -195,8 +194,8 @@ impl Dicast {
             && self.leaving_since.is_none()
     }
 
-    /// Whether we still may move to a seat at `level` that we asked for: we may have become an
-    /// agent in between, whom its members would lose, or our cluster may be about to change.
+    /// Whether a requested move at `level` is still allowed. This node may have become an agent
+    /// since, or its cluster may be about to change.
     pub(super) fn may_take(&self, level: u8) -> bool {
         match level {
             1 => self.may_move() || self.may_follow(),
@@ -204,7 +203,7 @@ impl Dicast {
         }
     }
 
-    /// `target`, `at`: the level of the clusters that are meant, and of the one that is asked.
+    /// `target` is the level of the wanted clusters, and `at` the level of the queried one.
     fn ask_for_clusters(&mut self, now: Time, whom: &Contact, (target, at): (u8, u8)) {
         if whom.id != self.id() {
             self.scout.asked = Some((whom.id, target, at));
@@ -213,14 +212,15 @@ impl Dicast {
     }
 
     pub(super) fn ask_to_move(&mut self, now: Time, whom: &Contact, (target, at): (u8, u8)) {
-        // Whoever had us before may give us a seat again.
+        // The previous agent may admit this node again.
         self.vacated.take_if(|left| left.agent == whom.id);
         let mut seat = match target {
             1 => Some(self.seat(now, None, 1)),
             _ => self.seat_of_post(now, target - 1),
         };
         if target == 1 && at > 2 && self.is_lost() {
-            // Whom we are told of then tells best where we are: they are far apart.
+            // Without a position, the reply lists widely spread clusters, which locate this node
+            // best.
             seat = seat.map(|seat| Seat {
                 place: Place::default(),
                 ..seat
@@ -238,7 +238,7 @@ impl Dicast {
         }
     }
 
-    /// Clusters below the one that we asked about. False if we did not.
+    /// Handles a redirect with candidate clusters. Returns false if relocation did not request it.
     pub(super) fn on_scout_places(&mut self, now: Time, from: NodeId, places: &Places) -> bool {
         let Some((_, target, at)) = self.scout.asked.filter(|(asked, ..)| *asked == from) else {
             return false;
@@ -253,14 +253,14 @@ impl Dicast {
         let Some(leaf) = self.leaf.as_ref().filter(|_| self.may_move()) else {
             return true;
         };
-        // Each answer leads further down, or a liar could lead us in circles.
+        // Each redirect must lead downward, or a malicious peer could cause a loop.
         if places.same || places.level >= at {
             return true;
         }
         let (me, ours) = (self.id(), leaf.view.agent.clone());
         let here = self.me.place;
         if places.level > 1 && here.is_known() && !self.is_lost() {
-            // Centres say enough to choose among large clusters, and take no dial.
+            // Centroids suffice to choose among large clusters, and need no dial.
             let all = places.agents.0.iter();
             let nearest = all.min_by_key(|(contact, place)| (here.estimate_us(*place), contact.id));
             if let Some((contact, _)) = nearest.cloned() {
@@ -278,7 +278,7 @@ impl Dicast {
             agents.truncate(1);
             agents.retain(|(_, place)| is_nearer(here.estimate_us(*place), own_us));
         } else if here.is_known() && own_us > 0 && !self.is_lost() {
-            // A dial for nothing costs more than all beats of a minute.
+            // A useless dial costs more than a minute of heartbeats.
             let limit_us = own_us / 100 * WORTH_PERCENT;
             agents.retain(|(_, place)| u64::from(here.estimate_us(*place)) < limit_us);
         }
@@ -294,7 +294,7 @@ impl Dicast {
         true
     }
 
-    /// Whether we hardly know where we stand.
+    /// Whether this node's coordinate is missing or unreliable.
     fn is_lost(&self) -> bool {
         self.me
             .place
@@ -302,7 +302,7 @@ impl Dicast {
             .is_none_or(|place| place.2 > LOST_ERROR)
     }
 
-    /// The nearest of some clusters is asked for a seat, or for those below it.
+    /// Asks the nearest measured cluster for admission, or for its children.
     pub(super) fn on_scouted(
         &mut self,
         now: Time,
@@ -337,7 +337,7 @@ impl Dicast {
         self.ask_nearest(now);
     }
 
-    /// Asks the nearest of those that were found nearer than ours for a seat.
+    /// Sends a join request to the nearest remaining candidate.
     fn ask_nearest(&mut self, now: Time) {
         if let Some(nearest) = self.scout.nearer.pop() {
             self.scout.wanted = Some(nearest.id);
@@ -345,8 +345,8 @@ impl Dicast {
         }
     }
 
-    /// `peer` has nothing for us: while a tree forms two of five are about to split, and the next
-    /// nearest may have a seat.
+    /// Tries the next candidate after `peer` refused. While a tree forms, about 40 % of the
+    /// clusters are about to split.
     pub(super) fn on_scout_refused(&mut self, now: Time, peer: NodeId) {
         let refused = self.scout.wants_seat_of(peer);
         self.scout.give_up(peer);
@@ -359,7 +359,7 @@ impl Dicast {
     }
 }
 
-/// Whether a sibling is of the label whose own our cluster is.
+/// Whether this cluster is dedicated to a label and has a sibling with the same label.
 fn sits_with_kin(up: &Membership) -> bool {
     let roster = &up.view.roster;
     let label = roster.get(up.slot).and_then(|seat| seat.marks().label);

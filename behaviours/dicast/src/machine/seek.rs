@@ -1,4 +1,5 @@
-//! The way to a seat: ask for the root, walk down to the nearest child on each level, take a seat.
+//! The join search: ask for the root, descend to the nearest child on each level, and request
+//! admission.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -15,24 +16,23 @@ use crate::{
     wire::{HOPS_MAX, Join, Leave, Places, Sides, Welcome},
 };
 
-/// How often the old agent is told again that a seat was left.
+/// Retransmissions of a leave message to the previous agent.
 const LEAVES_AGAIN: u8 = 2;
 
-/// How long an offer of a seat is remembered.
+/// How long an unsolicited offer is remembered.
 const DECLINED: Duration = Duration::from_secs(20);
 
-/// Longest random pause before a search begins anew, microseconds.
+/// Maximum random pause before a search restarts, in microseconds.
 const PAUSE_US_MAX: u64 = 3_000_000;
 
-/// How long a node with a label waits for what the directory knows of others, before it goes where
-/// the way is shortest.
+/// Time for which a labelled node waits for the directory before it joins the nearest cluster.
 const LABEL_WAIT: Duration = Duration::from_millis(1_500);
 
-/// How often a search goes on for whom others name.
+/// Maximum number of times that external hints extend a search.
 pub(super) const NAMED_MAX: u8 = 4;
 
 impl Dicast {
-    /// Begins to seek a seat in a cluster of level `target`, if that is not under way.
+    /// Starts a join search for a cluster of level `target`, unless one is in progress.
     pub(super) fn seek(&mut self, now: Time, target: u8) {
         if self.seeks.contains_key(&target) {
             return;
@@ -40,15 +40,15 @@ impl Dicast {
         self.seeks.insert(target, Seek::new(now, Vec::new()));
         self.tell(Event::WantSeeds);
         self.refill(target);
-        // Where others of our label sit the directory may know.
+        // The directory may know the location of this node's label.
         let label = self.me.label.filter(|_| target == 1).map(Name::Label);
         let waits = label.is_some_and(|label| self.want(now, label));
         let wait = if waits { LABEL_WAIT } else { Duration::ZERO };
         self.timers.set(Timer::Seek(target), now + wait);
     }
 
-    /// Fills the list of whom to ask: our own posts and the clusters above first, then whoever may
-    /// know a tree.
+    /// Refills the contacts to ask: this node's own roles and its ancestors first, then seeds and
+    /// remote contacts.
     pub(super) fn refill(&mut self, target: u8) {
         let id = self.id();
         let ancestors = self.leaf.iter().flat_map(|leaf| leaf.path.0.iter());
@@ -71,7 +71,7 @@ impl Dicast {
         }
     }
 
-    /// Asks the next one, or pauses when all were asked.
+    /// Asks the next contact, or pauses after the last one.
     pub(super) fn on_seek_due(&mut self, now: Time, target: u8) {
         let Some(seek) = self.seeks.get_mut(&target) else {
             return;
@@ -79,7 +79,8 @@ impl Dicast {
         let failed = seek.give_up(now);
         let silent = now.since(seek.silent_since);
         let spent = silent >= self.config.seek_max;
-        // A post goes on as a root, which greets whomever it knows; a node asks all of them first.
+        // A cluster becomes a root on timeout and announces itself from there; a node asks all
+        // contacts first.
         let goes_on = target == 1 || !spent;
         let links = &self.links;
         let next = seek.take_next(now, failed.is_some(), |peer| links.is_connected(peer));
@@ -90,8 +91,8 @@ impl Dicast {
             self.ask_for_seat(now, target, &contact, at);
             return;
         }
-        // Who has just asked the directory waits for what it knows, but once: where others are
-        // silent, a round of asking them takes as long as the pause between two such questions.
+        // Wait for a new directory query, but only once. A round of silent contacts can take as
+        // long as the interval between queries.
         let waits = self.want(now, Name::Root) && self.wait_once(target);
         if spent && !waits {
             self.seeks.remove(&target);
@@ -105,27 +106,27 @@ impl Dicast {
         self.pause_seek(now, target, self.config.heartbeat);
     }
 
-    /// Whether the search has not waited for the directory before.
+    /// Returns true only the first time that a search asks to wait for the directory.
     fn wait_once(&mut self, target: u8) -> bool {
         let seek = self.seeks.get_mut(&target);
         seek.is_some_and(|seek| !std::mem::replace(&mut seek.waited, true))
     }
 
-    /// Whether the search waits for nobody's answer, but for its next round.
+    /// Whether the search is pausing between rounds, with no reply pending.
     pub(super) fn is_paused(&self, target: u8) -> bool {
         let seek = self.seeks.get(&target);
         seek.is_some_and(|seek| seek.asked.is_none())
             && self.timers.get(Timer::Seek(target)).is_some()
     }
 
-    /// Goes on with a search that pauses.
+    /// Resumes a paused search.
     pub(super) fn resume_seek(&mut self, now: Time, target: u8) {
         self.timers.set_earliest(Timer::Seek(target), now);
     }
 
-    /// These are asked before all others, as who know a cluster of level `at`; 0 if nobody knows.
-    /// The search goes on for them though it was about to end, but not for ever: they may be
-    /// invented.
+    /// Puts contacts at the front of the search. `at` is the level of their cluster, or 0 if
+    /// unknown. This extends the search a limited number of times, because the contacts may be
+    /// bogus.
     pub(super) fn ask_first(&mut self, now: Time, target: u8, contacts: &[Contact], at: u8) {
         let seek = self.seeks.get_mut(&target);
         if let Some(seek) = seek.filter(|seek| seek.next.len() < SEEK_MAX) {
@@ -138,7 +139,7 @@ impl Dicast {
         }
     }
 
-    /// Goes on after `least` and a random time.
+    /// Pauses the search for `least` plus a random time.
     fn pause_seek(&mut self, now: Time, target: u8, least: Duration) {
         let more = self.rng.random_range(0..PAUSE_US_MAX);
         let at = now + least + Duration::from_micros(more);
@@ -167,7 +168,8 @@ impl Dicast {
             target,
             at,
             moves: false,
-            // Of an earlier life of ours we do not know. Who freed our seat counts us no more.
+            // An earlier incarnation may still be counted, except by the agent that evicted this
+            // node.
             counted: self.freed_by != Some(contact.id)
                 && alone.is_none_or(|since| now.since(since) < DOUBLE_JOINED),
             seat,
@@ -175,7 +177,7 @@ impl Dicast {
         self.send_to(now, contact, Message::Join(join));
     }
 
-    /// The search that waits for this peer's answer.
+    /// Returns the level of the search that awaits a reply from this peer.
     pub(super) fn sought_from(&self, from: NodeId) -> Option<u8> {
         let mut seeks = self.seeks.iter();
         let (&target, _) = seeks.find(|(_, seek)| seek.asked == Some(from))?;
@@ -199,8 +201,8 @@ impl Dicast {
             .iter()
             .any(|(contact, _)| !seek.was_silent(contact.id))
         {
-            // Else there is a tree, but no place in it: all its clusters may be those of sites, or
-            // we cannot dial its agents.
+            // Otherwise the tree has no usable cluster: all may be dedicated, or their agents
+            // unreachable.
             seek.silent_since = now;
         }
         seek.led_at = Some(now);
@@ -255,7 +257,7 @@ impl Dicast {
         self.measure(now, targets, purpose);
     }
 
-    /// Asks these in order: the first now, the others if it is busy or silent.
+    /// Asks the first contact, and keeps the others in order in case it is busy or silent.
     fn go_on(&mut self, now: Time, target: u8, mut whom: Vec<(Contact, u8)>) {
         whom.reverse();
         if let Some(seek) = self.seeks.get_mut(&target) {
@@ -264,7 +266,7 @@ impl Dicast {
         self.on_seek_due(now, target);
     }
 
-    /// Has our node measure the delay to `targets`.
+    /// Asks the node to measure the delays to `targets`.
     pub(super) fn measure(&mut self, now: Time, targets: Vec<Contact>, purpose: Purpose) {
         if self.measures.len() >= super::ASKED_MAX
             && let Some((id, _)) = self.measures.pop_first()
@@ -295,7 +297,7 @@ impl Dicast {
         }
     }
 
-    /// Goes on with what was measured.
+    /// Dispatches the results of a measurement.
     pub(super) fn end_measure(&mut self, now: Time, id: u64) {
         self.timers.clear(Timer::Measure(id));
         let Some(Measurement { purpose, rtts, .. }) = self.measures.remove(&id) else {
@@ -316,7 +318,7 @@ impl Dicast {
                     .into_iter()
                     .map(|(contact, place)| {
                         let us = rtt(contact.id);
-                        // Whoever did not answer comes last, by estimate.
+                        // Unmeasured agents come last, ordered by estimate.
                         (
                             us.is_none(),
                             us.unwrap_or_else(|| here.estimate_us(place)),
@@ -380,7 +382,7 @@ impl Dicast {
         self.on_merge_busy(now, from, level);
     }
 
-    /// A seat, granted to our search; or a newer view of a cluster in which we sit.
+    /// Handles a new membership, or a newer view of an existing one.
     pub(super) fn on_welcome(&mut self, now: Time, from: NodeId, welcome: Welcome) {
         let level = welcome.view.level;
         let mine = welcome.view.roster.get(welcome.slot);
@@ -388,7 +390,7 @@ impl Dicast {
             return;
         }
         let cluster = welcome.view.cluster;
-        // We may have missed a word of a newer agent that we know.
+        // This node may have missed the takeover by a known member.
         let ours = self.membership(level).is_some_and(|membership| {
             let known = membership.view.cluster;
             let newer = known.epoch < cluster.epoch && membership.knows(from);
@@ -408,14 +410,14 @@ impl Dicast {
         if self.is_seat_for_us(&welcome) && (sought || self.is_adrift(now, level)) {
             self.take_seat(now, welcome);
         } else if !sought {
-            // It leads to a tree, perhaps to another one than ours.
+            // The sender leads to a tree, possibly another one.
             self.remember(welcome.view.agent.clone());
             self.decline(now, from, (cluster, welcome.slot));
         }
     }
 
-    /// We hold another seat. Whoever has just been merged hears of it from its old agent, so only
-    /// the second offer of a seat is declined.
+    /// Declines an unsolicited membership on its second offer. After a merge, the first offer may
+    /// arrive before the old agent's notice.
     fn decline(&mut self, now: Time, from: NodeId, (cluster, slot): (ClusterRef, u8)) {
         if self.is_offered_again(now, (cluster.id, slot)) {
             let leave = Leave {
@@ -427,9 +429,9 @@ impl Dicast {
         }
     }
 
-    /// Notes that a cluster, by its id, takes us for the member at this slot. Whether it did so a
-    /// heartbeat ago, and not long ago. Another slot is another offer: our cluster may have been
-    /// merged into one that we left just before.
+    /// Records that a cluster considers this node the member in a slot, given as (cluster id,
+    /// slot). Returns whether the same offer came at least one heartbeat ago and has not expired.
+    /// Another slot is a new offer: this node's cluster may have merged into one that it just left.
     pub(super) fn is_offered_again(&mut self, now: Time, seat: (u64, u8)) -> bool {
         let mut offers = self.offers.iter().rev();
         let last = offers.find(|(offered, _)| *offered == seat);
@@ -441,13 +443,13 @@ impl Dicast {
         false
     }
 
-    /// Says again that we left, to one who may not have heard it.
+    /// Retransmits the leave message to the previous agent.
     pub(super) fn repeat_leave(&mut self, now: Time) {
         let Some(left) = &mut self.vacated else {
             return;
         };
         let (agent, leave) = (left.agent, left.leave);
-        // Our clusters may have merged since.
+        // The two clusters may have merged since.
         let back = self.leaf.as_ref().is_some_and(|leaf| leaf.knows(agent));
         if left.repeats > 0 && !back && self.links.is_connected(agent) {
             left.repeats -= 1;
@@ -455,7 +457,7 @@ impl Dicast {
         }
     }
 
-    /// Whether what the seat stands for is ours: this node, or a post that we hold.
+    /// Whether the offered entry represents this node or a cluster that it leads.
     fn is_seat_for_us(&self, welcome: &Welcome) -> bool {
         let seat = welcome.view.roster.get(welcome.slot);
         let child = seat.and_then(Seat::child);
@@ -468,7 +470,7 @@ impl Dicast {
         }
     }
 
-    /// Whether we have no seat at `level` whose agent is known to live.
+    /// Whether this node lacks a membership at `level` whose agent is known to be alive.
     fn is_adrift(&self, now: Time, level: u8) -> bool {
         let patience = self.config.often();
         match self.membership(level) {
@@ -494,10 +496,10 @@ impl Dicast {
             old.cluster == new.cluster && before.slot == membership.slot
         });
         if let Some(before) = again {
-            // The agent may not know that we were gone: its numbers of our reports go on.
+            // The agent may not have noticed the absence, so the report numbers continue.
             membership.link = before.link.clone();
         } else if let Some(before) = before.as_ref().filter(|it| it.view.agent.id == agent) {
-            // The same agent ignores reports whose numbers are below those that it knows.
+            // The same agent ignores reports with numbers below those that it has seen.
             membership.link.words = before.link.words.clone();
         }
         let moved = again.is_none();
@@ -518,7 +520,7 @@ impl Dicast {
             self.scout.give_up(agent);
             self.on_path_changed(level - 1);
         }
-        // From one agent a node has one seat, whatever its cluster was called before.
+        // A node has only one entry per agent, even if the cluster was renamed.
         let elsewhere = |before: &Membership| before.view.agent.id != agent;
         if let Some(before) = before.filter(|before| moved && elsewhere(before)) {
             let root = |path: &Path| path.0.last().map(|top| top.cluster.id);
@@ -537,14 +539,14 @@ impl Dicast {
         self.beat(now, level);
     }
 
-    /// Whether the cluster with this id is at the top of those in which we sit from `level` on.
+    /// Whether the path of the membership at `level` ends in the root with this id.
     fn is_below(&self, level: u8, root: u64) -> bool {
         let path = self.membership(level).map(|it| &it.path.0);
         let top = path.and_then(|path| path.last());
         top.is_some_and(|top| top.cluster.id == root)
     }
 
-    /// A tree of our own: one cluster, one seat.
+    /// Founds a tree of one cluster with this node as its only member.
     pub(super) fn found_tree(&mut self, now: Time) {
         let whole = self.whole(now);
         self.freed_by = None;
@@ -552,7 +554,9 @@ impl Dicast {
             self.tell_members(&leaf.view.roster, &Roster::default());
         }
         let mut roster = Roster::default();
-        let slot = roster.add(self.seat(now, None, 1)).expect("it is empty");
+        let slot = roster
+            .add(self.seat(now, None, 1))
+            .expect("the roster is empty");
         let view = View {
             cluster: self.new_name(),
             level: 1,
@@ -574,7 +578,7 @@ impl Dicast {
         }
     }
 
-    /// Tells our node who came and who went.
+    /// Emits the events for the differences between two rosters.
     pub(super) fn tell_members(&mut self, before: &Roster, after: &Roster) {
         let me = self.id();
         let others = |roster: &Roster| {

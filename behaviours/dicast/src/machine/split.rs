@@ -1,7 +1,7 @@
-//! A cluster that is too large becomes two: its members measure how far they are from two poles.
+//! Splitting an oversized cluster by its members' delays to two poles.
 //!
-//! Both halves change at once in the parent's eyes: it grants the agent's next epoch and seats the
-//! sibling in one step (`Twin`), and only then does anybody move.
+//! The parent grants the agent's next epoch and adds the new sibling in one step ([`Twin`]).
+//! Members move only after that.
 
 use opus_core::{ClusterRef, Contact, NodeId, Time, pack::Few};
 
@@ -15,8 +15,8 @@ use crate::{
     wire::{Poles, Sides, Twin, Welcome},
 };
 
-/// Of so many hundredths of the members the delays are waited for: joiners wait for the split, and
-/// where the others stand is known well enough by their coordinates.
+/// Percentage of the members whose measurements a split waits for. Joining nodes wait for the
+/// split, and coordinates locate the remaining members well enough.
 const ANSWERED_PERCENT: usize = 80;
 
 impl Dicast {
@@ -95,7 +95,7 @@ impl Dicast {
         }
     }
 
-    /// Decides who goes, and asks the parent.
+    /// Selects the departing members and asks the parent for a sibling.
     pub(super) fn divide(&mut self, now: Time, level: u8) {
         let (me, size_min) = (self.id(), self.config.size_min);
         let Some(post) = self.posts.get(&level) else {
@@ -109,7 +109,7 @@ impl Dicast {
         self.part(now, level, away);
     }
 
-    /// Asks the parent for a sibling in which these seats will be.
+    /// Asks the parent for a new sibling with the members in `away`.
     pub(super) fn part(&mut self, now: Time, level: u8, away: Vec<u8>) {
         let (me, proven) = (self.id(), self.config.proven);
         let size_min = self.config.size_min;
@@ -148,7 +148,7 @@ impl Dicast {
         }
     }
 
-    /// The root splits: a new root above both halves.
+    /// Splits the root by creating a new root above both halves.
     fn raise(&mut self, now: Time, level: u8) {
         let above = level + 1;
         if above > opus_core::LEVELS_MAX {
@@ -179,7 +179,7 @@ impl Dicast {
         };
         self.take_post(now, view, None);
         if let Some(post) = self.posts.get_mut(&above) {
-            // What was a part of a larger tree still is.
+            // A partition of a larger tree remains one.
             post.lost = lost;
             for child in post.children.values_mut() {
                 child.native = true;
@@ -193,7 +193,7 @@ impl Dicast {
         self.finish_split(now, level, next, 1);
     }
 
-    /// Asks the parent for what the phase says.
+    /// Sends the request of the current phase to the parent.
     pub(super) fn ask_parent(&mut self, now: Time, level: u8) {
         let Some(post) = self.posts.get(&level) else {
             return;
@@ -226,7 +226,8 @@ impl Dicast {
         self.send_to(now, &to, message);
     }
 
-    /// The seats go to the sibling's agent; ours learn our next epoch.
+    /// Transfers the departing members to the sibling's agent, and announces the next epoch to the
+    /// others.
     pub(super) fn finish_split(&mut self, now: Time, level: u8, next: ClusterRef, at: u8) {
         let Some(post) = self.posts.get(&level) else {
             return;
@@ -249,7 +250,7 @@ impl Dicast {
         });
         let leaving = seats_of(&post.view.roster, &away);
         let heir = (cluster, &sibling.contact);
-        // Who sits nowhere stays with this half.
+        // Missing nodes without a slot stay with this half.
         let office = self.office(now, level, heir, leaving, up, (0, 0));
         let Some(post) = self.posts.get_mut(&level) else {
             return;
@@ -271,7 +272,7 @@ impl Dicast {
         self.rename(now, level, next);
     }
 
-    /// Our cluster's next epoch, for all who sit in it.
+    /// Sets the cluster's name or epoch and announces it to all members.
     pub(super) fn rename(&mut self, now: Time, level: u8, next: ClusterRef) {
         let me = self.me.contact.clone();
         let pause = self.config.heartbeat;
@@ -304,7 +305,8 @@ fn seats_of(roster: &Roster, slots: &[u8]) -> Roster {
     slots.iter().filter_map(seat).collect()
 }
 
-/// Who goes: the side in which the agent does not sit, or, if it sits in none, is not near.
+/// Returns the departing half: the one without the agent or, if the agent is not a member, the one
+/// farther from it.
 fn leaving(
     roster: &Roster,
     (one, other): (u8, u8),

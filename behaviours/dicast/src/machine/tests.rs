@@ -1,4 +1,4 @@
-//! Machines among each other, in virtual time.
+//! Tests of several machines on a simulated network, in virtual time.
 
 mod audit;
 mod beheaded;
@@ -35,7 +35,7 @@ fn nodes_form_one_tree_within_bounds() {
 }
 
 #[test]
-fn a_lost_agent_is_replaced_by_a_deputy_under_the_next_epoch() {
+fn deputy_replaces_crashed_agent_under_next_epoch() {
     let mut world = World::new(40, 4, 2);
     world.start_all(Duration::from_millis(100));
     world.run(60);
@@ -70,7 +70,7 @@ fn a_lost_root_is_replaced() {
 }
 
 #[test]
-fn a_fifth_of_all_nodes_may_die_at_once() {
+fn tree_recovers_when_a_fifth_of_nodes_crash() {
     for seed in 0..4 {
         let mut world = World::new(150, 4, 10 + seed);
         world.start_all(Duration::from_millis(50));
@@ -84,7 +84,7 @@ fn a_fifth_of_all_nodes_may_die_at_once() {
 }
 
 #[test]
-fn a_lossy_network_forms_one_tree_and_expels_nobody() {
+fn lossy_network_forms_one_tree() {
     for seed in 0..4 {
         let mut world = World::new(100, 4, 30 + seed);
         world.lose(0.05);
@@ -95,7 +95,7 @@ fn a_lossy_network_forms_one_tree_and_expels_nobody() {
 }
 
 #[test]
-fn a_cut_leaves_two_trees_that_become_one() {
+fn partitioned_trees_merge_after_healing() {
     for seed in 0..4 {
         let mut world = World::new(80, 4, 50 + seed);
         world.start_all(Duration::from_millis(100));
@@ -110,7 +110,7 @@ fn a_cut_leaves_two_trees_that_become_one() {
 }
 
 #[test]
-fn who_leaves_hands_over_and_is_missed_by_nobody() {
+fn leaving_root_transfers_its_roles() {
     let mut world = World::new(40, 4, 70);
     world.start_all(Duration::from_millis(100));
     world.run(60);

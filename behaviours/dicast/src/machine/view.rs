@@ -1,4 +1,4 @@
-//! What our node may ask: a key's value for a part of the tree, with bounds.
+//! Queries for a key's value in a part of the tree, with bounds.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -11,30 +11,31 @@ use crate::{
     track::first_8,
 };
 
-/// Of which part of the tree an answer is.
+/// The part of the tree that a query covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
     /// This node alone.
     Own,
-    /// Our cluster of level 1.
+    /// This node's level-1 cluster.
     Cluster,
-    /// A neighbour of ours, as far as our agents have told us of it. Of level 0 the member of our
-    /// cluster in the seat of this number; of a higher one the cluster of that level in this seat
-    /// of the one in which ours, or one above it, sits.
+    /// A sibling, as last reported by this node's agents. At level 0 it is the member in this slot
+    /// of the node's cluster. At a higher level it is the cluster in this slot of the node's
+    /// ancestor one level up.
     Sibling {
-        /// Of the sibling: below [`LEVELS_MAX`](opus_core::LEVELS_MAX).
+        /// Level of the sibling, below [`LEVELS_MAX`](opus_core::LEVELS_MAX).
         level: u8,
-        /// Its seat.
+        /// Its slot.
         slot: u8,
     },
-    /// The cluster of this level that we are in.
+    /// This node's ancestor at this level.
     Above(u8),
     /// The whole tree.
     Root,
 }
 
-/// How far what was told may be from what it stands for, in the unit of the value: for the whole
-/// tree what the key's tolerance keeps for the way down, for a part of it a share of the value.
+/// Returns the downward filter width of a published record, in the unit of the value. For the root
+/// it is the reserved part of the key's tolerance; for other clusters it is a fraction of the
+/// value.
 pub(super) fn down_width(told: &Down, spec: &KeySpec) -> f64 {
     if told.origin().is_root() {
         return f64::from(budget::split(spec, told.count() as f64, &[]).down);
@@ -44,8 +45,8 @@ pub(super) fn down_width(told: &Down, spec: &KeySpec) -> f64 {
 }
 
 impl Post {
-    /// The cluster's record of a key. `root`: whether it is the whole tree; if it was a part of a
-    /// larger one before, the nodes of that which it does not count are missing.
+    /// Returns the cluster's record of a key. If it is the `root` of a partition, the uncounted
+    /// nodes of the former tree are reported as missing.
     pub(super) fn record(
         &self,
         now: Time,
@@ -64,8 +65,8 @@ impl Post {
 }
 
 impl Dicast {
-    /// What is known of a key for a part of the tree, with hard bounds. `None`: nothing yet, or
-    /// nobody there has a value.
+    /// Returns a key's value for a part of the tree, with guaranteed bounds. Returns `None` if it
+    /// is not known yet or no node there has a value.
     pub fn view(&self, now: Time, key: KeyId, scope: Scope) -> Option<Answer> {
         let spec = self.keys.spec(key)?;
         let level = match scope {
@@ -93,7 +94,7 @@ impl Dicast {
         held.down.answer(now.since(held.at), width, spec)
     }
 
-    /// What is known of one of our siblings: of the members of our cluster, or of a cluster.
+    /// Returns the value of a sibling, which is a fellow member or a cluster.
     fn sibling(
         &self,
         now: Time,
@@ -119,8 +120,7 @@ impl Dicast {
         down.answer(Duration::ZERO, width, spec)
     }
 
-    /// All siblings of which something is known for the key, with what it is: by level and seat, as
-    /// [`Scope::Sibling`] names them.
+    /// Returns the known values of all siblings, by level and slot as in [`Scope::Sibling`].
     pub fn siblings(&self, now: Time, key: KeyId) -> Vec<((u8, u8), Answer)> {
         let Some(spec) = self.keys.spec(key) else {
             return Vec::new();
@@ -148,14 +148,14 @@ impl Dicast {
         answers.collect()
     }
 
-    /// Remembers how large the whole tree is: a new agent of ours may take back what the one before
-    /// told us, and lose its parent before it knows any better.
+    /// Remembers the size of the tree. A new agent may withdraw its predecessor's records and lose
+    /// its parent before it has new ones.
     pub(super) fn note_whole(&mut self, now: Time) {
         self.whole_known = self.whole(now);
     }
 
-    /// How many nodes the whole tree has, with those that are missing, by the latest that we know;
-    /// and until when that is worth remembering.
+    /// Returns the latest known size of the tree including missing nodes, and the expiry time of
+    /// that knowledge.
     pub(super) fn whole(&self, now: Time) -> Option<(u64, Time)> {
         let ours = self.posts.last_key_value();
         let root = ours.filter(|(level, _)| self.is_root(**level));
@@ -174,12 +174,12 @@ impl Dicast {
         nodes.map(|nodes| (nodes, now + LOST)).or(known)
     }
 
-    /// All keys that this node knows, the built-in count of members first.
+    /// Iterates over the keys that this node knows, starting with the built-in member count.
     pub fn key_specs(&self) -> impl Iterator<Item = (KeyId, &KeySpec)> {
         self.keys.iter()
     }
 
-    /// What this node knows of the key's definition.
+    /// Returns the spec of a key, if this node knows it.
     pub fn spec(&self, key: KeyId) -> Option<&KeySpec> {
         self.keys.spec(key)
     }

@@ -1,9 +1,8 @@
-//! How wide filters may be: an agent splits its part of a key's budget among its members.
+//! Filter widths: an agent splits its part of a key's budget among its members.
 //!
-//! Nobody knows how many senders each level has, so all reckon with the same tree, whose clusters
-//! have [`FAN`] members each and whose leaves are as many as the root counts. A cluster's part of a
-//! level's budget is its part of the nodes. So the parts add up to the whole, whatever the tree
-//! looks like.
+//! No node knows the number of senders per level. All therefore assume the same model tree, with
+//! [`FAN`] members per cluster and as many leaves as the root counts. A cluster's fraction of a
+//! level's budget equals its fraction of the nodes, so the parts sum to the whole in any tree.
 
 use std::time::Duration;
 
@@ -16,16 +15,16 @@ use crate::{
     wire::Widths,
 };
 
-/// Members of a cluster, on the whole: half way between d and 3d - 1 by the size.
+/// Assumed number of members per cluster, a typical size between d and 3d - 1.
 const FAN: u64 = 24;
 
-/// Between two plans.
+/// Interval between two plans.
 const PLAN: Duration = Duration::from_secs(10);
 
-/// From taking a post to the first plan.
+/// Delay between taking a role and the first plan.
 pub(crate) const PLAN_FIRST: Duration = Duration::from_secs(3);
 
-/// How many report at each level of a tree of this height with as many nodes as fit, leaves first.
+/// Returns the number of senders per level in a full model tree of this height, leaves first.
 pub(super) fn senders(height: u8) -> [u64; LEVELS_MAX as usize] {
     let mut senders = [0; LEVELS_MAX as usize];
     let mut nodes = 1;
@@ -37,8 +36,7 @@ pub(super) fn senders(height: u8) -> [u64; LEVELS_MAX as usize] {
 }
 
 impl Dicast {
-    /// Plans the widths of the members of our post at `level`, if it is time, and tells those that
-    /// have not confirmed theirs.
+    /// Plans the members' widths at `level` if due, and sends the unconfirmed ones.
     pub(super) fn plan_widths(&mut self, now: Time, level: u8) {
         let due = self
             .posts
@@ -75,11 +73,11 @@ impl Dicast {
         let child_level = usize::from(level - 1);
         let exact = level == 1 && spec.exact_in_cluster;
         let nodes = whole.count.max(1) as f64;
-        // Those that a tree of the size of the real one has, in the form of the full one.
+        // Scale the model tree to the real node count.
         let full = senders(height);
         let count = whole.count.clamp(1, NODES_MAX);
         let real = full.map(|n| (n * count).div_ceil(full[0].max(1)));
-        // The sum of weights is not known below: without it there is no filter.
+        // Lower agents do not know the total weight, so a weighted mean has no filter.
         let mass = if spec.function == Function::WeightedMean {
             0.0
         } else {

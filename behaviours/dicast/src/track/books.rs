@@ -1,4 +1,4 @@
-//! What does not count as it will, for whoever takes the post next.
+//! Temporary count adjustments that an agent passes to its successor.
 
 use std::time::Duration;
 
@@ -10,9 +10,9 @@ use crate::{
     wire::Entry,
 };
 
-/// From which age on the values of a seat do not count, by level: its nodes may have come back
-/// elsewhere, and count there after [`DOUBLE_JOINED`]. At level 1 a little longer than a silent
-/// member is kept, above so much longer that a new agent can speak first.
+/// Age from which a slot counts as missing, by level. Its nodes may have rejoined elsewhere, where
+/// they count after [`DOUBLE_JOINED`]. At level 1 this is slightly above the eviction timeout; on
+/// higher levels it leaves a new agent time to report.
 const STALE: [Duration; LEVELS_MAX as usize] = [
     Duration::from_secs(7),
     Duration::from_millis(11_500),
@@ -29,13 +29,13 @@ pub(super) fn stale(level: u8) -> Duration {
 }
 
 impl Track {
-    /// Whether all that does not count as it will is of a seat, and can be handed over as such.
+    /// Whether all pending adjustments belong to a member's slot, so that a role transfer can carry
+    /// them.
     pub(crate) fn is_orderly(&self, now: Time) -> bool {
         self.ghosts.is_empty() && self.changing.is_empty() && self.inherited.1 <= now
     }
 
-    /// Nodes that sit in no seat and may be alive, and nodes of no certain seat that may be counted
-    /// twice.
+    /// Returns the missing and the possibly duplicate nodes that belong to no slot.
     pub(crate) fn unseated(&self, now: Time) -> (u32, u32) {
         let (double, until) = self.inherited;
         let double = if now < until { double } else { 0 };
@@ -43,7 +43,7 @@ impl Track {
         (clamp(self.slots.unseated(now)), clamp(double))
     }
 
-    /// Seats that do not count as others do yet, among these.
+    /// Returns the pending adjustments of the slots in `roster`.
     pub(crate) fn books(&self, now: Time, roster: &Roster) -> Vec<Entry> {
         let entry = |slot: u8, until: Time, double: u64| Entry {
             slot,
@@ -63,7 +63,7 @@ impl Track {
         all.take(SEATS_MAX).collect()
     }
 
-    /// Goes on with the books of whoever had the post.
+    /// Applies the adjustments of the previous agent.
     pub(crate) fn take_books(&mut self, now: Time, books: &[Entry]) {
         for entry in books.iter().filter(|it| self.seated.contains_key(&it.slot)) {
             let left = entry.left.min(DOUBLE_JOINED);

@@ -1,4 +1,4 @@
-//! What came down to a member, and how old it is.
+//! The pushed records that a member has received, with their ages.
 
 use std::time::Duration;
 
@@ -6,21 +6,23 @@ use opus_core::Time;
 
 use crate::aggregate::{Beside, Down, KeyId, Origin};
 
-/// Records that came down, at most: one of each level for each key. Overflow: it is not taken.
+/// Capacity: one record per level and key. Overflow: new records are dropped.
 const INBOX_MAX: usize = 64 * 7;
 
-/// What came down, and how far it is complete.
+/// A member's copy of the records that its agent published.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Inbox {
-    /// All pushes up to this one are known.
+    /// Cumulative acknowledgement: all records up to this number are known.
     pub(crate) pushed: u32,
-    /// By rising key and origin. A list, since every member has all of them.
+    /// Sorted by key and origin. Every member stores all records, and a list is the most compact
+    /// form.
     records: Vec<Held>,
-    /// Of the siblings of our clusters.
+    /// Records of the siblings of this node's clusters.
     pub(crate) beside: Beside,
 }
 
-/// Of the oldest values behind what was told: of one's own cluster, of all above, of siblings.
+/// Maximum value ages of the published records: of the own cluster, of its ancestors, and of
+/// siblings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Ages {
     pub(crate) own: Duration,
@@ -28,17 +30,17 @@ pub(crate) struct Ages {
     pub(crate) beside: Duration,
 }
 
-/// A record that came down.
+/// A received record.
 #[derive(Clone, Debug)]
 pub(crate) struct Held {
     pub(crate) down: Down,
-    /// When its age was that which it names.
+    /// The time to which the record's age refers.
     pub(crate) at: Time,
 }
 
 impl Inbox {
-    /// Takes pushed records. `base`: what they build upon; 0 replaces all. Returns false if
-    /// something between is not known.
+    /// Applies a push that builds on record `base`; base 0 replaces all records. Returns false if
+    /// there is a gap.
     pub(crate) fn take(
         &mut self,
         now: Time,
@@ -79,19 +81,19 @@ impl Inbox {
         }
     }
 
-    /// Where the record stands, or would.
+    /// Returns the index of a record, or its insertion point.
     fn position(&self, whose: (KeyId, Origin)) -> Result<usize, usize> {
         self.records.binary_search_by_key(&whose, Held::whose)
     }
 
-    /// These keys mean something else now.
+    /// Drops the records of redefined keys.
     pub(crate) fn forget(&mut self, keys: &[KeyId]) {
         self.records.retain(|held| !keys.contains(&held.down.key()));
         self.beside.forget(keys);
     }
 
-    /// All that was pushed up to `pushed` still stands, for values not older than these: of the
-    /// cluster at `level`, of those above it, of siblings.
+    /// Lowers the ages after the agent of the cluster at `level` confirmed all records up to
+    /// `pushed`.
     pub(crate) fn vouch(&mut self, now: Time, pushed: u32, level: u8, ages: Ages) {
         if pushed != self.pushed || pushed == 0 {
             return;
@@ -131,7 +133,7 @@ impl Inbox {
 }
 
 impl Held {
-    /// Whose record it is.
+    /// The record's key and origin.
     pub(crate) fn whose(&self) -> (KeyId, Origin) {
         (self.down.key(), self.down.origin())
     }

@@ -1,4 +1,4 @@
-//! What members are told, how old it is, and who may be counted twice.
+//! Tests of published records, their ages, and duplicate counting.
 
 use opus_core::{Contact, pack::Few};
 use opus_model::Place;
@@ -22,10 +22,10 @@ fn told(level: u8, slot: u8, count: u64) -> Down {
         beside: false,
     };
     let down = Down::of(KeyId::MEMBERS, origin, &record, &KeySpec::MEMBERS);
-    down.expect("it is of somebody")
+    down.expect("the record covers nodes")
 }
 
-/// What a member has after the push that one who was told of `acked` gets.
+/// Delivers the push for a member that acknowledged `acked`.
 fn push(track: &Track, inbox: &mut Inbox, acked: u32) {
     let base = track.base(acked);
     let records = track.since(Time::ZERO, base).into_iter();
@@ -34,7 +34,7 @@ fn push(track: &Track, inbox: &mut Inbox, acked: u32) {
     inbox.take(Time::ZERO, numbers, records.collect(), Duration::ZERO);
 }
 
-/// Of a cluster of this name.
+/// Returns the status of a child cluster with this id.
 fn standing(id: u64) -> Standing {
     Standing::of(Marks::of(true), Some(ClusterRef { id, epoch: 1 }))
 }
@@ -56,7 +56,7 @@ fn view_of(nodes: u32) -> View {
     }
 }
 
-/// Reports `count` members from `slot` as a whole.
+/// Applies a full report of `count` nodes from `slot`.
 fn report(track: &mut Track, view: &View, slot: u8, now: Time, count: u64) {
     let seat = view.roster.get(slot).unwrap();
     let term = track.term(seat);
@@ -71,7 +71,7 @@ fn report(track: &mut Track, view: &View, slot: u8, now: Time, count: u64) {
         wait: Duration::ZERO,
     };
     let mut reporter = Reporter::new(u64::from(slot));
-    // One for each second before, so that it is newer than those.
+    // Advance the report number by one per second, so that it exceeds earlier ones.
     for _ in 0..now.since(Time::ZERO).as_secs() {
         reporter.compose(now, &[item]);
         reporter.on_asked();
@@ -84,7 +84,7 @@ fn report(track: &mut Track, view: &View, slot: u8, now: Time, count: u64) {
     track.on_reported(now, slot, seat.id(), term);
 }
 
-/// Count, possible doubles, missing.
+/// Returns the count, the possible duplicates and the missing nodes.
 fn counted(track: &Track, now: Time) -> (u64, u64, u64) {
     let record = track
         .record(now, KeyId::MEMBERS, &KeySpec::MEMBERS)
@@ -92,7 +92,7 @@ fn counted(track: &Track, now: Time) -> (u64, u64, u64) {
     (record.count, record.double, record.missing)
 }
 
-/// The seat's cluster under its next epoch.
+/// Advances the child at `slot` to its next epoch.
 fn promote(track: &mut Track, view: &mut View, slot: u8, now: Time) {
     let seat = view.roster.get_mut(slot).unwrap();
     seat.stand_for(seat.child().unwrap().next());
@@ -100,7 +100,7 @@ fn promote(track: &mut Track, view: &mut View, slot: u8, now: Time) {
 }
 
 #[test]
-fn an_absorbed_cluster_is_counted_where_it_was_until_the_other_has_told_of_it() {
+fn merged_child_stays_counted_until_sibling_reports() {
     let seconds = Time::from_secs;
     for answered in [true, false] {
         let mut view = view_of(3);
@@ -108,7 +108,7 @@ fn an_absorbed_cluster_is_counted_where_it_was_until_the_other_has_told_of_it() 
         for slot in 0..3 {
             report(&mut track, &view, slot, seconds(1), 20);
         }
-        // It had just come: that suspicion must not outlive the seat, nor end another.
+        // The duplicate mark of a recent join must neither outlive the slot nor clear another mark.
         track.suspect(seconds(1), 2, 20, Duration::from_secs(5));
         assert_eq!(counted(&track, seconds(1)), (60, 20, 0));
         promote(&mut track, &mut view, 1, seconds(4));
@@ -116,7 +116,7 @@ fn an_absorbed_cluster_is_counted_where_it_was_until_the_other_has_told_of_it() 
         track.until_reported(1, &view, 2);
         view.roster.remove(2);
         track.sync(seconds(4), &view);
-        // Another comes: it does not drive out those who still count here.
+        // A new member must not displace the merged child that is still counted.
         let another = Seat {
             standing: standing(77),
             ..view.roster.get(0).unwrap().clone()
@@ -140,10 +140,10 @@ fn an_absorbed_cluster_is_counted_where_it_was_until_the_other_has_told_of_it() 
     }
 }
 
-/// Its nodes were missing when it was taken in, and count again before it is known whether those of
-/// the sibling's new agent are they.
+/// The child is held when it merges. The hold expires before the parent knows whether the sibling's
+/// new agent counts the same nodes.
 #[test]
-fn an_absorbed_cluster_that_was_held_is_a_possible_double_once_a_successor_reports() {
+fn held_merged_child_is_possible_duplicate_after_successor_reports() {
     let seconds = Time::from_secs;
     let mut view = view_of(2);
     let mut track = Track::new(seconds(0), &view, &Keys::default());
@@ -171,7 +171,7 @@ fn an_absorbed_cluster_that_was_held_is_a_possible_double_once_a_successor_repor
 }
 
 #[test]
-fn a_half_that_split_off_is_a_possible_double_until_the_other_has_told_of_it() {
+fn split_half_is_possible_duplicate_until_other_half_reports() {
     let seconds = Time::from_secs;
     let mut view = view_of(2);
     let mut track = Track::new(seconds(0), &view, &Keys::default());
@@ -195,7 +195,7 @@ fn a_half_that_split_off_is_a_possible_double_until_the_other_has_told_of_it() {
 }
 
 #[test]
-fn a_record_that_is_told_late_is_as_old_as_it_is_then() {
+fn delayed_push_carries_current_age() {
     let mut track = Track::new(Time::ZERO, &view_of(2), &Keys::default());
     track.tell(Time::from_secs(1), told(2, 0, 30));
     let ages = |now| {
@@ -207,7 +207,7 @@ fn a_record_that_is_told_late_is_as_old_as_it_is_then() {
 }
 
 #[test]
-fn a_root_that_is_none_any_more_is_forgotten_though_an_old_beat_comes_late() {
+fn former_root_record_is_dropped_despite_stale_acknowledgement() {
     let view = View {
         cluster: ClusterRef { id: 1, epoch: 1 },
         level: 1,
@@ -221,7 +221,7 @@ fn a_root_that_is_none_any_more_is_forgotten_though_an_old_beat_comes_late() {
     push(&track, &mut inbox, 0);
     let old = inbox.pushed;
     assert_eq!(inbox.get(KeyId::MEMBERS, None).unwrap().down.count(), 30);
-    // The tree grows: another cluster is the whole.
+    // The tree grows by one level and gets a new root.
     track.tell(Time::ZERO, told(2, 3, 31));
     track.tell(Time::ZERO, told(3, 0, 900));
     track.retain(|(_, origin)| {
@@ -240,7 +240,7 @@ fn a_root_that_is_none_any_more_is_forgotten_though_an_old_beat_comes_late() {
 }
 
 #[test]
-fn whoever_moves_is_missing_until_all_may_know_that_it_left() {
+fn moved_member_is_missing_until_hold_expires() {
     let seconds = Time::from_secs;
     let view = view_of(2);
     let mut track = Track::new(seconds(0), &view, &Keys::default());
@@ -249,7 +249,7 @@ fn whoever_moves_is_missing_until_all_may_know_that_it_left() {
         report(&mut track, &view, slot, seconds(2), 20);
     }
     assert_eq!(counted(&track, seconds(2)), (20, 0, 20));
-    // Whoever takes the post goes on with that.
+    // The successor continues the hold.
     let mut heir = Track::new(seconds(9), &view, &Keys::default());
     heir.take_books(seconds(9), &track.books(seconds(9), &view.roster));
     for slot in 0..2 {
@@ -269,9 +269,9 @@ fn whoever_moves_is_missing_until_all_may_know_that_it_left() {
     assert_eq!(counted(&track, seconds(16)), (40, 0, 0));
 }
 
-/// The word of the agent that it left may come before that of the one to whom it came.
+/// The departure may reach an ancestor before the arrival does.
 #[test]
-fn who_went_elsewhere_is_missed_for_a_while() {
+fn departed_member_is_temporarily_missing() {
     let seconds = Time::from_secs;
     let mut view = view_of(2);
     let mut track = Track::new(seconds(0), &view, &Keys::default());
@@ -289,15 +289,15 @@ fn who_went_elsewhere_is_missed_for_a_while() {
 }
 
 #[test]
-fn whose_agent_fell_silent_counts_no_more_when_it_counts_where_it_came_back() {
+fn silent_child_expires_before_its_fork_counts() {
     let seconds = Time::from_secs;
     let mut view = view_of(2);
     let mut track = Track::new(seconds(0), &view, &Keys::default());
     for slot in 0..2 {
         report(&mut track, &view, slot, seconds(1), 20);
     }
-    // From now on the cluster at 1 is silent. Its members follow a deputy, who was granted nothing
-    // and comes back under another name; the old agent answers pings.
+    // The child in slot 1 falls silent. Its members follow a deputy without a grant, which rejoins
+    // under a new name, while the old agent still answers pings.
     let fork = Seat {
         standing: standing(77),
         ..view.roster.get(1).unwrap().clone()

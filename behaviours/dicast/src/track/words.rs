@@ -1,43 +1,45 @@
-//! Numbered words between two ends, and how long each may have been under way.
+//! Bounds on transit times from numbered messages and echoes, without synchronised clocks.
+//!
+//! A smoothed estimate would be exceeded by a single late datagram. Charging the whole round trip
+//! overstates an age by the return path, but never understates it.
 
 use std::{collections::VecDeque, time::Duration};
 
 use opus_core::{Time, packed};
 
-/// Words whose time is remembered. Overflow: the oldest is forgotten.
+/// Send times remembered per peer. Overflow: the oldest is dropped.
 const WORDS_MAX: usize = 6;
 
-/// How long a word is taken to have been under way whose echo says nothing: longer than a dial with
-/// all its tries.
+/// Transit time assumed without a usable echo. It exceeds a dial with all its retries.
 const TRANSIT_UNKNOWN: Duration = Duration::from_secs(5);
 
-/// How much of a dwell is not believed: clocks that run by so much more slowly than ours.
+/// One part in this many of the echoed dwell time is discounted, to allow for clock drift.
 const DRIFT: u32 = 1_000;
 
-/// The last word heard from the other end, and how long ago: with it the other end bounds how long
-/// what it hears was under way, by its own clock alone.
+/// Identifies the last message received from a peer. The peer uses it to bound the transit time
+/// with its own clock alone.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Echo {
-    /// Number of the word; 0 if none was heard.
+    /// Number of the message; 0 if none has arrived.
     pub number: u32,
-    /// Since then.
+    /// Time since it arrived.
     pub dwell: Duration,
 }
 
 packed!(Echo { number, dwell });
 
-/// When our last words to one peer were said.
+/// Send times of the last messages to one peer.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Words {
-    /// Of the last one.
+    /// Number of the last message.
     number: u32,
-    /// The last ones, numbered without a gap.
+    /// Send times of consecutive messages, oldest first.
     said: VecDeque<Time>,
 }
 
 impl Words {
-    /// Numbers begin at one that an earlier sequence to the same peer is unlikely to have used of
-    /// late.
+    /// Starts at a time-based number that a recent sequence to the same peer is unlikely to have
+    /// used.
     pub(crate) fn new(now: Time) -> Self {
         let millis = now.as_micros() / 1_000;
         Self {
@@ -46,7 +48,7 @@ impl Words {
         }
     }
 
-    /// The number of a word said now.
+    /// Records a message sent at `now` and returns its number.
     pub(crate) fn say(&mut self, now: Time) -> u32 {
         self.number = self.number.saturating_add(1);
         if self.said.len() >= WORDS_MAX {
@@ -57,14 +59,14 @@ impl Words {
         self.number
     }
 
-    /// At least as long as a message was under way that echoes one of our words: the whole round
-    /// trip.
+    /// Returns the round-trip time, which bounds the transit time of the message that carried
+    /// `echo`.
     pub(crate) fn round_trip(&self, now: Time, echo: Echo) -> Option<Duration> {
         let since = self.number.checked_sub(echo.number)?;
         let back = usize::try_from(since).ok()?.checked_add(1)?;
         let said = self.said.get(self.said.len().checked_sub(back)?)?;
         let dwell = echo.dwell.saturating_sub(echo.dwell / DRIFT);
-        // Dwells are rounded up on the wire.
+        // Dwell times are rounded up on the wire.
         let dwell = dwell.saturating_sub(Duration::from_millis(1));
         Some(now.since(*said).saturating_sub(dwell))
     }

@@ -1,4 +1,4 @@
-//! Messages by which members look whether their agent lies, and depose one that does.
+//! Messages for auditing an agent and removing one that misreports.
 
 use opus_core::{ClusterRef, NodeId, pack::Few, packed};
 
@@ -7,21 +7,21 @@ use crate::{
     cluster::Seat,
 };
 
-/// Keys of one question.
+/// Maximum number of keys in one request.
 pub(crate) const AUDIT_KEYS_MAX: usize = 8;
 
-/// Agents that were found to lie and are remembered. Overflow: the oldest is forgotten.
+/// Barred agents that a node remembers. Overflow: the oldest is dropped.
 pub(crate) const BARRED_MAX: usize = 8;
 
-/// What do you hold this cluster to be? To the agent of its parent; or to one of its members: what
-/// have you yourself had? Answered by [`Audited`], or not at all.
+/// Asks the parent's agent for its record of a cluster, or a member for its own recent values. The
+/// reply is [`Audited`]; invalid requests get none.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Audit {
-    /// A cluster of level 1. Who knows its name and epoch is believed to belong to it.
+    /// A level-1 cluster. Knowing its name and epoch counts as proof of membership.
     pub cluster: ClusterRef,
     /// Whether a member is asked for its own values.
     pub member: bool,
-    /// Which keys.
+    /// The requested keys.
     pub keys: Few<KeyId, AUDIT_KEYS_MAX>,
 }
 
@@ -31,14 +31,14 @@ packed!(Audit {
     keys
 });
 
-/// The answer to [`Audit`], a few times as long as it.
+/// The reply to [`Audit`], a few times the size of the request.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Audited {
-    /// That of the question.
+    /// Copied from the request.
     pub cluster: ClusterRef,
-    /// See there.
+    /// Copied from the request.
     pub member: bool,
-    /// Of those keys that are sums.
+    /// One row for each requested key that is a sum.
     pub rows: Few<Row, AUDIT_KEYS_MAX>,
 }
 
@@ -48,23 +48,23 @@ packed!(Audited {
     rows
 });
 
-/// A member to its cluster's parent and its deputies: our agent lies. To the parent it is a claim
-/// of the post too, answered by `Grant` when enough have said so.
+/// A member's accusation of its agent, sent to the parent and the deputies. It also claims the
+/// role: the parent replies with `Grant` once enough members agree.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Liar {
     /// The cluster.
     pub cluster: ClusterRef,
     /// Its agent.
     pub agent: NodeId,
-    /// Of the sender among the deputies; 255 if it is none.
+    /// The sender's rank among the deputies; 255 for other members.
     pub rank: u8,
-    /// Whether the sender knows but that its own value was told wrong.
+    /// Whether the only evidence is a wrong report of the sender's own value.
     pub own: bool,
-    /// Whether it knows by what other members said that they had.
+    /// Whether the evidence comes from the replies of other members.
     pub others: bool,
-    /// Whether it was confirmed. Else it is a hint to look too.
+    /// Whether the finding is confirmed. Otherwise it only prompts the receiver to audit too.
     pub sure: bool,
-    /// The sender, as the agent that it would be.
+    /// The sender's entry as the prospective agent.
     pub seat: Seat,
 }
 

@@ -1,6 +1,6 @@
-//! The message that is said most: a member to its agent, each heartbeat.
+//! The member heartbeat, which is the most frequent message.
 //!
-//! A beat takes 14 to 20 bytes and its report: what most do not say, a byte of flags leaves out.
+//! It takes 14 to 20 bytes plus its report. A flag byte marks the optional fields.
 
 use opus_core::{
     ClusterRef, Malformed,
@@ -10,45 +10,46 @@ use opus_model::Place;
 
 use crate::{aggregate::Report, label::Marks, track::Echo};
 
-/// A member to its agent, each heartbeat, and when its values may not wait.
+/// Sent by a member to its agent in every heartbeat interval, and when values are urgent.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Beat {
-    /// Of the cluster.
+    /// Tag of the cluster.
     pub tag: u16,
-    /// The sender's seat.
+    /// The sender's slot.
     pub slot: u8,
-    /// Number of the beat, rising: one of the agent's words echoes it.
+    /// Increasing sequence number, which the agent's messages echo.
     pub seq: u32,
     /// Nodes below the sender.
     pub size: u32,
-    /// What it may hold; of a cluster, whom it lets in.
+    /// The sender's fitness and, for a cluster, its admission policy.
     pub marks: Marks,
-    /// Where it stands, if that is not where it was last told to be; else unknown.
+    /// The sender's position if it has changed, otherwise the unknown position.
     pub place: Place,
     /// The cluster that the sender is the agent of, above level 1.
     pub child: Option<ClusterRef>,
-    /// Digest of the table of keys.
+    /// Digest of the key table.
     pub keys: u16,
-    /// Of the agent's last word.
+    /// Echo of the agent's last message.
     pub echo: Echo,
-    /// All records pushed up to this one are known.
+    /// Cumulative acknowledgement of pushed records.
     pub pushed: u32,
-    /// Whether a pulse shall answer at once.
+    /// Whether the agent should acknowledge immediately with a heartbeat.
     pub urgent: bool,
-    /// Whether the sender has no roll of the members' values upon which another can build.
+    /// Whether the sender has no base for a snapshot delta.
     pub lacks_roll: bool,
-    /// The sender's values, under the number of the beat; none while it does not know them.
+    /// The sender's values, numbered with `seq`. `None` while a new agent awaits its members'
+    /// reports.
     pub report: Option<Report>,
 }
 
-/// What of a beat is there, as bits of one byte: most are said by nodes, and have but a report.
+/// Bits of the flag byte. Most heartbeats come from nodes and carry only a report.
 const PLACED: u8 = 1;
 const OF_CLUSTER: u8 = 2;
 const URGENT: u8 = 4;
 const REPORTED: u8 = 8;
 const LACKS_ROLL: u8 = 16;
 
-/// In the order of the fields; a node's has no size.
+/// Optional fields come last. A node's heartbeat omits the size.
 impl Pack for Beat {
     fn pack(&self, to: &mut Writer) {
         let bit = |set: bool, bit: u8| if set { bit } else { 0 };
@@ -80,9 +81,7 @@ impl Pack for Beat {
         let (tag, slot) = <(u16, u8)>::unpack(from)?;
         let there = from.byte()?;
         if there & !(PLACED | OF_CLUSTER | URGENT | REPORTED | LACKS_ROLL) != 0 {
-            return Err(Malformed::Invalid(
-                "a beat of parts that this version lacks",
-            ));
+            return Err(Malformed::Invalid("unknown heartbeat flag"));
         }
         let has = |part: u8| there & part != 0;
         let (seq, marks) = <(u32, Marks)>::unpack(from)?;
@@ -94,7 +93,9 @@ impl Pack for Beat {
             Place::default()
         };
         if has(PLACED) && !place.is_known() {
-            return Err(Malformed::Invalid("a place that is none"));
+            return Err(Malformed::Invalid(
+                "heartbeat announces a position but has none",
+            ));
         }
         let cluster = has(OF_CLUSTER).then(|| <(ClusterRef, u32)>::unpack(from));
         let cluster = cluster.transpose()?;
@@ -126,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_that_are_unknown_and_a_place_that_is_none_are_refused() {
+    fn rejects_unknown_flags_and_absent_position() {
         let beat = Beat {
             tag: 1,
             slot: 2,
@@ -147,7 +148,7 @@ mod tests {
         };
         let packed = pack::to_bytes(&beat);
         assert_eq!(pack::from_bytes::<Beat>(&packed), Ok(beat));
-        // Behind the tag and the seat.
+        // The flag byte follows the tag and the slot.
         for there in [32, 128, PLACED] {
             let mut bytes = packed.clone();
             bytes[3] = there;

@@ -1,17 +1,16 @@
-//! What a message must be beside well-formed: levels that exist, seats that have a number, nodes
-//! below and clusters above.
+//! Semantic validation of decoded messages: levels, slots, member kinds and paths.
 
 use opus_core::{LEVELS_MAX, Malformed};
 
 use super::{Message, Welcome};
 use crate::cluster::{Path, SEATS_MAX, Seat, View};
 
-const LEVEL: Malformed = Malformed::Invalid("no cluster has such a level");
-const SLOT: Malformed = Malformed::Invalid("no seat has such a number");
-const SEAT: Malformed = Malformed::Invalid("nodes sit at level 1, clusters above");
-const PATH: Malformed = Malformed::Invalid("the levels of a path do not rise one by one");
+const LEVEL: Malformed = Malformed::Invalid("level out of range");
+const SLOT: Malformed = Malformed::Invalid("invalid slot");
+const SEAT: Malformed = Malformed::Invalid("member kind does not match the cluster's level");
+const PATH: Malformed = Malformed::Invalid("path levels are not consecutive");
 
-/// Refuses what no honest machine says.
+/// Rejects messages that no honest machine sends.
 pub(super) fn lawful(message: &Message) -> Result<(), Malformed> {
     match message {
         Message::Join(join) => {
@@ -88,7 +87,7 @@ fn slot(slot: u8) -> Result<(), Malformed> {
     (usize::from(slot) < SEATS_MAX).then_some(()).ok_or(SLOT)
 }
 
-/// A seat in a cluster of this level.
+/// Validates a member entry for a cluster of this level.
 fn seat(seat: &Seat, level: u8) -> Result<(), Malformed> {
     (seat.child().is_some() == (level > 1))
         .then_some(())
@@ -102,7 +101,7 @@ fn view(view: &View) -> Result<(), Malformed> {
         .try_for_each(|(_, it)| seat(it, view.level))
 }
 
-/// `at`: the level that it has to be of.
+/// `at` is the required level, if any.
 fn welcome(it: &Welcome, at: Option<u8>) -> Result<(), Malformed> {
     view(&it.view)?;
     if at.is_some_and(|at| at != it.view.level) {
@@ -112,9 +111,9 @@ fn welcome(it: &Welcome, at: Option<u8>) -> Result<(), Malformed> {
     path(&it.path, it.view.level)
 }
 
-/// The clusters above one of level `below`.
+/// Validates the path of a cluster at level `below`.
 fn path(path: &Path, below: u8) -> Result<(), Malformed> {
-    // Whoever names the last number there is, and one more, is refused for the first.
+    // The range may end early at `u8::MAX`, but then the first ancestor is already invalid.
     for (ancestor, above) in path.0.iter().zip(below.saturating_add(1)..=u8::MAX) {
         level(ancestor.level)?;
         if ancestor.level != above {

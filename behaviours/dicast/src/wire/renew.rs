@@ -1,22 +1,21 @@
-//! What a member has of its cluster's view, and what it lacks: after a split or a merge most of a
-//! roster is as it was, and a seat takes 50 bytes.
+//! View synchronisation by digests and deltas. A member entry takes 50 bytes, and a split or merge
+//! leaves most entries unchanged.
 
 use opus_core::{Malformed, pack::Few, packed};
 
 use crate::cluster::{Path, SEATS_MAX, Seat, View, path_digest};
 
-/// A member to its agent, whose pulse has another digest of the view: what it has. Answered by
+/// A member's digests of its view, sent when they differ from the agent's. The reply is
 /// [`Renewed`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Compare {
-    /// Of the cluster.
+    /// Tag of the cluster.
     pub tag: u16,
     /// Digest of the path.
     pub path: u16,
-    /// The seats that it has, a bit each.
+    /// Bitmap of the occupied slots.
     pub seats: u64,
-    /// A digest of each of these, by rising number. Two that are alike by chance are found out by
-    /// the digest of the whole.
+    /// Digest of each entry, in slot order. The digest of the whole view detects collisions.
     pub digests: Few<u8, SEATS_MAX>,
 }
 
@@ -27,22 +26,22 @@ packed!(Compare {
     digests
 });
 
-/// The agent's answer: what is not so.
+/// The difference between the agent's view and a member's.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Renewed {
-    /// Of the cluster.
+    /// Tag of the cluster.
     pub tag: u16,
-    /// Digest of the view that comes of it.
+    /// Digest of the resulting view.
     pub view: u16,
-    /// The receiver's seat.
+    /// The receiver's slot.
     pub slot: u8,
     /// The deputies.
     pub deputies: Few<u8, SEATS_MAX>,
-    /// The seats that are taken, a bit each.
+    /// Bitmap of the occupied slots.
     pub seats: u64,
-    /// Those of them that the member lacks.
+    /// The entries that the member lacks.
     pub changed: Few<(u8, Seat), SEATS_MAX>,
-    /// The clusters above, if that is news.
+    /// The path, if it differs.
     pub path: Option<Path>,
 }
 
@@ -61,7 +60,7 @@ fn bit(slot: u8) -> u64 {
 }
 
 impl Compare {
-    /// What a member has.
+    /// Digests a member's view and path.
     pub(crate) fn of(view: &View, path: &Path) -> Self {
         let digests = view.roster.iter().map(|(slot, seat)| seat.digest(slot));
         Self {
@@ -72,7 +71,7 @@ impl Compare {
         }
     }
 
-    /// Whether the member has this seat as it is.
+    /// Whether the member has the current version of this entry.
     fn has(&self, slot: u8, seat: &Seat) -> bool {
         let before = (self.seats & (bit(slot).wrapping_sub(1))).count_ones() as usize;
         self.seats & bit(slot) != 0 && self.digests.0.get(before) == Some(&seat.digest(slot))
@@ -80,7 +79,7 @@ impl Compare {
 }
 
 impl Renewed {
-    /// What one who sits at `slot` and has that lacks of these.
+    /// Computes the delta for the member at `slot`, which sent the digests `has`.
     pub(crate) fn of(view: &View, slot: u8, path: Path, has: &Compare) -> Self {
         let lacks = view
             .roster
@@ -97,8 +96,8 @@ impl Renewed {
         }
     }
 
-    /// The view that comes of the one that the member has. `None`: what both take for equal is not,
-    /// and all has to be told.
+    /// Applies the delta to the member's view. Returns `None` after a digest collision; the member
+    /// then needs the full view.
     pub(crate) fn renew(&self, has: &View) -> Option<View> {
         let Few(changed) = &self.changed;
         let stands = |(slot, _): &(u8, &Seat)| self.seats & bit(*slot) != 0;
@@ -115,9 +114,9 @@ impl Renewed {
         whole.then_some(view)
     }
 
-    /// Refuses what no honest machine says.
+    /// Rejects deltas that no honest machine sends.
     pub(super) fn lawful(&self) -> Result<(), Malformed> {
-        const SEATS: Malformed = Malformed::Invalid("a seat that is not taken is told of");
+        const SEATS: Malformed = Malformed::Invalid("view delta refers to an empty slot");
         let beyond = self
             .seats
             .checked_shr(u32::try_from(SEATS_MAX).unwrap_or(64));
@@ -159,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_roster_only_what_changed_is_told() {
+    fn delta_contains_only_changed_entries() {
         let has = view(&[(1, seat(1, 1)), (2, seat(2, 1)), (5, seat(5, 1))]);
         let mut is = view(&[(1, seat(1, 1)), (2, seat(2, 9)), (6, seat(6, 1))]);
         is.deputies = Few(vec![6, 2]);
@@ -172,10 +171,12 @@ mod tests {
     }
 
     #[test]
-    fn digests_that_are_equal_by_chance_are_found_out() {
+    fn detects_entry_digest_collision() {
         let has = view(&[(1, seat(1, 1)), (2, seat(2, 1))]);
         let alike = |incarnation: &u64| seat(2, *incarnation).digest(2) == seat(2, 1).digest(2);
-        let other = (2..100_000).find(alike).expect("there are but 256 digests");
+        let other = (2..100_000)
+            .find(alike)
+            .expect("there are only 256 digests");
         let is = view(&[(1, seat(1, 1)), (2, seat(2, other))]);
         let compare = Compare::of(&has, &Few(Vec::new()));
         let renewed = Renewed::of(&is, 1, Few(Vec::new()), &compare);
@@ -184,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seat_that_nobody_has_or_no_number_has_is_refused() {
+    fn rejects_delta_with_empty_slot() {
         let is = view(&[(1, seat(1, 1)), (2, seat(2, 1))]);
         let compare = Compare::of(&is, &Few(Vec::new()));
         let lawful = Renewed::of(&is, 1, Few(Vec::new()), &compare);

@@ -1,4 +1,4 @@
-//! What is on the wire: how large it may be, and that no bytes harm.
+//! Tests of message sizes and of decoding invalid input.
 
 use opus_core::{
     Hint, LEVELS_MAX, NodeId,
@@ -82,13 +82,13 @@ fn beat() -> Beat {
 }
 
 #[test]
-fn a_beat_is_small() {
+fn heartbeat_is_small() {
     let bytes = encode(&Message::Beat(beat()));
     assert!(bytes.len() <= 20, "{} bytes", bytes.len());
 }
 
 #[test]
-fn whatever_a_beat_says_comes_out_again() {
+fn heartbeat_round_trips() {
     let cluster = Beat {
         size: 70_000,
         child: Some(ClusterRef { id: 7, epoch: 3 }),
@@ -142,7 +142,7 @@ fn the_largest_rosters_fit() {
 }
 
 #[test]
-fn a_level_that_does_not_exist_is_refused() {
+fn rejects_level_out_of_range() {
     for level in [0, LEVELS_MAX + 1, u8::MAX] {
         let mut lawful = welcome(2, 0);
         lawful.view.level = level;
@@ -152,7 +152,7 @@ fn a_level_that_does_not_exist_is_refused() {
 }
 
 #[test]
-fn a_path_beyond_the_last_number_of_a_level_is_refused() {
+fn rejects_path_with_overflowing_levels() {
     let mut path = welcome(1, 0).path;
     let first = path.0[0].clone();
     path.0 = vec![first; 2];
@@ -164,17 +164,17 @@ fn a_path_beyond_the_last_number_of_a_level_is_refused() {
 }
 
 #[test]
-fn what_no_honest_machine_says_is_refused() {
+fn rejects_inconsistent_messages() {
     type Change = fn(&mut Welcome);
     let changes: [(&str, Change); 4] = [
-        ("a seat that nobody has", |it| it.slot = 9),
+        ("an empty slot", |it| it.slot = 9),
         ("a node above level 1", |it| {
             it.view.roster.get_mut(1).unwrap().standing = Standing::of(MARKS, None).after(u32::MAX);
         }),
-        ("a path that begins too high", |it| {
+        ("a path that skips a level", |it| {
             it.path.0.remove(0);
         }),
-        ("a path that goes down", |it| it.path.0.reverse()),
+        ("a descending path", |it| it.path.0.reverse()),
     ];
     for (what, change) in changes {
         let mut lie = welcome(2, 0);
@@ -198,7 +198,7 @@ fn what_no_honest_machine_says_is_refused() {
         let bytes = encode(&Message::Office(Box::new(office)));
         assert!(
             decode_wire::<Message>(&bytes).is_err(),
-            "an office with {what}"
+            "a role transfer with {what}"
         );
     }
     let takeover = Takeover {
@@ -212,7 +212,7 @@ fn what_no_honest_machine_says_is_refused() {
 }
 
 #[test]
-fn seats_out_of_order_or_range_are_refused() {
+fn rejects_slots_out_of_order_or_range() {
     let bytes = pack::to_bytes(&Few::<_, 4>(vec![(3_u8, seat(1, 0)), (2, seat(2, 0))]));
     assert!(pack::from_bytes::<Roster>(&bytes).is_err());
     let bytes = pack::to_bytes(&Few::<_, 4>(vec![(64_u8, seat(1, 0))]));
@@ -221,7 +221,7 @@ fn seats_out_of_order_or_range_are_refused() {
 
 proptest! {
     #[test]
-    fn no_bytes_panic(kind in 0_u8..39, body in proptest::collection::vec(any::<u8>(), 0..300)) {
+    fn arbitrary_bytes_never_panic(kind in 0_u8..39, body in proptest::collection::vec(any::<u8>(), 0..300)) {
         let mut bytes = vec![kind];
         bytes.extend(body);
         let wrapped = encode(&serde_bytes::Bytes::new(&bytes));
@@ -232,7 +232,7 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_roster_never_panics(
+    fn corrupt_roster_never_panics(
         at in any::<prop::sample::Index>(),
         flip in 1_u8..=255,
     ) {

@@ -1,4 +1,5 @@
-//! Messages that carry values down, widths, and the table of keys. Values go up with the beats.
+//! Messages for pushed records, filter widths and the key table. Values travel upward in
+//! heartbeats.
 
 use opus_core::{pack::Few, packed};
 
@@ -7,23 +8,23 @@ use crate::{
     aggregate::{Down, KEYS_MAX, KeyId},
 };
 
-/// Records in one push: more do not fit its bytes.
+/// Maximum number of records in a push; more would exceed its byte limit.
 pub(crate) const PUSH_MAX: usize = 96;
 
-/// An agent to a member: what its cluster and those above are.
+/// Records of a cluster, its ancestors and their siblings, from the agent to a member.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Push {
-    /// Of the cluster.
+    /// Tag of the cluster.
     pub tag: u16,
-    /// Number of the word, as in a pulse.
+    /// Message number, shared with agent heartbeats.
     pub number: u32,
-    /// Of the member's last beat.
+    /// Echo of the member's last heartbeat.
     pub echo: Echo,
-    /// Whether `Got` shall answer at once; else the next beat says enough.
+    /// Whether the member must acknowledge immediately. Otherwise its next heartbeat does.
     pub urgent: bool,
-    /// Which record all of these are newer than; 0: they replace whatever is known.
+    /// The record number that this push builds on; 0 replaces all records.
     pub base: u32,
-    /// The last record in it.
+    /// Highest record number in this push.
     pub last: u32,
     /// The records that changed in between.
     pub records: Few<Down, PUSH_MAX>,
@@ -39,36 +40,36 @@ packed!(Push {
     records
 });
 
-/// A member's answer to a push.
+/// A member's acknowledgement of a push.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Got {
-    /// Of the cluster.
+    /// Tag of the cluster.
     pub tag: u16,
-    /// The member's seat.
+    /// The member's slot.
     pub slot: u8,
-    /// All records pushed up to this one are known.
+    /// Cumulative acknowledgement of pushed records.
     pub pushed: u32,
 }
 
 packed!(Got { tag, slot, pushed });
 
-/// An agent to a member: how wide its filters may be.
+/// Filter widths that an agent grants to a member.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Widths {
-    /// Of the cluster.
+    /// Tag of the cluster.
     pub tag: u16,
-    /// Rises with each plan; older ones are ignored.
+    /// Increases with each plan; older rounds are ignored.
     pub round: u32,
-    /// Widths that the member has not confirmed, in the unit of the slack.
+    /// Widths that the member has not confirmed, in the unit of the error bound.
     pub widths: Few<(KeyId, f32), KEYS_MAX>,
 }
 
 packed!(Widths { tag, round, widths });
 
-/// The table of keys, to a neighbour in the tree.
+/// The key table, sent to a neighbour in the tree.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Specs {
-    /// All keys but the count of members.
+    /// All keys except the member count.
     pub table: Few<(KeyId, Definition), KEYS_MAX>,
 }
 

@@ -1,4 +1,4 @@
-//! What refutes a statement, and what explains it.
+//! Tests of contradictions and of legitimate differences.
 
 use super::*;
 use crate::aggregate::{Rolls, Seen, Told, Values};
@@ -15,7 +15,7 @@ fn at(seconds: u64) -> Time {
     Time::from_secs(seconds)
 }
 
-/// Two rolls: of each seat what it had in the one and in the other; none if it was not named.
+/// Builds two snapshots from each slot's value in the first and the second; `None` omits the slot.
 fn told(members: &[(Option<f64>, Option<f64>)]) -> Between {
     let (mut rolls, mut told) = (Rolls::default(), Told::default());
     let mut seen = Seen::new(LOAD);
@@ -53,7 +53,7 @@ fn still(x: f64, members: usize) -> Between {
 }
 
 #[test]
-fn a_record_that_is_off_by_more_than_a_member_could_move_it_is_refuted() {
+fn refutes_record_that_deviates_by_over_one_range() {
     let ten = still(20.0, 10);
     for (value, off) in [
         (200.0, None),
@@ -67,7 +67,7 @@ fn a_record_that_is_off_by_more_than_a_member_could_move_it_is_refuted() {
 }
 
 #[test]
-fn slack_and_what_moved_and_whom_only_one_side_names_explain_more() {
+fn tolerates_error_bounds_value_changes_and_roster_differences() {
     let lie = row(330.0, 10);
     assert_eq!(
         refutes(&lie, &still(20.0, 10), 0.0, &spec()),
@@ -75,16 +75,16 @@ fn slack_and_what_moved_and_whom_only_one_side_names_explain_more() {
     );
     let loose = Row { slack: 40.0, ..lie };
     assert_eq!(refutes(&loose, &still(20.0, 10), 0.0, &spec()), None);
-    // Three members had 20 more in one of the rolls, and may have had it in between.
+    // Three members were 20 higher in one snapshot, and possibly in between.
     let mut members = vec![(Some(20.0), Some(20.0)); 10];
     members[..3].fill((Some(20.0), Some(40.0)));
     assert_eq!(refutes(&lie, &told(&members), 0.0, &spec()), None);
-    // We ourselves moved by 4, so all others may have.
+    // The auditor's own value changed by 4, so all others may have too.
     let ten = still(20.0, 10);
     assert_eq!(refutes(&lie, &ten, 4.0, &spec()), None);
-    // One more is in the record than in the rolls.
+    // The record covers one more member than the snapshots.
     assert_eq!(refutes(&lie, &still(20.0, 9), 0.0, &spec()), None);
-    // One was in one of the rolls alone, and may be in the record or not.
+    // A member that appears in only one snapshot may or may not be in the record.
     members.fill((Some(20.0), Some(20.0)));
     members[0] = (None, Some(90.0));
     assert_eq!(refutes(&lie, &told(&members), 0.0, &spec()), None);
@@ -96,7 +96,7 @@ fn slack_and_what_moved_and_whom_only_one_side_names_explain_more() {
 }
 
 #[test]
-fn members_that_are_not_there_or_are_left_out_are_a_lie_unless_they_are_few() {
+fn refutes_member_count_beyond_tolerance() {
     let of = |count: u32, missing: u32| {
         let row = Row {
             missing,
@@ -106,11 +106,11 @@ fn members_that_are_not_there_or_are_left_out_are_a_lie_unless_they_are_few() {
     };
     assert_eq!((of(27, 0), of(28, 0)), (None, Some(Off::More)));
     assert_eq!((of(13, 0), of(12, 0)), (None, Some(Off::Less)));
-    assert_eq!(of(2, 12), None, "they are said to be missing");
+    assert_eq!(of(2, 12), None, "they are reported as missing");
 }
 
 #[test]
-fn one_who_remembers_knows_what_it_never_had() {
+fn history_refutes_values_outside_its_range() {
     let mut past = Past::default();
     past.turn(at(10));
     past.note(at(10), LOAD, 20.0);
@@ -118,18 +118,22 @@ fn one_who_remembers_knows_what_it_never_had() {
     past.turn(at(19));
     past.note(at(20), LOAD, 25.0);
     let refutes = |from: u64, x: f64| past.refutes(LOAD, at(from), (x, 0.1), &spec());
-    // Since the stretch before this one began it was between 20 and 30.
+    // The value stayed between 20 and 30 since the previous window began.
     for x in [19.95, 22.0, 30.05] {
         assert_eq!(refutes(12, x), Some(false), "{x}");
     }
     for x in [19.8, 30.2, 70.0] {
         assert_eq!(refutes(12, x), Some(true), "{x}");
     }
-    assert_eq!(refutes(9, 70.0), None, "nobody knows what was before");
+    assert_eq!(refutes(9, 70.0), None, "precedes the first sample");
     past.turn(at(27));
     let refutes = |from: u64, x: f64| past.refutes(LOAD, at(from), (x, 0.1), &spec());
-    assert_eq!(refutes(18, 70.0), None, "it has forgotten that");
-    assert_eq!(refutes(20, 20.0), Some(true), "that was before it");
+    assert_eq!(refutes(18, 70.0), None, "precedes both windows");
+    assert_eq!(
+        refutes(20, 20.0),
+        Some(true),
+        "the value belongs to an expired window"
+    );
     past.change(at(28), &[LOAD]);
     assert_eq!(past.refutes(LOAD, at(29), (70.0, 0.1), &spec()), None);
     assert_eq!(past.refutes(LOAD, at(43), (70.0, 0.1), &spec()), Some(true));
@@ -138,7 +142,7 @@ fn one_who_remembers_knows_what_it_never_had() {
 }
 
 #[test]
-fn what_a_member_says_of_itself_covers_all_that_it_had() {
+fn audit_reply_covers_all_recent_values() {
     let mut past = Past::default();
     past.note(at(0), LOAD, 20.0);
     past.turn(at(8));
@@ -150,11 +154,15 @@ fn what_a_member_says_of_itself_covers_all_that_it_had() {
     assert!(!told(20.0) && !told(40.0));
     assert!(told(19.0) && told(41.0));
     let later = past.row(at(12), LOAD, at(10), &spec()).unwrap();
-    assert_eq!(later.age, Duration::from_secs(2), "it sits here since then");
+    assert_eq!(
+        later.age,
+        Duration::from_secs(2),
+        "limited to the time since the join"
+    );
 }
 
 #[test]
-fn a_past_is_of_no_more_keys_than_there_can_be() {
+fn history_is_bounded_by_the_key_limit() {
     let mut past = Past::default();
     for key in 1..200 {
         past.note(at(1), KeyId(key), f64::MAX);

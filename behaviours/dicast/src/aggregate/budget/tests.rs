@@ -1,4 +1,4 @@
-//! The closed forms to the digit, and that no budget is exceeded.
+//! Tests of the closed forms and of the budget limit.
 
 use proptest::prelude::*;
 
@@ -18,7 +18,7 @@ fn near(a: f32, b: f64) -> bool {
 }
 
 #[test]
-fn a_hard_budget_goes_to_the_levels_as_88_11_and_1_percent() {
+fn hard_budget_splits_88_11_1_percent() {
     let split = split(&spec(Function::Mean, 0.01), 10_000.0, &SENDERS);
     // 50 of the error of 100: sum of n^(2/3) = 464.159 + 56.882 + 6.868 = 527.909.
     for (level, share) in [(0, 0.879_240_775), (1, 0.107_748_860), (2, 0.013_010_365)] {
@@ -30,7 +30,7 @@ fn a_hard_budget_goes_to_the_levels_as_88_11_and_1_percent() {
 }
 
 #[test]
-fn a_statistical_budget_keeps_three_deviations_within_the_error() {
+fn statistical_budget_covers_three_standard_deviations() {
     let spec = KeySpec {
         mode: Mode::Statistical,
         ..spec(Function::Sum, 100.0)
@@ -55,7 +55,7 @@ fn extremes_split_the_error_along_the_path() {
 }
 
 #[test]
-fn an_exact_cluster_leaves_the_budget_to_the_levels_above() {
+fn exact_cluster_leaves_budget_to_upper_levels() {
     let spec = KeySpec {
         exact_in_cluster: true,
         ..spec(Function::Sum, 1.0)
@@ -65,7 +65,7 @@ fn an_exact_cluster_leaves_the_budget_to_the_levels_above() {
 }
 
 #[test]
-fn a_tolerance_per_level_is_kept_at_each() {
+fn respects_per_level_tolerances() {
     let spec = KeySpec {
         tolerance: Tolerance::PerLevel([0.1, 0.2, 0.0, 0.0, 0.0, 0.0]),
         ..spec(Function::Mean, 0.0)
@@ -76,22 +76,22 @@ fn a_tolerance_per_level_is_kept_at_each() {
 }
 
 #[test]
-fn a_child_that_would_report_at_every_beat_gets_nothing() {
-    // Roots 1, 1, 100: at a budget of 10 the restless child would have 9.8 of its 1,000.
+fn volatile_child_gets_zero_width() {
+    // Shares 1, 1, 100: with a budget of 10, the volatile child would get 9.8 for a step of 1,000.
     let widths = within_cluster(10.0, &[1.0, 1.0, 1_000.0]);
     assert_eq!(widths, [5.0, 5.0, 0.0]);
     assert_eq!(within_cluster(0.1, &[1.0, 1.0]), [0.0, 0.0]);
 }
 
 #[test]
-fn widths_in_a_cluster_grow_by_the_two_third_power_of_the_steps() {
+fn widths_grow_with_two_thirds_power_of_step() {
     let widths = within_cluster(100.0, &[1.0, 8.0]);
     assert_eq!(widths, [20.0, 80.0]);
     assert_eq!(within_cluster(8.0, &[0.0, 0.0]), [4.0, 4.0]);
 }
 
 #[test]
-fn waits_grow_by_the_root_of_the_senders() {
+fn waits_grow_with_square_root_of_senders() {
     assert_eq!(waits(11.0, &[100, 1])[..3], [10.0, 1.0, 0.0]);
     assert_eq!(waits(11.0, &[])[..], [0.0; LEVELS_MAX]);
 }

@@ -1,4 +1,4 @@
-//! Records of siblings as a node keeps them: there are many, and each is a number.
+//! Compact storage for the records of sibling clusters.
 
 use std::time::Duration;
 
@@ -6,32 +6,31 @@ use opus_core::Time;
 
 use super::{AGE_MAX, Body, Down, KeyId, Origin, Up8, Up16, age_of, round16, round32};
 
-/// Siblings' records that are kept, at most: of 24 siblings on each of two levels for 42 keys.
-/// Overflow: a new one is not taken.
+/// Capacity: 24 siblings on each of two levels, for 42 keys. Overflow: new records are dropped.
 const BESIDE_MAX: usize = 2_048;
 
-/// Records for which room is made at once.
+/// Minimum growth step of the lists.
 const ROOM: usize = 8;
 
-/// Among so many of the last moments one is looked for, and so many may be there for nothing.
+/// Number of recent timestamps searched for reuse, and of unused ones tolerated.
 const MOMENTS: usize = 16;
 
-/// What came down of siblings, by level, slot and key. 14 bytes each: a map of [`Down`] would be
-/// most of what a node keeps.
+/// Sibling records, sorted by level, slot and key. Each takes 14 bytes; a map of [`Down`] would
+/// dominate a node's memory.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Beside {
     records: Vec<Sibling>,
-    /// Since when records stand. All that were vouched for together share one.
+    /// Timestamps of the records. Records that were confirmed together share one.
     moments: Vec<Moment>,
 }
 
-/// When the oldest value behind a record may have been read, in nanoseconds; before the machine's
-/// time began it is below 0.
+/// Earliest sampling time of a record's values, in nanoseconds. Negative before the machine's time
+/// origin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Moment(i64);
 
 impl Moment {
-    /// So long before `now`.
+    /// Returns the time `age` before `now`.
     fn before(now: Time, age: Duration) -> Self {
         let age = i64::try_from(age.as_nanos()).unwrap_or(i64::MAX);
         Self(nanos(now).saturating_sub(age))
@@ -47,19 +46,19 @@ fn nanos(time: Time) -> i64 {
     i64::try_from(time.as_micros().saturating_mul(1_000)).unwrap_or(i64::MAX)
 }
 
-/// The bit of a level that says that the value is the count.
+/// Flag in the level byte: the value equals the count.
 const COUNTED: u8 = 0x80;
 
 #[derive(Clone, Copy, Debug)]
 struct Sibling {
-    /// An `u32`, lowest byte first, which would need a place of its own alignment. More nodes stand
-    /// as so many: no sibling has them.
+    /// A little-endian `u32`, stored as bytes to avoid padding. Larger counts saturate; no real
+    /// sibling reaches them.
     count: [u8; 4],
     key: KeyId,
-    /// The upper half of the value, if that is not the count.
+    /// Upper half of the value, unless it equals the count.
     value: u16,
     half: Up16,
-    /// The place of its moment.
+    /// Index of the timestamp.
     moment: u16,
     /// With [`COUNTED`].
     level: u8,
@@ -69,7 +68,7 @@ struct Sibling {
 }
 
 impl Sibling {
-    /// `None`: only numbers are told of siblings.
+    /// Returns `None` unless the record is a number.
     fn of(down: &Down, moment: u16) -> Option<Self> {
         let Body::Number(value) = down.body else {
             return None;
@@ -106,7 +105,7 @@ impl Sibling {
         }
     }
 
-    /// As it is at this age.
+    /// Expands the record, with the given age.
     fn down(&self, age: Duration) -> Down {
         let (level, slot, key) = self.whose();
         let origin = Origin {
@@ -129,13 +128,13 @@ impl Sibling {
     }
 }
 
-/// A count as a value.
+/// Converts a count to a value.
 fn counted(count: u32) -> f32 {
     round32(f64::from(count))
 }
 
 impl Beside {
-    /// Takes a record, or drops it if the sibling is gone.
+    /// Stores a record, or removes the sibling if the record is a tombstone.
     pub(crate) fn take(&mut self, now: Time, down: &Down) {
         let origin = down.origin;
         let whose = (origin.level, origin.slot, down.key);
@@ -166,38 +165,37 @@ impl Beside {
         self.records.insert(at, sibling);
     }
 
-    /// The place of a moment, which is noted if it is none of the last.
+    /// Returns the index of a timestamp, appending it unless it is among the recent ones.
     fn moment(&mut self, moment: Moment) -> u16 {
         if self.moments.len() >= 2 * self.records.len() + MOMENTS {
             self.tidy();
         }
         let place = place_among_last(&mut self.moments, moment);
-        u16::try_from(place).expect("there are few more than records")
+        u16::try_from(place).expect("timestamps are bounded by the number of records")
     }
 
-    /// Forgets moments of which no record is any more, and those that are there twice.
+    /// Drops unused and duplicate timestamps.
     fn tidy(&mut self) {
         let before = std::mem::take(&mut self.moments);
         for sibling in &mut self.records {
             let moment = before[usize::from(sibling.moment)];
             let place = place_among_last(&mut self.moments, moment);
-            sibling.moment = u16::try_from(place).expect("there are no more than records");
+            sibling.moment = u16::try_from(place).expect("at most one timestamp per record");
         }
         self.moments.shrink_to_fit();
         self.records.shrink_to_fit();
     }
 
-    /// Nothing is known any more.
     pub(crate) fn clear(&mut self) {
         *self = Self::default();
     }
 
-    /// These keys mean something else now.
+    /// Drops the records of redefined keys.
     pub(crate) fn forget(&mut self, keys: &[KeyId]) {
         self.records.retain(|sibling| !keys.contains(&sibling.key));
     }
 
-    /// All of it still stands, for values not older than this.
+    /// Lowers the age of all records to `age` after the agent confirmed them.
     pub(crate) fn vouch(&mut self, now: Time, age: Duration) {
         let told = Up16::of(age.min(AGE_MAX).as_micros() as f64 / 1e3);
         let told = Moment::before(now, age_of(told));
@@ -211,14 +209,14 @@ impl Beside {
         }
     }
 
-    /// What is known of a sibling, as old as it is now.
+    /// Returns a sibling's record with its current age.
     pub(crate) fn get(&self, now: Time, key: KeyId, origin: Origin) -> Option<Down> {
         let whose = (origin.level, origin.slot, key);
         let at = self.records.binary_search_by_key(&whose, Sibling::whose);
         at.ok().map(|at| self.down(now, &self.records[at]))
     }
 
-    /// All of it, as old as it is now.
+    /// Iterates over all records with their current ages.
     pub(crate) fn iter(&self, now: Time) -> impl Iterator<Item = Down> {
         let records = self.records.iter();
         records.map(move |sibling| self.down(now, sibling))
@@ -229,7 +227,7 @@ impl Beside {
     }
 }
 
-/// Where the moment stands, if it is one of the last; else it is put behind them.
+/// Returns the index of `moment` among the recent timestamps, appending it if absent.
 fn place_among_last(moments: &mut Vec<Moment>, moment: Moment) -> usize {
     let last = moments.len().saturating_sub(MOMENTS);
     let known = moments[last..].iter().rposition(|it| *it == moment);

@@ -1,4 +1,4 @@
-//! What keys are refused, rounded and packed to.
+//! Tests of the validation, rounding and encoding of key specs.
 
 use opus_core::pack::{from_bytes, to_bytes};
 use proptest::prelude::*;
@@ -13,7 +13,7 @@ fn load() -> KeySpec {
 }
 
 #[test]
-fn a_key_that_makes_no_sense_is_refused_with_its_reason() {
+fn rejects_invalid_specs_with_a_reason() {
     let nan = KeySpec {
         range: (f64::NAN, 1.0),
         ..load()
@@ -48,7 +48,7 @@ fn a_key_that_makes_no_sense_is_refused_with_its_reason() {
 }
 
 #[test]
-fn a_range_grows_outward_so_that_rounded_values_stay_in_it() {
+fn range_widens_to_contain_rounded_values() {
     let spec = KeySpec {
         range: (0.1, 0.3),
         ..load()
@@ -63,7 +63,7 @@ fn a_range_grows_outward_so_that_rounded_values_stay_in_it() {
 }
 
 #[test]
-fn a_packed_key_comes_out_again_in_20_bytes() {
+fn spec_round_trips_in_20_bytes() {
     let spec = load().checked().unwrap();
     let bytes = to_bytes(&spec);
     assert_eq!(bytes.len(), 20);
@@ -80,7 +80,7 @@ fn a_packed_key_comes_out_again_in_20_bytes() {
 
 proptest! {
     #[test]
-    fn hostile_bytes_give_a_lawful_key_or_none(
+    fn arbitrary_bytes_decode_to_valid_spec_or_fail(
         bytes in proptest::collection::vec(any::<u8>(), 0..50),
     ) {
         if let Ok(spec) = from_bytes::<KeySpec>(&bytes) {

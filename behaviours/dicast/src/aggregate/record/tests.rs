@@ -1,4 +1,4 @@
-//! What a parent makes of its children's records, and what an answer makes of that.
+//! Tests of folding and of the resulting bounds.
 
 use proptest::prelude::*;
 
@@ -43,7 +43,7 @@ fn near(a: f64, b: f64) -> bool {
 }
 
 #[test]
-fn sums_add_counts_slacks_and_the_widths_in_force_and_keep_the_greatest_age() {
+fn fold_adds_counts_errors_and_widths() {
     let old = Record {
         age: Duration::from_secs(3),
         missing: 2,
@@ -64,7 +64,7 @@ fn sums_add_counts_slacks_and_the_widths_in_force_and_keep_the_greatest_age() {
 }
 
 #[test]
-fn whoever_is_only_missing_adds_neither_age_nor_width() {
+fn missing_child_adds_neither_age_nor_width() {
     let lost = Record {
         age: Duration::from_secs(99),
         missing: 7,
@@ -77,7 +77,7 @@ fn whoever_is_only_missing_adds_neither_age_nor_width() {
 }
 
 #[test]
-fn a_minimum_is_bounded_by_the_least_ends_and_not_by_the_widest_child() {
+fn extreme_is_bounded_by_interval_ends() {
     let sure = child(Summary::Extreme(10.0), 1, 1.0);
     let vague = child(Summary::Extreme(50.0), 1, 30.0);
     let record = fold(Function::Min, &[(sure.clone(), 0.5), (vague.clone(), 0.0)]);
@@ -89,7 +89,7 @@ fn a_minimum_is_bounded_by_the_least_ends_and_not_by_the_widest_child() {
 }
 
 #[test]
-fn a_repeat_widens_a_mean_by_its_share_of_the_range() {
+fn duplicate_widens_bounds_in_proportion() {
     let twice = Record {
         double: 1,
         ..child(Summary::Sum(500.0), 10, 10.0)
@@ -109,23 +109,23 @@ fn a_repeat_widens_a_mean_by_its_share_of_the_range() {
 }
 
 #[test]
-fn a_weighted_mean_of_next_to_no_weight_is_known_as_far_as_the_weight_is() {
+fn weighted_mean_bounds_widen_with_uncertain_weight() {
     let weighted = |slack| {
         let (sum, weight) = (50.0, 1.0);
         child(Summary::Weighted { sum, weight }, 10, slack)
     };
-    // A slack of 25 may be half a weight (span/2 each): 25 / (1 - 0.5) on both sides.
+    // An error bound of 25 may be half a weight (span/2 each): 25 / (1 - 0.5) on both sides.
     let (lo, hi) = bounds(Function::WeightedMean, &weighted(25.0));
     assert!(near(lo, 0.0) && near(hi, 100.0), "{lo} {hi}");
     let (lo, hi) = bounds(Function::WeightedMean, &weighted(10.0));
     assert!(near(lo, 37.5) && near(hi, 62.5), "{lo} {hi}");
-    // As much slack as there is weight says nothing.
+    // An error bound as large as the weight leaves the whole range.
     let (lo, hi) = bounds(Function::WeightedMean, &weighted(50.0));
     assert!(near(lo, 0.0) && near(hi, 100.0), "{lo} {hi}");
 }
 
 #[test]
-fn a_variance_is_taken_about_the_middle_of_the_range() {
+fn variance_is_computed_about_range_centre() {
     let spec = spec(Function::Variance);
     let records: Vec<_> = [40.0, 50.0, 60.0]
         .map(|x| {
@@ -142,7 +142,7 @@ fn a_variance_is_taken_about_the_middle_of_the_range() {
 
 proptest! {
     #[test]
-    fn what_the_wire_loses_is_in_the_slack(
+    fn encoding_rounds_error_bounds_up(
         slack in 0.0..1e6_f64, missing in 0..1_000_000_u64, double in 0..100_u64,
     ) {
         let spec = spec(Function::Sum);
@@ -153,18 +153,18 @@ proptest! {
         };
         let told = Change::of_record(KeyId(1), &record).record(0, &spec).unwrap();
         prop_assert!(told.slack >= slack && told.missing >= missing && told.double >= double);
-        // What was just sent is not due again, by however little it was rounded.
+        // Rounding must not make a record due right after it was sent.
         prop_assert!(record.strays_from(&told, &spec) <= 0.0);
     }
 
-    /// The half of the claim that random trees reach too seldom: the greatest errors there are.
+    /// Covers the extreme errors that random trees rarely reach.
     #[test]
-    fn a_weighted_mean_holds_for_every_error_that_its_slack_allows(
+    fn weighted_mean_bounds_hold_for_extreme_errors(
         x in 0.0..100.0_f64, weight in 0.1..10.0_f64, slack in 0.0..100.0_f64, at in 0.0..1.0_f64,
         signs in (any::<bool>(), any::<bool>()),
     ) {
         let sign = |plus: bool| if plus { 1.0 } else { -1.0 };
-        // The slack is |change of the centred sum| + span/2 |change of the weight|.
+        // The error bound is |change of the centred sum| + span/2 |change of the weight|.
         let heavier = sign(signs.0) * at * slack / 50.0;
         let more = sign(signs.1) * (1.0 - at) * slack;
         let truth = (weight + heavier, weight * x + more + 50.0 * heavier);

@@ -1,4 +1,4 @@
-//! What a sender tells, repeats, leaves out and withdraws.
+//! Tests of how a reporter sends, repeats, defers and withdraws changes.
 
 use super::{super::key::Function, *};
 
@@ -27,7 +27,7 @@ fn lengths(report: &Report) -> Vec<usize> {
 }
 
 #[test]
-fn a_report_repeats_what_still_counts_of_the_last_two() {
+fn report_repeats_unsuperseded_changes_of_two_sets() {
     let mut reporter = Reporter::new(7);
     let first = compose(&mut reporter, 1.0);
     assert!(first.full && !first.partial);
@@ -44,7 +44,7 @@ fn a_report_repeats_what_still_counts_of_the_last_two() {
     assert_eq!(
         (silent.beat, silent.seq, lengths(&silent)),
         (5, 4, vec![1, 0, 0]),
-        "of the same key only the last value counts"
+        "a newer value supersedes older ones of its key"
     );
     let (spec, old, new) = (spec(), Sample::Number(4.0), Sample::Number(5.0));
     let (first, second) = (item(1, &spec, &old), item(2, &spec, &old));
@@ -54,7 +54,7 @@ fn a_report_repeats_what_still_counts_of_the_last_two() {
 }
 
 #[test]
-fn a_value_within_the_width_is_not_told_until_it_has_waited() {
+fn change_within_filter_waits_for_its_deadline() {
     let (spec, far) = (spec(), Sample::Number(1.5));
     let mut reporter = Reporter::new(7);
     compose(&mut reporter, 1.0);
@@ -75,7 +75,7 @@ fn a_value_within_the_width_is_not_told_until_it_has_waited() {
 }
 
 #[test]
-fn a_narrower_width_makes_the_value_due_in_the_report_that_confirms_it() {
+fn report_confirming_narrower_width_carries_the_value() {
     let mut reporter = Reporter::new(7);
     compose(&mut reporter, 1.0);
     reporter.on_granted(1, &[(KeyId(1), 5.0)]);
@@ -86,7 +86,7 @@ fn a_narrower_width_makes_the_value_due_in_the_report_that_confirms_it() {
 }
 
 #[test]
-fn a_key_without_a_value_is_withdrawn() {
+fn withdraws_key_without_value() {
     let mut reporter = Reporter::new(7);
     compose(&mut reporter, 1.0);
     let report = reporter.compose(TIME, &[]);
@@ -95,7 +95,7 @@ fn a_key_without_a_value_is_withdrawn() {
 }
 
 #[test]
-fn what_does_not_fit_is_left_out_openly_and_told_next() {
+fn partial_report_defers_changes_that_do_not_fit() {
     let spec = KeySpec {
         function: Function::TopK(16),
         ..spec()
@@ -140,7 +140,7 @@ fn what_does_not_fit_is_left_out_openly_and_told_next() {
 }
 
 #[test]
-fn a_slack_that_has_become_much_smaller_is_told() {
+fn reports_much_tighter_error_bound() {
     let spec = spec();
     let mut record = Record {
         summary: Summary::Sum(5.0),

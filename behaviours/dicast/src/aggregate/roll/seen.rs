@@ -1,4 +1,4 @@
-//! What an agent told in several rolls, to be held against what it told others.
+//! Value ranges observed over several snapshots, which audits compare with other statements.
 
 use opus_core::Time;
 
@@ -6,49 +6,49 @@ use super::{Code, Column, Told};
 use crate::aggregate::{KeyId, KeySpec};
 
 impl Told {
-    /// When the oldest value in the last roll may have been read; none before the first.
+    /// Earliest sampling time of the values in the latest snapshot, or `None` before the first.
     pub(crate) fn from(&self) -> Option<Time> {
         let age = u64::try_from(self.age.as_micros()).unwrap_or(u64::MAX);
         let from = self.at.as_micros().saturating_sub(age);
         (self.number != 0).then(|| Time::ZERO + std::time::Duration::from_micros(from))
     }
 
-    /// When the last roll came.
+    /// When the latest snapshot arrived.
     pub(crate) const fn at(&self) -> Time {
         self.at
     }
 
-    /// The keys of which it says something.
+    /// The keys in the snapshot.
     pub(crate) fn keys(&self) -> impl Iterator<Item = KeyId> {
         self.values.columns.keys().copied()
     }
 
-    /// What it says of the member at `slot`, and how far that may be off.
+    /// Returns the value of the member at `slot` and its error bound.
     pub(crate) fn entry(&self, key: KeyId, slot: u8, spec: &KeySpec) -> Option<(f64, f64)> {
         let code = self.values.columns.get(&key)?.get(slot)?;
         Some(code.value(spec))
     }
 }
 
-/// Of one key, what some rolls said of each seat.
+/// The range of each slot's value of one key over several snapshots.
 #[derive(Clone, Debug)]
 pub(crate) struct Seen {
     pub(crate) key: KeyId,
     rolls: u8,
-    /// Seat, least, greatest, in how many rolls. At most as many as a column has.
+    /// Slot, minimum, maximum and number of snapshots. Bounded by the size of a column.
     seats: Vec<(u8, Code, Code, u8)>,
 }
 
-/// What the sum over a cluster's members may have been while these rolls were told.
+/// Bounds of the cluster's sum during the observed snapshots.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Between {
     pub(crate) least: f64,
     pub(crate) most: f64,
-    /// By how much the members moved from roll to roll, all together.
+    /// Total variation of the members between snapshots.
     pub(crate) moved: f64,
-    /// Members that had a value in each roll.
+    /// Members with a value in every snapshot.
     pub(crate) always: u64,
-    /// Members that had one in some.
+    /// Members with a value in only some snapshots.
     pub(crate) sometimes: u64,
 }
 
@@ -61,7 +61,7 @@ impl Seen {
         }
     }
 
-    /// One more roll.
+    /// Adds a snapshot.
     pub(crate) fn take(&mut self, told: &Told) {
         self.rolls = self.rolls.saturating_add(1);
         let column = told.values.columns.get(&self.key);
@@ -76,7 +76,7 @@ impl Seen {
         }
     }
 
-    /// The least and the greatest that was said of the member at `slot`.
+    /// Returns the minimum and maximum listed for the member at `slot`.
     pub(crate) fn of(&self, slot: u8, spec: &KeySpec) -> Option<[(f64, f64); 2]> {
         let (_, least, most, _) = self.seats.iter().find(|it| it.0 == slot)?;
         Some([least.value(spec), most.value(spec)])
@@ -107,7 +107,7 @@ fn entries(column: &Column) -> impl Iterator<Item = (u8, Code)> {
 
 #[cfg(test)]
 impl super::Rolls {
-    /// The last roll, in which everybody has more but one.
+    /// Returns the latest snapshot with all values inflated except that of slot `honest`.
     pub(crate) fn lying_but_of(&self, now: Time, honest: u8) -> super::Roll {
         let mut values = self.last.clone();
         for column in values.columns.values_mut() {

@@ -1,4 +1,4 @@
-//! Codes, changes and what a member makes of them.
+//! Tests of value codes, deltas and their decoding.
 
 use opus_core::pack;
 use proptest::prelude::*;
@@ -23,13 +23,13 @@ fn take(rolls: &mut Rolls, values: Values) {
     rolls.take(Time::ZERO, values, 7, Duration::ZERO);
 }
 
-/// Through the wire.
+/// Encodes and decodes a snapshot.
 fn told(roll: &Roll) -> Roll {
     pack::from_bytes(&pack::to_bytes(roll)).unwrap()
 }
 
 #[test]
-fn codes_follow_the_order_of_the_values_and_are_as_near_as_they_say() {
+fn codes_preserve_order_and_stay_within_error_bound() {
     let spec = spec();
     let mut last = None;
     for step in 0..=1_200_000 {
@@ -51,7 +51,7 @@ fn codes_follow_the_order_of_the_values_and_are_as_near_as_they_say() {
 }
 
 #[test]
-fn whoever_has_the_roll_before_is_told_the_changes_only() {
+fn member_with_previous_snapshot_receives_delta() {
     let before: Vec<(u8, f64)> = (0..24)
         .map(|slot| (slot, 1.0 + f64::from(slot) / 50.0))
         .collect();
@@ -64,13 +64,13 @@ fn whoever_has_the_roll_before_is_told_the_changes_only() {
     let bytes = |roll: &Roll| pack::to_bytes(roll).len();
     assert!(bytes(&all) >= 24 * 2, "{}", bytes(&all));
     assert!(bytes(&changes) <= 24, "{}", bytes(&changes));
-    // Nothing else has changed since.
+    // An unchanged snapshot has no columns.
     take(&mut rolls, values(&after));
     assert!(rolls.since(Time::ZERO, 2).columns.0.is_empty());
 }
 
 #[test]
-fn a_roll_that_builds_on_another_is_not_taken_and_all_is_asked_for() {
+fn rejects_delta_without_its_base() {
     let mut rolls = Rolls::default();
     let mut member = Told::default();
     for roll in 1..=3_u8 {
@@ -86,7 +86,7 @@ fn a_roll_that_builds_on_another_is_not_taken_and_all_is_asked_for() {
         }
     }
     assert_eq!(member.number(), 0);
-    // What was told stands, and grows old.
+    // The stored values remain and age.
     let later = Time::ZERO + Duration::from_secs(7);
     let answer = member.answer(later, KEY, 0, &spec()).unwrap();
     assert!(answer.lo <= 1.0 && answer.hi >= 1.0 && answer.age == Duration::from_secs(7));
@@ -96,7 +96,7 @@ fn a_roll_that_builds_on_another_is_not_taken_and_all_is_asked_for() {
 }
 
 #[test]
-fn after_a_restart_everybody_is_told_everything_under_a_number_that_nobody_builds_on() {
+fn restart_forces_complete_snapshots() {
     let mut rolls = Rolls::default();
     let mut member = Told::default();
     take(&mut rolls, values(&[(0, 1.0), (1, 2.0)]));
@@ -106,8 +106,11 @@ fn after_a_restart_everybody_is_told_everything_under_a_number_that_nobody_build
     assert!(rolls.is_empty());
     take(&mut rolls, values(&[(0, 5.0)]));
     let roll = rolls.since(Time::ZERO, has);
-    assert_eq!(roll.base, 0, "it builds on the roll before the restart");
-    // Nor does the next one, for who missed it.
+    assert_eq!(
+        roll.base, 0,
+        "must not be a delta of a snapshot from before the restart"
+    );
+    // The next one is complete too, for a member that missed the first.
     take(&mut rolls, values(&[(0, 5.5)]));
     assert_eq!(rolls.since(Time::ZERO, has).base, 0);
     let next = rolls.since(Time::ZERO, roll.number);
@@ -117,7 +120,7 @@ fn after_a_restart_everybody_is_told_everything_under_a_number_that_nobody_build
 }
 
 #[test]
-fn a_member_forgets_the_key_that_changed_and_lacks_a_roll_whichever_it_was() {
+fn key_change_drops_column_and_requires_complete_snapshot() {
     let mut rolls = Rolls::default();
     let mut member = Told::default();
     take(&mut rolls, values(&[(0, 1.0)]));
@@ -130,7 +133,7 @@ fn a_member_forgets_the_key_that_changed_and_lacks_a_roll_whichever_it_was() {
 }
 
 #[test]
-fn what_is_said_of_a_seat_that_changed_hands_waits_for_the_second_roll() {
+fn new_occupant_has_no_value_until_second_snapshot() {
     let mut rolls = Rolls::default();
     let mut member = Told::default();
     let mut answers = Vec::new();
@@ -141,7 +144,7 @@ fn what_is_said_of_a_seat_that_changed_hands_waits_for_the_second_roll() {
         if round == 1 {
             member.on_changed(1);
         }
-        // The same roll again says nothing new.
+        // A repeated snapshot does not count.
         assert!(member.take(Time::ZERO, &rolls.since(Time::ZERO, 0), Duration::ZERO));
         answers.push(member.answer(Time::ZERO, KEY, 1, &spec()).is_some());
         assert!(member.answer(Time::ZERO, KEY, 0, &spec()).is_some());
@@ -150,7 +153,7 @@ fn what_is_said_of_a_seat_that_changed_hands_waits_for_the_second_roll() {
 }
 
 #[test]
-fn bits_of_no_column_are_refused_and_nothing_is_lost() {
+fn rejects_malformed_columns() {
     let mut member = Told::default();
     let roll = |bytes: &[u8]| Roll {
         number: 1,
@@ -159,8 +162,9 @@ fn bits_of_no_column_are_refused_and_nothing_is_lost() {
         age: Duration::ZERO,
         columns: Few(vec![(KEY, Few(bytes.to_vec()))]),
     };
-    // No seats and a parameter: five bits, in one byte. Then: too short; bits left over; a whole
-    // byte left over; a value beyond the greatest; more seats than there are.
+    // The valid column has no slots and a parameter: five bits in one byte. The invalid ones are
+    // too short, have trailing bits, have a trailing byte, exceed the largest code, or exceed the
+    // slot limit.
     assert!(member.take(Time::ZERO, &roll(&[0b1]), Duration::ZERO));
     for bytes in [
         &[][..],
@@ -181,10 +185,10 @@ fn present() -> impl Strategy<Value = Vec<Option<f64>>> {
 }
 
 proptest! {
-    /// However members come, go and change, and whatever is lost: what a member holds is what
-    /// someone had at the moment of that roll.
+    /// Under churn and loss, a member holds the values that were current when its snapshot was
+    /// taken.
     #[test]
-    fn a_member_holds_what_was_so_at_the_roll_that_it_has(
+    fn decoded_snapshot_matches_the_sampled_values(
         rounds in prop::collection::vec(
             (present(), any::<bool>(), -0.1..0.1_f64, prop::bool::weighted(0.2)),
             1..12,
@@ -222,7 +226,6 @@ proptest! {
         }
     }
 
-    /// Whatever bits a peer sends.
     #[test]
     fn bits_never_panic(
         bytes in prop::collection::vec(any::<u8>(), 0..64),

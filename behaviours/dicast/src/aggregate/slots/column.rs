@@ -1,4 +1,4 @@
-//! What all slots hold of one key.
+//! The records of all slots for one key.
 
 use std::time::Duration;
 
@@ -8,13 +8,13 @@ use crate::aggregate::{key::KeySpec, record::Record};
 
 /// How long a lost member counts as missing.
 const MISSING_FOR: Duration = Duration::from_secs(600);
-/// Departures remembered for each key. Overflow: the two oldest become one of the younger's time.
+/// Departures remembered per key. Overflow: the two oldest merge and keep the later time.
 const GONE_MAX: usize = 32;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Column {
     pub(super) held: Vec<Option<Held>>,
-    /// Slots (by bit) that have not yet told whether they have a value.
+    /// Bitmap of the slots that have not yet reported on this key.
     pub(super) awaited: u64,
     gone: Vec<(Time, u64)>,
 }
@@ -23,12 +23,12 @@ pub(super) struct Column {
 pub(super) struct Held {
     pub(super) record: Record,
     seq: u32,
-    /// Sum of squares of the changes since they were last asked for.
+    /// Sum of squared changes since the last budget split.
     pub(super) moved: f64,
 }
 
 impl Column {
-    /// Nothing is known; the slots of these bits are asked.
+    /// Creates an empty column that awaits the slots in the bitmap.
     pub(super) fn awaiting(awaited: u64) -> Self {
         Self {
             awaited,
@@ -52,7 +52,7 @@ impl Column {
         self.held[slot] = Some(Held { record, seq, moved });
     }
 
-    /// Replaces what the slot holds, unless that is as new. Tells whether it did.
+    /// Replaces the slot's record if `seq` is newer. Returns whether it changed.
     pub(super) fn take(&mut self, slot: u8, seq: u32, record: Record, spec: &KeySpec) -> bool {
         let mut moved = 0.0;
         if let Some(held) = self.get(slot) {

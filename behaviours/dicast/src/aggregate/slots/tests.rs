@@ -1,4 +1,4 @@
-//! What slots take, pass over and ask for.
+//! Tests of how slots apply, ignore and request reports.
 
 use opus_core::pack::Few;
 use proptest::prelude::*;
@@ -57,7 +57,7 @@ fn sum(slots: &Slots, ms: u64) -> Record {
 }
 
 #[test]
-fn a_first_report_that_is_not_full_is_asked_for_again() {
+fn first_report_must_be_full() {
     let mut slots = table();
     assert_eq!(
         apply(&mut slots, 5, &report(1, 1, &[&[3.0]])).verdict,
@@ -79,7 +79,7 @@ fn a_first_report_that_is_not_full_is_asked_for_again() {
 }
 
 #[test]
-fn a_repeated_set_fills_the_place_of_a_lost_one() {
+fn repeated_set_replaces_lost_one() {
     let mut slots = table();
     apply(&mut slots, 1, &full(1, 1, &[3.0]));
     let outcome = apply(&mut slots, 3, &report(4, 4, &[&[6.0], &[5.0], &[4.0]]));
@@ -88,14 +88,14 @@ fn a_repeated_set_fills_the_place_of_a_lost_one() {
 }
 
 #[test]
-fn a_gap_is_noticed_and_freshens_no_age_but_what_came_counts() {
+fn gap_applies_values_without_refreshing_age() {
     let mut slots = table();
     apply(&mut slots, 1, &full(1, 1, &[3.0]));
     let outcome = apply(&mut slots, 100, &report(9, 5, &[&[6.0], &[], &[]]));
     assert_eq!(outcome.verdict, Verdict::Gap);
     let record = sum(&slots, 100);
     assert_eq!((record.summary, record.age), (Summary::Sum(6.0), 100 * MS));
-    // Silent beats stay behind the gap until a full report fills it.
+    // The gap persists across empty reports until a full report arrives.
     assert_eq!(
         apply(&mut slots, 101, &report(10, 5, &[])).verdict,
         Verdict::Gap
@@ -108,7 +108,7 @@ fn a_gap_is_noticed_and_freshens_no_age_but_what_came_counts() {
 }
 
 #[test]
-fn values_behind_a_gap_may_be_older_than_those_before_it() {
+fn report_after_gap_can_increase_age() {
     let mut slots = table();
     apply(&mut slots, 1, &full(1, 1, &[3.0]));
     let old = Report {
@@ -120,7 +120,7 @@ fn values_behind_a_gap_may_be_older_than_those_before_it() {
 }
 
 #[test]
-fn older_reports_and_copies_change_nothing() {
+fn ignores_old_and_duplicate_reports() {
     let mut slots = table();
     apply(&mut slots, 1, &full(1, 1, &[3.0]));
     apply(&mut slots, 2, &report(3, 2, &[&[4.0]]));
@@ -135,7 +135,7 @@ fn older_reports_and_copies_change_nothing() {
 }
 
 #[test]
-fn a_partial_report_brings_values_but_vouches_for_nothing() {
+fn partial_report_does_not_refresh_age() {
     let mut slots = table();
     apply(&mut slots, 1, &full(1, 1, &[3.0]));
     let partial = Report {
@@ -147,7 +147,7 @@ fn a_partial_report_brings_values_but_vouches_for_nothing() {
 }
 
 #[test]
-fn a_report_of_an_earlier_term_is_ignored() {
+fn ignores_report_of_earlier_term() {
     let (mut slots, spec) = (table(), spec());
     let term = |epoch| Term {
         incarnation: 0,
@@ -162,7 +162,7 @@ fn a_report_of_an_earlier_term_is_ignored() {
 }
 
 #[test]
-fn a_lost_member_is_missing_for_ten_minutes_and_one_that_left_is_not() {
+fn only_lost_members_are_missing_for_ten_minutes() {
     let mut slots = table();
     apply(&mut slots, 0, &full(1, 1, &[3.0]));
     slots.vacate(0, Time::ZERO, Vacated::Lost);
@@ -174,7 +174,7 @@ fn a_lost_member_is_missing_for_ten_minutes_and_one_that_left_is_not() {
 }
 
 #[test]
-fn departures_beyond_those_remembered_are_added_up_and_not_forgotten() {
+fn overflowing_departures_are_merged() {
     let mut slots = table();
     for second in 0..100 {
         slots.occupy(
@@ -200,7 +200,7 @@ fn members_are_missing_from_a_new_key_until_they_answer() {
     assert_eq!(
         of_new(&slots).missing,
         1,
-        "an ordinary beat does not answer"
+        "only a full report covers a new key"
     );
     apply(&mut slots, 3, &full(3, 2, &[3.0]));
     assert_eq!(of_new(&slots).missing, 0);
@@ -222,7 +222,7 @@ fn members_are_counted_from_the_roster() {
 }
 
 #[test]
-fn a_member_that_moves_by_ten_in_each_beat_has_a_step_of_ten() {
+fn step_equals_change_per_heartbeat() {
     let mut slots = table();
     apply(&mut slots, 1, &full(1, 1, &[0.0]));
     for beat in 2..=5 {
@@ -245,7 +245,7 @@ fn keys_and_departures_have_limits() {
 
 proptest! {
     #[test]
-    fn equal_tables_give_equal_records_to_the_last_bit(
+    fn equal_tables_give_bit_identical_records(
         values in proptest::collection::vec(0.0..100.0_f64, 1..47),
         order in any::<u64>(),
     ) {

@@ -1,30 +1,30 @@
-//! What becomes of a report.
+//! The result of applying a report.
 
 use crate::aggregate::key::KeyId;
 
-/// What became of a report.
+/// How a report was handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The slot is as fresh as the report.
+    /// The report refreshed the slot.
     Fresh,
-    /// Something left out on purpose will follow; what came was taken.
+    /// Its changes were applied, and deferred ones will follow.
     Partial,
-    /// Changes were lost, or a new term began without a full report: ask for one.
+    /// Changes were lost, or a new term began without a full report. The caller requests one.
     Gap,
-    /// Older than what is known, or from an empty slot. Nothing was taken.
+    /// The report is outdated or its slot is empty. State is unchanged.
     Ignored,
-    /// A change cannot be of its key. What came before it was taken.
+    /// A change is invalid for its key. The changes before it were applied.
     Refused,
 }
 
-/// What became of a report, and which keys have another value now, rising.
+/// The effects of applying a report.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    /// What became of it.
+    /// How the report was handled.
     pub verdict: Verdict,
-    /// Whether a new term began with it, in which the sender's widths are 0 until granted
+    /// Whether the report started a new term, which resets the sender's widths
     /// (`Grants::on_new_term`).
     pub new_term: bool,
-    /// Keys to fold anew.
+    /// Changed keys, in ascending order.
     pub changed: Vec<KeyId>,
 }

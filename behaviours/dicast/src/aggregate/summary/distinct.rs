@@ -1,11 +1,11 @@
-//! How many different items there are: HyperLogLog with 1,024 registers.
+//! Distinct counts: HyperLogLog with 1,024 registers.
 //!
-//! Items come as 64-bit hashes: 10 bits choose a register, and it keeps the longest run of zeros
-//! that the rest began with. The union of two sets is the greater register at each place, so copies
-//! do not count. The standard error is 1.04/sqrt(1,024) = 3.3 %.
+//! Items are 64-bit hashes. Ten bits select a register, which stores the longest run of leading
+//! zeros in the remaining bits. A union takes the maximum of each register, so duplicates do not
+//! count. The standard error is 1.04/sqrt(1,024) = 3.3 %.
 //!
-//! Written here since the known crate for it hashes by a hasher of the caller's and neither shows
-//! its registers nor checks what it decodes.
+//! The established crate does not fit: it hashes with the caller's hasher, hides its registers and
+//! does not validate decoded input.
 //!
 //! Source: Flajolet, Fusy, Gandouet, Meunier 2007, "HyperLogLog"; small sets by linear counting.
 
@@ -17,14 +17,14 @@ use opus_core::{
 use crate::aggregate::float::round32;
 
 const REGISTERS: usize = 1_024;
-/// Longest run and one: 54 bits are left of a hash.
+/// Maximum register value: a run over the remaining 54 bits, plus one.
 const RUN_MAX: u8 = 55;
-/// Below so many registers in use, a list of them is shorter than all (768 bytes).
+/// Up to this many used registers, the sparse encoding is shorter than the dense 768 bytes.
 const SPARSE_MAX: usize = 383;
-/// Three standard errors, as a share of the estimate.
+/// Three standard errors, as a fraction of the estimate.
 pub(crate) const ERROR_SHARE: f64 = 0.0975;
 
-/// A set of items, as far as its size needs it.
+/// A sketch that estimates the size of a set.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Distinct {
     registers: [u8; REGISTERS],
@@ -45,10 +45,10 @@ impl std::fmt::Debug for Distinct {
 }
 
 impl Distinct {
-    /// Adds an item by a hash whose 64 bits are all equally likely.
+    /// Adds an item by its uniformly distributed 64-bit hash.
     pub fn insert(&mut self, hash: u64) {
         let index = usize::try_from(hash >> 54).expect("10 bits");
-        // The bit set below the hash's own ends every run.
+        // The sentinel bit terminates the run.
         let run = (hash << 10 | 1 << 9).leading_zeros() + 1;
         let run = u8::try_from(run).expect("at most 55");
         self.registers[index] = self.registers[index].max(run);
@@ -61,7 +61,7 @@ impl Distinct {
         }
     }
 
-    /// About how many different items were added.
+    /// Estimates the number of distinct items.
     pub fn estimate(&self) -> f64 {
         const M: f64 = REGISTERS as f64;
         let inverse = |run: &u8| f64::from_bits((1_023 - u64::from(*run)) << 52);
@@ -69,7 +69,7 @@ impl Distinct {
         let raw = 0.7213 / (1.0 + 1.079 / M) * M * M / sum;
         let zeros = REGISTERS - self.used();
         if raw <= 2.5 * M && zeros > 0 {
-            // Rounded, so that no platform's last bit is seen.
+            // Rounding hides platform differences in the last bit.
             f64::from(round32(M * libm::log(M / zeros as f64)))
         } else {
             f64::from(round32(raw))
@@ -81,7 +81,7 @@ impl Distinct {
         self.registers.iter().map(|run| usize::from(*run > 0)).sum()
     }
 
-    /// About how many items are in one of the two sets only.
+    /// Estimates the size of the symmetric difference.
     pub fn distance(&self, other: &Self) -> f64 {
         if self == other {
             return 0.0;
@@ -92,8 +92,8 @@ impl Distinct {
     }
 }
 
-/// Two bytes tell how many registers are in use. Fewer than 384 follow as a list, 2 bytes each:
-/// place and run in 10 and 6 bits; else all registers follow, 6 bits each: 770 bytes at most.
+/// Layout: the number of used registers (2 bytes), then either a list of fewer than 384 entries (10
+/// bits of index, 6 of value) or all registers (6 bits each). At most 770 bytes.
 impl Pack for Distinct {
     fn pack(&self, to: &mut Writer) {
         let used = self.used();
@@ -138,7 +138,9 @@ impl Pack for Distinct {
             }
         }
         if sketch.used() != used || sketch.registers.iter().any(|run| *run > RUN_MAX) {
-            return Err(Malformed::Invalid("registers out of number or range"));
+            return Err(Malformed::Invalid(
+                "wrong register count, or register out of range",
+            ));
         }
         Ok(sketch)
     }
@@ -155,7 +157,7 @@ mod tests {
 
     use super::*;
 
-    /// Stands in for a good hash: the finaliser of splitmix64.
+    /// The finaliser of splitmix64, as a test hash.
     fn hash(item: u64) -> u64 {
         let mut x = item.wrapping_add(0x9e37_79b9_7f4a_7c15);
         x = (x ^ x >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -170,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn sets_of_all_sizes_are_estimated_within_three_standard_errors() {
+    fn estimates_stay_within_three_standard_errors() {
         for size in [0, 1, 5, 50, 500, 2_000, 3_000, 10_000, 100_000] {
             let estimate = set(0..size).estimate();
             let error = (estimate - size as f64).abs();
@@ -182,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_union_counts_no_item_twice_and_a_distance_what_is_in_one_only() {
+    fn union_and_distance_ignore_shared_items() {
         let (a, b) = (set(0..600), set(300..900));
         let mut union = a.clone();
         union.merge(&b);
@@ -193,7 +195,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_set_comes_out_of_its_bytes_again(size in 0..3_000_u64, start in any::<u32>()) {
+        fn set_round_trips(size in 0..3_000_u64, start in any::<u32>()) {
             let start = u64::from(start);
             let set = set(start..start + size);
             let bytes = to_bytes(&set);
@@ -202,7 +204,7 @@ mod tests {
         }
 
         #[test]
-        fn hostile_bytes_give_a_lawful_set_or_none(
+        fn arbitrary_bytes_decode_to_valid_set_or_fail(
             mut bytes in proptest::collection::vec(any::<u8>(), 2..772), dense in any::<bool>(),
         ) {
             bytes[1] = if dense { 3 } else { 0 };

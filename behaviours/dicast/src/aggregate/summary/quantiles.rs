@@ -1,13 +1,13 @@
 //! The distribution of values, in buckets of equal relative width: a small DDSketch.
 //!
-//! The bucket of a value is the exponent and the first four bits of the mantissa of its `f32`: no
-//! logarithm, so all platforms agree, and a bucket is at most 1/16 wide relative to its lower edge.
-//! The buckets lie below the greatest magnitude of the key's range: 254 of one sign (16 octaves),
-//! or 127 of each (8 octaves); what is smaller shares bucket zero. With places fixed by the range,
-//! merging adds whole numbers, in any order.
+//! A value's bucket is the exponent and the first four mantissa bits of its `f32`. This needs no
+//! logarithm, so all platforms agree. A bucket's width is at most 1/16 of its lower edge. Below the
+//! maximum magnitude of the key's range there are 254 buckets of one sign (16 octaves) or 127 of
+//! each sign (8 octaves). Smaller values share bucket zero. The range fixes the buckets, so merging
+//! adds integers in any order.
 //!
-//! Written here since the known crate for it computes places by the platform's logarithm, and
-//! hands out neither its buckets nor a check of what it decodes.
+//! The established crate does not fit: it uses the platform's logarithm, hides its buckets and does
+//! not validate decoded input.
 //!
 //! Source: Masson, Rim, Lee 2019, "DDSketch: a fast and fully-mergeable quantile sketch".
 
@@ -18,14 +18,14 @@ use opus_core::{
 
 use crate::aggregate::key::{KeySpec, NODES_MAX};
 
-/// Places of one sign, if the range has one sign only.
+/// Number of buckets if the range has only one sign.
 const PLACES_MAX: i16 = 254;
 /// Bits of an `f32` below those that name the bucket.
 const SHIFT: u32 = 19;
-/// Most buckets that are in use at once: of one sign, or of both, and zero.
+/// Maximum number of buckets in use, including bucket zero.
 const BUCKETS_MAX: usize = 255;
 
-/// How many nodes stand in each bucket, by rising value; no bucket is empty.
+/// Node counts of the non-empty buckets, in ascending order of value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Quantiles {
     buckets: Vec<(i16, u64)>,
@@ -34,9 +34,9 @@ pub struct Quantiles {
 /// How a key's range is laid out in buckets.
 #[derive(Clone, Copy, Debug)]
 struct Layout {
-    /// Places of each sign.
+    /// Buckets per sign.
     places: i16,
-    /// Upper bits of the greatest magnitude.
+    /// Upper bits of the maximum magnitude.
     top: u32,
 }
 
@@ -56,13 +56,14 @@ impl Layout {
         if value < 0.0 { -place } else { place }
     }
 
-    /// Least magnitude of a place of 1 or more; the least of place `p + 1` ends place `p`.
+    /// Returns the lower edge of a positive bucket, which is also the upper edge of the bucket
+    /// below.
     fn edge(self, place: i16) -> f64 {
         let below = u32::from((self.places - place + 1).unsigned_abs());
         f64::from(f32::from_bits((self.top + 1 - below) << SHIFT))
     }
 
-    /// Least and greatest value of a bucket.
+    /// Returns the lower and upper edge of a bucket.
     fn edges(self, bucket: i16) -> (f64, f64) {
         let place = bucket.abs();
         let far = self.edge(place + 1);
@@ -82,7 +83,7 @@ impl Quantiles {
         }
     }
 
-    /// Nodes in all.
+    /// Total number of nodes.
     pub fn count(&self) -> u64 {
         self.buckets.iter().map(|(_, nodes)| nodes).sum()
     }
@@ -102,7 +103,7 @@ impl Quantiles {
         self.buckets = merged;
     }
 
-    /// The greatest difference in rank at any value: how many nodes stand elsewhere.
+    /// Returns the maximum rank difference at any value.
     pub fn distance(&self, other: &Self) -> f64 {
         let (mut mine, mut theirs) = (&self.buckets[..], &other.buckets[..]);
         let (mut rank, mut rank_other, mut most) = (0_u64, 0_u64, 0_u64);
@@ -125,7 +126,7 @@ impl Quantiles {
         most as f64
     }
 
-    /// Refuses what is not the distribution of `count` nodes of this key.
+    /// Whether this is a valid distribution of `count` nodes for the key.
     pub fn fits(&self, spec: &KeySpec, count: u64) -> bool {
         let places = Layout::of(spec).places;
         let within = self.buckets.iter().all(|it| it.0.abs() <= places);
@@ -137,10 +138,11 @@ impl Quantiles {
         within && signs && self.count() == count
     }
 
-    /// The `share`-quantile, and between which values it lies if ranks are wrong by `slack`.
+    /// Returns the `share`-quantile and its bounds, given a rank error of `slack` nodes.
     ///
-    /// `share`: 0 to 1, for the least value of which that share of the nodes is not above.
-    /// `slack`: nodes. Returns value, least, greatest, in the key's unit; `None` without nodes.
+    /// The quantile is the smallest value that the fraction `share` (0 to 1) of the nodes does not
+    /// exceed. The result is (value, lower bound, upper bound) in the key's unit, or `None` without
+    /// nodes.
     pub fn quantile(&self, share: f64, slack: f64, spec: &KeySpec) -> Option<(f64, f64, f64)> {
         let count = self.count();
         if count == 0 {
@@ -156,7 +158,7 @@ impl Quantiles {
         for &(bucket, nodes) in &self.buckets {
             below += nodes as f64;
             let (from, to) = edges(bucket);
-            // Nodes that are reported in no bucket below may stand there all the same.
+            // The rank error may place nodes below the lowest reported bucket.
             if lo.is_none() && below + slack >= rank {
                 lo = Some(if slack >= rank { least } else { from });
             }
@@ -171,9 +173,9 @@ impl Quantiles {
     }
 }
 
-/// The number of buckets; then for each its distance from the one before (the first: from the
-/// lowest place there is) and its nodes, all varints: at most 1 KiB while there are fewer than two
-/// million nodes in each bucket.
+/// Layout, all varints: the number of buckets, then for each the gap from its predecessor (or from
+/// the lowest bucket) and its node count. At most 1 KiB with fewer than two million nodes per
+/// bucket.
 impl Pack for Quantiles {
     fn pack(&self, to: &mut Writer) {
         to.varint(self.buckets.len() as u64);
@@ -195,7 +197,7 @@ impl Pack for Quantiles {
             let nodes = from.varint(NODES_MAX)?;
             total += nodes;
             if bucket > PLACES_MAX || nodes == 0 || total > NODES_MAX {
-                return Err(Malformed::Invalid("a bucket that cannot be"));
+                return Err(Malformed::Invalid("invalid bucket"));
             }
             sketch.buckets.push((bucket, nodes));
             after = bucket + 1;
@@ -238,7 +240,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_quantile_lies_within_its_bounds_and_near_its_value(
+        fn quantiles_lie_within_bounds_and_near_true_value(
             range in range(),
             shares in proptest::collection::vec(0.0..=1.0_f64, 1..80),
             at in 0.0..=1.0_f64,
@@ -256,7 +258,7 @@ mod tests {
         }
 
         #[test]
-        fn a_quantile_holds_though_as_many_nodes_as_the_slack_stand_elsewhere(
+        fn quantile_bounds_hold_under_rank_error(
             range in range(),
             shares in proptest::collection::vec((0.0..=1.0_f64, 0.0..=1.0_f64), 1..40),
             moved in 0..10_usize,
@@ -280,7 +282,7 @@ mod tests {
         }
 
         #[test]
-        fn a_distribution_comes_out_of_its_bytes_again_and_fits_its_key(
+        fn distribution_round_trips_and_fits_its_key(
             range in range(), shares in proptest::collection::vec(0.0..=1.0_f64, 1..300),
         ) {
             let spec = spec(range);
@@ -292,7 +294,7 @@ mod tests {
         }
 
         #[test]
-        fn hostile_bytes_give_a_sketch_within_limits_or_none(
+        fn arbitrary_bytes_decode_to_bounded_sketch_or_fail(
             bytes in proptest::collection::vec(any::<u8>(), 0..80),
         ) {
             if let Ok(sketch) = from_bytes::<Quantiles>(&bytes) {
@@ -305,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_sketch_of_many_nodes_takes_a_kibibyte() {
+    fn full_sketch_fits_one_kibibyte() {
         let buckets = (0..=254).map(|bucket| (bucket, (1 << 21) - 1)).collect();
         let bytes = to_bytes(&Quantiles { buckets });
         assert!(bytes.len() <= 1_024, "{}", bytes.len());

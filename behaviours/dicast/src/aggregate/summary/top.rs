@@ -1,10 +1,9 @@
-//! The greatest values and who has them, with the greatest value that found no place.
+//! Top-k lists: the largest values with their nodes, and the largest value that was dropped.
 //!
-//! *Whoever is not named is not above `dropped`, and whoever is named is not below it.* Merging
-//! keeps this: names are united, and at most k stay. A list that names k and dropped others has k
-//! names above `dropped`, so each rank that is listed is right. A peer's list may be shorter and
-//! have dropped all the same; then what falls below its `dropped` goes, since an unnamed node might
-//! stand above it.
+//! Invariant: unlisted nodes are at most `dropped`, and listed nodes at least `dropped`. Merging
+//! unites the lists and keeps at most k entries, so every listed rank is correct. A peer's list may
+//! be shorter than k and still have a `dropped` value. Entries below that value are then removed,
+//! because an unlisted node might exceed them.
 
 use opus_core::{
     Malformed,
@@ -22,7 +21,7 @@ pub struct Entry {
     pub node: u64,
 }
 
-/// A list of the greatest values: falling, by rising name where equal; each name once.
+/// The largest values in descending order, with ties ordered by node. Each node appears once.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Top {
     entries: Vec<Entry>,
@@ -38,17 +37,17 @@ impl Top {
         }
     }
 
-    /// The named nodes, greatest first.
+    /// The listed nodes, largest value first.
     pub fn entries(&self) -> &[Entry] {
         &self.entries
     }
 
-    /// The greatest value that is not named; none if every node is.
+    /// The largest unlisted value, or `None` if all nodes are listed.
     pub fn dropped(&self) -> Option<f32> {
         self.dropped
     }
 
-    /// Takes the other's nodes in and keeps `length`. A name on both sides keeps its greater value.
+    /// Merges `other` and keeps `length` entries. A node in both lists keeps its larger value.
     pub fn merge(&mut self, other: &Self, length: u8) {
         self.entries.extend_from_slice(&other.entries);
         self.dropped = greater(self.dropped, other.dropped);
@@ -65,8 +64,8 @@ impl Top {
         self.settle(length);
     }
 
-    /// The most by which a named value, or the greatest unnamed one, differs; infinite if other
-    /// nodes are named.
+    /// Returns the maximum difference of any listed value or of `dropped`. It is infinite if the
+    /// lists contain different nodes.
     pub fn distance(&self, other: &Self) -> f64 {
         if self.entries.len() != other.entries.len() {
             return f64::INFINITY;
@@ -111,8 +110,8 @@ fn greater(a: Option<f32>, b: Option<f32>) -> Option<f32> {
     }
 }
 
-/// A byte for the length, 12 bytes an entry (value, name), a byte that tells whether a dropped
-/// value follows, and it: 198 bytes at most.
+/// Layout: length (1 byte), entries (value and node, 12 bytes each), optional dropped value. At
+/// most 198 bytes.
 impl Pack for Top {
     fn pack(&self, to: &mut Writer) {
         to.varint(self.entries.len() as u64);
@@ -159,7 +158,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_listed_rank_is_right_however_the_tree_is_cut(
+        fn listed_ranks_are_correct_for_any_partition(
             leaves in leaves(), at in any::<prop::sample::Index>(), length in 1..=16_u8,
         ) {
             let at = at.index(leaves.len());
@@ -182,7 +181,7 @@ mod tests {
         }
 
         #[test]
-        fn a_list_comes_out_of_its_bytes_again(leaves in leaves(), length in 1..=16_u8) {
+        fn list_round_trips(leaves in leaves(), length in 1..=16_u8) {
             let top = merged(&leaves, length);
             let bytes = to_bytes(&top);
             prop_assert!(bytes.len() <= 198);
@@ -190,7 +189,7 @@ mod tests {
         }
 
         #[test]
-        fn hostile_bytes_give_an_ordered_list_or_none(
+        fn arbitrary_bytes_decode_to_sorted_list_or_fail(
             bytes in proptest::collection::vec(any::<u8>(), 0..60),
         ) {
             if let Ok(top) = from_bytes::<Top>(&bytes) {
@@ -201,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn other_names_are_infinitely_far() {
+    fn lists_of_different_nodes_have_infinite_distance() {
         let (a, b) = (Top::of(1.0, 1), Top::of(1.0, 2));
         assert!(a.distance(&b).is_infinite());
         assert!((a.distance(&Top::of(1.5, 1)) - 0.5).abs() < f64::EPSILON);

@@ -1,5 +1,5 @@
-//! The promise of an answer, against brute force: *for `count` nodes, each at some time within
-//! `age`, the aggregate lies in `lo..=hi`*, with the repeats and without them.
+//! Checks the guarantee of an answer against brute force: for `count` nodes, each sampled at some
+//! time within `age`, the aggregate lies in `lo..=hi`, with and without duplicates.
 
 use proptest::prelude::*;
 
@@ -28,7 +28,8 @@ fn spec(function: Function, dice: &mut Dice) -> KeySpec {
     spec.checked().unwrap()
 }
 
-/// The whole with its repeats; and, where they matter, 5 choices of one moment for each node.
+/// Returns all samples including duplicates and, where duplicates matter, 5 random choices of one
+/// sample per node.
 fn choices(shadow: &Shadow, function: Function, dice: &mut Dice) -> Vec<Vec<(usize, u64)>> {
     let whole = shadow
         .iter()
@@ -67,18 +68,18 @@ fn truth(function: Function, values: &[(f64, f64)]) -> f64 {
     }
 }
 
-/// Fails unless the answer keeps its promise for the nodes and moments of the shadow.
+/// Asserts that the answer holds for the nodes and sampling times of the shadow.
 fn check(world: &World, which: usize, answer: Option<&Answer>, shadow: &Shadow, what: &str) {
     let entries: usize = shadow.values().map(Vec::len).sum();
     let Some(answer) = answer else {
-        assert_eq!(entries, 0, "{what}: nobody is in it");
+        assert_eq!(entries, 0, "{what}: no answer although nodes are counted");
         return;
     };
     assert_eq!(answer.count, entries as u64, "{what}: the count is exact");
     let repeats = entries - shadow.len();
     assert!(
         answer.double_max >= repeats as u64,
-        "{what}: {repeats} are in it twice"
+        "{what}: {repeats} nodes are counted twice"
     );
     let oldest = shadow
         .values()
@@ -91,7 +92,7 @@ fn check(world: &World, which: usize, answer: Option<&Answer>, shadow: &Shadow, 
         "{what}: {:?}",
         answer.age
     );
-    // Of their own, so that looking changes nothing; others at each tick.
+    // A separate generator per tick keeps the check from influencing the run.
     let mut dice = Dice::new(world.tick);
     for choice in choices(shadow, world.spec.function, &mut dice) {
         let values: Vec<_> = choice
@@ -126,7 +127,10 @@ fn check_top(half: f64, top: &Top, value: impl Fn(usize, u64) -> f64, shadow: &S
             let off = (f64::from(entry.value) - most).abs();
             assert!(off <= half, "{what}: {leaf} is off by {off} > {half}");
         } else {
-            let limit = f64::from(top.dropped().expect("somebody was dropped")) + half;
+            let limit = f64::from(
+                top.dropped()
+                    .expect("an unlisted node implies a dropped value"),
+            ) + half;
             assert!(most <= limit, "{what}: {leaf} has {most} > {limit}");
         }
     }
@@ -173,7 +177,7 @@ fn check_all(world: &World) {
     if let Some((_, down, shadow, since)) = &world.read {
         let held = world.age_of(*since);
         let answer = down.answer(held, world.down_width, &world.spec);
-        check(world, 0, answer.as_ref(), shadow, "what came down");
+        check(world, 0, answer.as_ref(), shadow, "the pushed record");
     }
 }
 
@@ -181,7 +185,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn the_truth_lies_within_the_bounds_whatever_is_lost_repeated_and_reordered(
+    fn bounds_hold_under_loss_duplication_and_reordering(
         seed in any::<u64>(), function in prop::sample::select(&FUNCTIONS[..]),
     ) {
         let mut dice = Dice::new(seed);
@@ -216,7 +220,7 @@ proptest! {
     }
 }
 
-/// Splits the tolerance as the design says, over levels and then inside each cluster.
+/// Splits the tolerance as the machine does: among levels, then within each cluster.
 fn plan_by_budget(world: &mut World, levels: &[Vec<usize>], senders: &[u64]) {
     let count = senders[0] as f64;
     let split = budget::split(&world.spec, count, senders);
@@ -250,7 +254,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(30))]
 
     #[test]
-    fn a_tree_whose_widths_follow_the_budget_answers_within_the_tolerance(
+    fn budgeted_widths_keep_answers_within_tolerance(
         seed in any::<u64>(), which in 0..4_usize,
     ) {
         let function = [Function::Sum, Function::Mean, Function::Max, Function::Variance][which];
@@ -269,13 +273,13 @@ proptest! {
             for agent in levels.iter().flatten() {
                 world.tell(*agent);
             }
-            // Values rest at the end, and everything arrives.
+            // In the last ticks, values are constant and no message is lost.
             let (step, loss) = if tick < 90 { (2e-4, 10) } else { (0.0, 0) };
             world.loss = loss;
             world.step(step, 100);
             check_all(&world);
         }
-        // Unless nobody has a value at the end.
+        // There is no record if no node has a value at the end.
         let Some((_, down, ..)) = world.read.clone() else {
             return Ok(());
         };

@@ -1,4 +1,4 @@
-//! Packed forms: their sizes, and what hostile bytes do.
+//! Tests of encoded sizes and of decoding arbitrary bytes.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ const ORIGIN: Origin = Origin {
 };
 
 #[test]
-fn a_nodes_value_takes_5_bytes_and_a_clusters_mean_18() {
+fn value_takes_5_bytes_and_cluster_mean_18() {
     let spec = spec(Function::Mean);
     let own = Change::of_sample(KeyId(62), &Sample::Number(1.1), &spec).unwrap();
     assert_eq!(to_bytes(&own).len(), 5);
@@ -44,7 +44,7 @@ fn a_nodes_value_takes_5_bytes_and_a_clusters_mean_18() {
 }
 
 #[test]
-fn a_number_comes_down_in_16_bytes_and_its_rounding_is_in_the_bound() {
+fn pushed_number_takes_16_bytes_and_bounds_its_rounding() {
     let spec = spec(Function::Mean);
     let record = record(Summary::Sum(1.000_000_1e6), 2_000_000);
     let down = Down::of(KeyId(7), ORIGIN, &record, &spec).unwrap();
@@ -73,7 +73,7 @@ fn a_report_without_changes_takes_8_bytes() {
 }
 
 #[test]
-fn what_is_told_of_siblings_comes_out_again_and_lists_are_not() {
+fn sibling_records_round_trip_and_exclude_lists() {
     let origin = Origin {
         level: 2,
         slot: 64,
@@ -105,7 +105,7 @@ fn what_is_told_of_siblings_comes_out_again_and_lists_are_not() {
 }
 
 #[test]
-fn an_answer_is_none_for_nobody_and_within_the_range_for_all() {
+fn answer_is_absent_or_within_range() {
     let spec = spec(Function::Mean);
     assert_eq!(Answer::of(&Record::NOTHING, 1.0, &spec), None);
     let wide = Record {
@@ -117,7 +117,7 @@ fn an_answer_is_none_for_nobody_and_within_the_range_for_all() {
 }
 
 #[test]
-fn a_liar_moves_a_sum_by_its_range_at_most() {
+fn misreported_sum_is_clamped_to_range() {
     let spec = spec(Function::Sum);
     let lie = record(Summary::Sum(1e300), 3).admitted(&spec).unwrap();
     assert_eq!(lie.summary, Summary::Sum(300.0));
@@ -153,13 +153,13 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(4_000))]
 
     #[test]
-    fn hostile_bytes_give_lawful_values_or_none(
+    fn arbitrary_bytes_decode_to_valid_values_or_fail(
         mut bytes in proptest::collection::vec(any::<u8>(), 0..60),
         kind in 0..9_u8,
         function in functions(),
     ) {
         let spec = spec(function);
-        // Near to what is lawful, so that more than the first byte is tried.
+        // A plausible header lets the decoder get past the first byte.
         if bytes.len() > 2 {
             bytes[0] |= 0xc0;
             bytes[1] = kind;
@@ -182,7 +182,7 @@ proptest! {
     }
 
     #[test]
-    fn hostile_reports_are_taken_without_a_panic(
+    fn arbitrary_reports_never_panic(
         sets in proptest::collection::vec(
             proptest::collection::vec((any::<u8>(), any::<f32>(), any::<bool>()), 0..5), 0..3),
         beat in 1..5_u32, seq in 0..5_u32, flags in 0..4_u8, function in functions(),
@@ -213,7 +213,7 @@ proptest! {
     }
 }
 
-/// An admitted record of the key has a lawful answer.
+/// Asserts that an accepted record gives a valid answer.
 fn check(record: &Record, spec: &KeySpec) {
     let mut fold = Fold::new(spec);
     fold.add(record, 0.5, Duration::ZERO);
@@ -227,8 +227,8 @@ fn check(record: &Record, spec: &KeySpec) {
         }
     }
     if let Some(down) = Down::of(KeyId(1), ORIGIN, &folded, spec) {
-        again::<Down>(&to_bytes(&down)).expect("what is made is lawful");
+        again::<Down>(&to_bytes(&down)).expect("an encoded record decodes");
     }
     let change = Change::of_record(KeyId(1), &folded);
-    again::<Change>(&to_bytes(&change)).expect("what is made is lawful");
+    again::<Change>(&to_bytes(&change)).expect("an encoded change decodes");
 }

@@ -1,8 +1,8 @@
-//! A made-up tree of reporters and slots over a network that loses, repeats and reorders, with a
-//! shadow beside each record: at which moment each node in it had the value that counts.
+//! A model tree of reporters and slots on a network that loses, duplicates and reorders messages.
+//! Each record has a shadow, which lists the sampling time of every node in it.
 //!
-//! The shadow is moved by what the algebra promises, not by what it computes: a fresh report
-//! stands for the moment at which it was composed, and so does the newest change in any report.
+//! The shadow follows the specification instead of the implementation: a refreshing report
+//! represents the time when it was composed, and so does the newest change in any report.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -13,20 +13,20 @@ use super::super::*;
 
 mod churn;
 
-/// Two keys of one spec, so that a report may tell of one and vouch for the other.
+/// Two keys with one spec, so that a report can change one and confirm the other.
 pub(super) const KEYS: [KeyId; 2] = [KeyId(1), KeyId(2)];
 const TICK: Duration = Duration::from_millis(100);
-/// Longest time under way, in ticks; the slots are told so.
+/// Maximum transit time in ticks, which is also passed to the slots.
 const DELAY_MAX: u64 = 3;
 
-/// The moments at which each leaf counts: two if it is counted twice.
+/// The sampling ticks of each leaf; a duplicate has two.
 pub(super) type Shadow = BTreeMap<usize, Vec<u64>>;
 /// For both keys.
 type Shadows = [Shadow; 2];
 /// A leaf's value and weight, if it has one.
 type Sampled = Option<(f32, f32)>;
 
-/// What falls as it may, so that a case is one number.
+/// Seeded random choices, so that one number identifies a test case.
 #[derive(Debug)]
 pub(super) struct Dice(Rng);
 
@@ -56,15 +56,15 @@ pub(super) struct Node {
     term: Term,
     reporter: Reporter,
     pub(super) leaf: bool,
-    /// Of a leaf: value and weight at each tick; `None` while it has none.
+    /// A leaf's value and weight at each tick; `None` while it has none.
     values: Vec<[Sampled; 2]>,
     pub(super) slots: Slots,
     pub(super) grants: Grants,
-    /// Who is in each slot, and of which moments its record is.
+    /// The occupant of each slot and the shadows of its records.
     children: BTreeMap<u8, (usize, Shadows)>,
-    /// Whether the leaf was in another cluster before, which an ancestor may not know yet.
+    /// Whether the leaf has changed clusters, which an ancestor may not know yet.
     moved: bool,
-    /// Lost leaves, and when.
+    /// Ticks at which leaves were lost.
     pub(super) lost: Vec<u64>,
 }
 
@@ -76,7 +76,7 @@ enum Mail {
     Ask,
     Grant(u32, Vec<(KeyId, f32)>),
     Down(Box<(u64, Down, Shadow)>),
-    /// The push that still stands, the age, and the moments.
+    /// Number of the confirmed push, its age and its shadow.
     Pulse(u64, Duration, Shadow),
 }
 
@@ -88,7 +88,7 @@ struct Flight {
     mail: Mail,
 }
 
-/// The whole, and the root's reader below it.
+/// The tree, and one reader of the root's pushed record.
 pub(super) struct World {
     pub(super) spec: KeySpec,
     pub(super) tick: u64,
@@ -152,7 +152,7 @@ impl World {
         self.nodes.len() - 1
     }
 
-    /// A node takes the first free slot of an agent, under a new term.
+    /// Puts a node into an agent's first free slot, under a new term.
     fn join(&mut self, child: usize, agent: usize) -> Option<u8> {
         let free = (0_u8..64).find(|slot| !self.nodes[agent].children.contains_key(slot));
         let slot = free?;
@@ -219,7 +219,8 @@ impl World {
         })
     }
 
-    /// Of a leaf: now, if it has a value. Of an agent: what its slots say.
+    /// Returns the current tick for a leaf with a value, and the union of the slots' shadows for an
+    /// agent.
     pub(super) fn shadow(&self, which: usize, node: usize) -> Shadow {
         let mut shadow = Shadow::new();
         if self.nodes[node].leaf {
@@ -244,8 +245,8 @@ impl World {
             .unwrap()
     }
 
-    /// One step of time: values move by `step` of the span, messages arrive, nodes report with the
-    /// chance `beat` (percent).
+    /// Advances one tick: values change by `step` of the span, messages arrive, and nodes report
+    /// with a probability of `beat` percent.
     pub(super) fn step(&mut self, step: f64, beat: u64) {
         self.tick = self
             .nodes
@@ -283,7 +284,7 @@ impl World {
 
     fn next_value(&mut self, last: Option<Sampled>, step: f64) -> Sampled {
         let (lo, hi) = self.spec.range;
-        // The ends of the range are where repeats do most.
+        // Duplicates have the most effect at the ends of the range.
         let place = match self.dice.below(4) {
             0 => 0.0,
             1 => 1.0,
@@ -391,7 +392,8 @@ impl World {
         let report: Report = pack::from_bytes(bytes).unwrap();
         let time = self.now();
         let agent = &mut self.nodes[to];
-        // The machine knows a sender by its id, so whoever left a slot is not heard in it.
+        // The machine identifies senders by id, so it ignores reports from a slot's former
+        // occupant.
         let Some((slot, (_, shadows))) = agent.children.iter_mut().find(|it| it.1.0 == from) else {
             return;
         };
@@ -403,7 +405,7 @@ impl World {
             agent.grants.on_new_term(slot);
         }
         let fresh = outcome.verdict == Verdict::Fresh;
-        // The newest change of a key is vouched for, whatever else was lost.
+        // The newest change of a key is valid even if others were lost.
         for ((shadow, now), key) in shadows.iter_mut().zip(now).zip(KEYS) {
             if fresh || outcome.changed.contains(&key) {
                 *shadow = now;
@@ -419,7 +421,7 @@ impl World {
         }
     }
 
-    /// Each agent sets out for widths and tells what is not confirmed.
+    /// Sets an agent's target widths.
     pub(super) fn plan(&mut self, which: usize, agent: usize, budget: f64, targets: &[(u8, f32)]) {
         self.nodes[agent].grants.plan(KEYS[which], targets, budget);
     }

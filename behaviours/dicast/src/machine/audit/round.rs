@@ -1,4 +1,4 @@
-//! One round of questions: what is asked, what the rolls say meanwhile, and what comes of it.
+//! One audit round: the request, the snapshots received meanwhile, and the result.
 
 use opus_core::{Contact, Time};
 
@@ -6,38 +6,37 @@ use crate::aggregate::{
     KeyId, KeySpec, Off, Row, Seen, Told, is_sum, refutes, refutes_count, refutes_entries,
 };
 
-/// What one round of questions found.
+/// A discrepancy found in an audit round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Doubt {
-    /// The parent was told too much or too little of this key.
+    /// The parent's record of this key is too high or too low.
     Parent(KeyId, Off),
-    /// Those who sit there were told of wrongly, one bit each, and nobody who was asked in between
-    /// was not.
+    /// Bitmap of the consecutively asked members that contradict the snapshots.
     Members(u64),
 }
 
-/// A question under way, and what the rolls say meanwhile.
+/// An audit round in progress.
 #[derive(Clone, Debug)]
 pub(super) struct Round {
-    /// Whose seat, if a member is asked; else the parent.
+    /// Slot of the asked member, or `None` for the parent.
     pub(super) slot: Option<u8>,
     pub(super) whom: Contact,
     pub(super) began: Time,
-    /// From when on the rolls below speak.
+    /// Start of the period that the observed snapshots cover.
     pub(super) from: Time,
     pub(super) seen: Vec<Seen>,
     pub(super) roll: u8,
-    /// The least and the greatest number of members.
+    /// Minimum and maximum member count during the round.
     pub(super) members: (u64, u64),
     pub(super) asked: Option<(Time, Time)>,
     pub(super) asks: u8,
-    /// When it came.
+    /// The reply and its arrival time.
     pub(super) answer: Option<(Time, Vec<Row>)>,
-    /// Whether a roll speaks of what was after that.
+    /// Whether a snapshot was sampled after the reply.
     pub(super) closed: bool,
 }
 
-/// How a round ended.
+/// The result of a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// Nothing could be compared.
@@ -47,7 +46,7 @@ pub(super) enum Verdict {
 }
 
 impl Round {
-    /// One more roll.
+    /// Adds a snapshot.
     pub(super) fn take(&mut self, told: &Told) {
         if told.number() == self.roll {
             return;
@@ -60,14 +59,14 @@ impl Round {
         self.closed |= came.is_some() && told.from() >= came;
     }
 
-    /// Whether there are rolls of before and after what the parent says. What a member says is held
-    /// against those of before alone.
+    /// Whether the round can be evaluated. The parent's reply needs snapshots from before and after
+    /// it; a member's needs only earlier ones.
     pub(super) fn is_complete(&self) -> bool {
         self.answer.is_some() && (self.slot.is_some() || self.closed)
     }
 
-    /// What came of it, given what there was to `doubt` before. `spec`: what a key is, and by how
-    /// much our own value of it moved of late.
+    /// Evaluates the round, given the previous discrepancy `doubt`. `spec` returns a key's spec and
+    /// the recent variation of this node's value.
     pub(super) fn judge<'s>(
         &self,
         doubt: Option<Doubt>,
@@ -76,12 +75,12 @@ impl Round {
         let mut verdict = Verdict::Open;
         for row in self.rows() {
             let found = match (self.compare(row, doubt, &spec), verdict) {
-                // What was doubted before goes before anything new.
+                // A repeated discrepancy takes precedence over a new one.
                 (Verdict::Wrong(found), _) if doubt == Some(found) => return Verdict::Wrong(found),
                 (Verdict::Open, _) | (_, Verdict::Wrong(_)) => continue,
                 (found, _) => found,
             };
-            // A doubt about one key is not dispelled by another.
+            // A correct key does not clear a discrepancy in another key.
             let elsewhere = matches!(doubt, Some(Doubt::Parent(key, _)) if key != row.key);
             if found != Verdict::Honest || !elsewhere {
                 verdict = found;
@@ -110,9 +109,9 @@ impl Round {
         let since = |at: Time| at.as_micros().saturating_sub(age);
         let from = self.from.as_micros();
         match self.slot {
-            // It has to remember what the rolls may be of.
+            // The member's history must cover the snapshots.
             Some(slot) if since(*came) <= from => self.member(slot, row, spec, doubt),
-            // And the parent's record has to be of after a roll.
+            // The parent's record must be newer than a snapshot.
             None if since(asked) >= from => self.parent(row, spec, moved),
             Some(_) | None => Verdict::Open,
         }
@@ -151,7 +150,7 @@ impl Round {
     }
 }
 
-/// Seats are below 64.
+/// Returns the bitmap bit of a slot; slots are below 64.
 pub(super) fn seat_bit(slot: u8) -> u64 {
     1_u64.checked_shl(u32::from(slot)).unwrap_or(0)
 }

@@ -1,4 +1,4 @@
-//! Agents that lie about their clusters are found and lose their posts; honest ones keep theirs.
+//! Tests that misreporting agents lose their roles and honest ones keep them.
 
 use std::time::Duration;
 
@@ -16,18 +16,18 @@ use crate::{
     wire::{Audit, Liar},
 };
 
-/// What an agent of level 1 lies about.
+/// What a level-1 agent misreports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::machine) enum Lie {
     #[default]
     Nothing,
-    /// Its parent is told of more load than the members have.
+    /// It inflates the load reported to its parent.
     Parent,
-    /// All members are told that all have more.
+    /// It inflates all values in its snapshots.
     Members,
-    /// All are told that one seat has more.
+    /// It inflates the value of one slot in its snapshots.
     Seat(u8),
-    /// Each is told that all others have more.
+    /// It inflates all values except the receiver's own.
     Others,
 }
 
@@ -53,7 +53,7 @@ fn config(audit: Duration) -> Config {
     }
 }
 
-/// A tree whose nodes all have some load.
+/// Builds a tree in which every node has a load value.
 fn loaded(nodes: u32, audit: Duration, seed: u64) -> World {
     let mut world = World::with(nodes, config(audit), seed);
     world.start_all(Duration::from_millis(100));
@@ -71,17 +71,20 @@ fn loaded(nodes: u32, audit: Duration, seed: u64) -> World {
     world
 }
 
-/// An agent of level 1 below another node, and its cluster.
+/// Returns a level-1 agent whose parent is another node, and its view.
 fn agent_below(world: &World) -> (NodeId, View) {
     let posts = world.posts();
     let mut below = posts.values().filter(|(agent, view)| {
         let above = world.net.machine(*agent).seat_above(1);
         view.level == 1 && above.is_some_and(|(above, _)| above.agent.id != *agent)
     });
-    below.next().cloned().expect("one is below another")
+    below
+        .next()
+        .cloned()
+        .expect("a level-1 agent has another node as parent")
 }
 
-/// Who was deposed, and when.
+/// Returns the removed agents with the times of removal.
 fn deposed(world: &World) -> Vec<(Time, NodeId)> {
     let events = world.net.events.iter();
     let mut deposed = Vec::new();
@@ -94,11 +97,11 @@ fn deposed(world: &World) -> Vec<(Time, NodeId)> {
 }
 
 #[test]
-fn an_agent_that_lies_to_its_parent_members_or_each_is_found_and_deposed() {
+fn removes_agent_that_misreports_to_parent_or_members() {
     for (lie, audit_s, within_s) in [
         (Lie::Parent, 20, 60),
         (Lie::Members, 20, 30),
-        // Strangers are asked a twenty-fourth as often.
+        // Unconnected members are asked only in every 24th round.
         (Lie::Others, 1, 90),
     ] {
         let mut world = loaded(60, Duration::from_secs(audit_s), 141);
@@ -108,7 +111,7 @@ fn an_agent_that_lies_to_its_parent_members_or_each_is_found_and_deposed() {
         world.run(within_s);
         let found = deposed(&world);
         let [(at, agent)] = found[..] else {
-            panic!("{lie:?}: {found:?}, not {liar:?} alone");
+            panic!("{lie:?}: removed {found:?}, expected only {liar:?}");
         };
         assert_eq!(agent, liar, "{lie:?} {:?}", at.since(began));
         world.run(10);
@@ -123,23 +126,31 @@ fn an_agent_that_lies_to_its_parent_members_or_each_is_found_and_deposed() {
         assert_ne!(*successor, liar, "{lie:?}");
         assert!(after.cluster.epoch > view.cluster.epoch, "{lie:?}");
         let slot = after.roster.find(liar).expect("it stays a member");
-        assert_eq!(after.rank(slot), None, "{lie:?}: it gets no post again");
+        assert_eq!(
+            after.rank(slot),
+            None,
+            "{lie:?}: it is barred from being a deputy"
+        );
         world.assert_one_tree();
     }
 }
 
 #[test]
-fn who_tells_of_one_member_what_it_does_not_have_is_let_be() {
+fn tolerates_misreport_of_a_single_member() {
     let mut world = loaded(60, Duration::from_secs(20), 142);
     let (liar, view) = agent_below(&world);
     let other = view.roster.iter().find(|(_, seat)| seat.id() != liar);
     world.net.machine(liar).lie.set(Lie::Seat(other.unwrap().0));
     world.run(100);
-    assert_eq!(deposed(&world), [], "a member could have said so itself");
+    assert_eq!(
+        deposed(&world),
+        [],
+        "the member itself could have sent that value"
+    );
 }
 
 #[test]
-fn a_lone_cluster_deposes_its_agent_without_a_parent() {
+fn root_cluster_removes_its_agent_without_a_parent() {
     let mut world = loaded(9, Duration::from_secs(20), 143);
     let liar = world.root();
     let before = world.posts();
@@ -154,14 +165,14 @@ fn a_lone_cluster_deposes_its_agent_without_a_parent() {
 }
 
 #[test]
-fn nobody_honest_is_deposed_though_values_leap_words_are_lost_and_nodes_stall_and_die() {
+fn honest_agents_survive_value_jumps_loss_stalls_and_crashes() {
     let mut world = loaded(60, Duration::from_secs(1), 144);
     world.lose(0.05);
     let mut walk = Walk::new(&world, Seed::new(144).rng());
     for second in 0..240_u32 {
         walk.step(&mut world);
         for index in 0..8 {
-            // From end to end of the range, and back.
+            // Values jump between both ends of the range.
             let node = World::id((second * 5 + index * 7) % 60);
             if world.alive().contains(&node) {
                 let load = f64::from(second % 2) * 100.0;
@@ -181,10 +192,10 @@ fn nobody_honest_is_deposed_though_values_leap_words_are_lost_and_nodes_stall_an
     assert_eq!(deposed(&world), []);
     let audits = world.alive().into_iter();
     let turns = audits.map(|node| world.net.machine(node).audits.turns());
-    assert!(turns.sum::<u32>() > 200, "they did ask");
+    assert!(turns.sum::<u32>() > 200, "too few audit rounds");
 }
 
-/// The parent's side alone: a cluster below it, who sits there, and how often it granted it anew.
+/// Fixture for the parent's side: one child cluster with its agent and members.
 struct Court {
     world: World,
     parent: NodeId,
@@ -230,14 +241,26 @@ impl Court {
 }
 
 #[test]
-fn two_who_compared_depose_an_agent_and_the_first_fit_deputy_follows() {
+fn two_accusations_pass_role_to_first_fit_deputy() {
     let mut court = Court::new();
     let members = court.members.clone();
     assert_eq!(court.accuse(members[0], false, 2, true), 0);
-    assert_eq!(court.accuse(members[0], false, 2, true), 0, "it is one");
-    assert_eq!(court.accuse(court.agent, false, 0, true), 0, "of itself");
+    assert_eq!(
+        court.accuse(members[0], false, 2, true),
+        0,
+        "the same accuser counts once"
+    );
+    assert_eq!(
+        court.accuse(court.agent, false, 0, true),
+        0,
+        "the agent cannot accuse itself"
+    );
     let sibling = agents_beside(&court);
-    assert_eq!(court.accuse(sibling, false, 0, true), 0, "it is no member");
+    assert_eq!(
+        court.accuse(sibling, false, 0, true),
+        0,
+        "a sibling's agent is not a member"
+    );
     assert_eq!(court.accuse(members[1], false, 0, false), 1);
     let view = court
         .world
@@ -249,7 +272,7 @@ fn two_who_compared_depose_an_agent_and_the_first_fit_deputy_follows() {
     let view = view.unwrap();
     let next = view.roster.find_child(court.cluster.next()).unwrap();
     let follows = view.roster.get(next).unwrap().id();
-    assert_eq!(follows, members[0], "the other is not fit");
+    assert_eq!(follows, members[0], "the other accuser is unfit");
 }
 
 fn agents_beside(court: &Court) -> NodeId {
@@ -260,7 +283,7 @@ fn agents_beside(court: &Court) -> NodeId {
 }
 
 #[test]
-fn those_who_know_but_of_their_own_value_have_to_be_a_quarter_and_three() {
+fn own_value_accusations_need_three_members() {
     let mut court = Court::new();
     let members = court.members.clone();
     assert_eq!(court.accuse(members[0], true, 255, true), 0);
@@ -278,7 +301,7 @@ fn accusations_are_forgotten_after_a_minute() {
 }
 
 #[test]
-fn questions_are_answered_to_those_who_know_the_name_and_not_without_end() {
+fn audit_replies_need_cluster_name_and_are_rate_limited() {
     let mut court = Court::new();
     let ask = |court: &mut Court, cluster: ClusterRef| {
         let keys = Few(vec![KeyId::MEMBERS, LOAD]);

@@ -1,4 +1,4 @@
-//! A cluster whose agent and deputies all die at once, and silently: who is left claims the post.
+//! Tests of a cluster whose agent and deputies all crash silently at once.
 
 use std::time::Duration;
 
@@ -10,8 +10,8 @@ use super::{
 };
 use crate::{Command, Config, Message, Scope, aggregate::KeyId, cluster::View, wire::Takeover};
 
-/// A tree whose members hear their agents each second, and one of its clusters of level 1, not the
-/// root's own, whose agent and deputies have just died.
+/// Builds a tree whose members receive a message from their agent every second. Then silences the
+/// agent and deputies of a level-1 cluster that does not contain the root's agent.
 fn behead(config: Config, seed: u64) -> (World, View) {
     let mut world = World::with(90, config, seed);
     world.start_all(Duration::from_millis(100));
@@ -48,7 +48,7 @@ fn config() -> Config {
 }
 
 #[test]
-fn it_keeps_its_name_for_its_parent_waits() {
+fn cluster_keeps_its_name_while_parent_waits() {
     for seed in 0..4 {
         let (mut world, view) = behead(config(), 80 + seed);
         world.run(8);
@@ -58,7 +58,7 @@ fn it_keeps_its_name_for_its_parent_waits() {
 }
 
 #[test]
-fn it_is_in_the_tree_again_soon_if_its_parent_gave_it_up() {
+fn evicted_cluster_rejoins_quickly() {
     for seed in 0..4 {
         let config = Config {
             cluster_silence: Duration::from_secs(4),
@@ -69,7 +69,7 @@ fn it_is_in_the_tree_again_soon_if_its_parent_gave_it_up() {
         let seats = |parent: &View| parent.roster.find_child(view.cluster).is_some();
         assert!(!world.posts().values().any(|(_, parent)| seats(parent)));
         world.run(4);
-        // The dead keep their seats for longer, under whomever.
+        // Crashed nodes stay in the rosters for longer.
         let mut faults = world.faults();
         faults.retain(|fault| !fault.contains("is empty"));
         assert_eq!(faults, Vec::<String>::new(), "{seed}");
@@ -77,7 +77,7 @@ fn it_is_in_the_tree_again_soon_if_its_parent_gave_it_up() {
 }
 
 #[test]
-fn an_heir_who_loses_its_parent_at_once_knows_how_large_the_whole_was() {
+fn successor_that_loses_its_parent_remembers_tree_size() {
     for seed in 0..4 {
         let mut world = World::with(90, config(), 90 + seed);
         world.start_all(Duration::from_millis(100));
@@ -105,7 +105,7 @@ fn an_heir_who_loses_its_parent_at_once_knows_how_large_the_whole_was() {
             told.map(|told| told.count + told.missing_max)
         };
         let before = whole(&world).unwrap();
-        // Its members, itself among them, hear of their cluster alone.
+        // Its members, including itself, receive only their own cluster's records.
         world.mute(&[above]);
         world.run(1);
         let message = Message::Stranger(tag);
@@ -119,7 +119,7 @@ fn an_heir_who_loses_its_parent_at_once_knows_how_large_the_whole_was() {
             whole(&world)
         });
         let told = told.unwrap();
-        // As many as it knew of, and perhaps some twice.
+        // It reports the size that it knew, possibly with some duplicates.
         assert!(
             (90..before + 10).contains(&told),
             "{seed}: {told}, {before} before"
@@ -128,7 +128,7 @@ fn an_heir_who_loses_its_parent_at_once_knows_how_large_the_whole_was() {
 }
 
 #[test]
-fn whose_cluster_was_merged_is_no_deputy_by_the_roster_of_the_old_one() {
+fn merge_clears_deputies_of_absorbed_cluster() {
     let mut world = World::new(40, 4, 97);
     world.start_all(Duration::from_millis(100));
     world.run(60);
@@ -150,5 +150,8 @@ fn whose_cluster_was_merged_is_no_deputy_by_the_roster_of_the_old_one() {
         .input(seat.id(), Input::Received { from, message });
     let (leaf, _) = world.net.machine(seat.id()).leaf().unwrap();
     assert_eq!(leaf.agent.id, *into);
-    assert!(leaf.deputies.0.is_empty(), "its copy ranks the old members");
+    assert!(
+        leaf.deputies.0.is_empty(),
+        "the local roster belongs to the absorbed cluster"
+    );
 }

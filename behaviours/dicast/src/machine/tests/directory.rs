@@ -1,4 +1,4 @@
-//! The directory: when it is asked and told, and what becomes of what it says.
+//! Tests of directory queries and publications, and of how results are used.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -7,19 +7,19 @@ use opus_core::{Contact, Hint, Input, Machine, NodeId, Output, Seed, Time, testi
 use super::world::World;
 use crate::{Command, Config, Dicast, Event, Message, Name};
 
-/// A directory that answers at once, and of which all is known that was asked and told.
+/// A directory that replies immediately and logs all queries and publications.
 #[derive(Default)]
 pub(super) struct Directory {
     records: BTreeMap<Name, Vec<Contact>>,
     seen: usize,
-    /// Who asked when.
+    /// Time and node of each query.
     wanted: Vec<(Time, NodeId)>,
-    /// Who published when.
+    /// Time and node of each publication.
     published: Vec<(Time, NodeId)>,
 }
 
 impl Directory {
-    /// Runs the world for so long.
+    /// Runs the world for `seconds`, serving its directory requests.
     pub(super) fn run(&mut self, world: &mut World, seconds: u64) {
         for _ in 0..seconds * 2 {
             world.run_for(Duration::from_millis(500));
@@ -47,7 +47,7 @@ fn found(name: Option<Name>, contacts: Vec<Contact>) -> Command {
     }
 }
 
-/// The times between events of one node, the least.
+/// Returns the minimum interval between two events of the same node.
 fn least_apart(events: &[(Time, NodeId)]) -> Option<Duration> {
     let mut last = BTreeMap::new();
     let pauses = events.iter().filter_map(|&(at, node)| {
@@ -58,7 +58,7 @@ fn least_apart(events: &[(Time, NodeId)]) -> Option<Duration> {
 }
 
 #[test]
-fn who_finds_nobody_asks_the_directory_but_not_all_the_time() {
+fn isolated_node_queries_directory_at_limited_rate() {
     let mut world = World::new(3, 4, 400);
     // The others never start.
     world.start(0, &[1, 2]);
@@ -66,14 +66,20 @@ fn who_finds_nobody_asks_the_directory_but_not_all_the_time() {
     directory.run(&mut world, 120);
     let first = directory.wanted.first().expect("it asks").0;
     let joined = |it: &&(Time, NodeId, Event)| matches!(it.2, Event::Joined(_));
-    let founded = world.net.events.iter().find(joined).expect("it goes on").0;
+    let founded = world
+        .net
+        .events
+        .iter()
+        .find(joined)
+        .expect("it founds a tree")
+        .0;
     assert!(first < founded, "asked at {first:?}, alone at {founded:?}");
     let apart = least_apart(&directory.wanted).expect("it asks again");
     assert!(apart >= world.config.want_apart, "{apart:?}");
 }
 
 #[test]
-fn the_root_alone_publishes_soon_and_then_each_five_minutes() {
+fn only_root_publishes_with_growing_intervals() {
     let mut world = World::new(20, 4, 401);
     world.start_all(Duration::from_millis(100));
     let mut directory = Directory::default();
@@ -86,17 +92,17 @@ fn the_root_alone_publishes_soon_and_then_each_five_minutes() {
     let late = directory.published.iter().filter(|(at, _)| *at > formed);
     let late: Vec<_> = late.copied().collect();
     assert!(late.iter().all(|(_, node)| *node == root), "{late:?}");
-    // At pauses of 20, 40, 80, 160 and then 300 s, give or take a quarter.
+    // The intervals are 20, 40, 80, 160 and then 300 s, with 25 % jitter.
     assert!((4..=12).contains(&late.len()), "{late:?}");
-    let apart = least_apart(&late[4..]).expect("it goes on");
+    let apart = least_apart(&late[4..]).expect("it keeps publishing");
     assert!(apart >= world.config.publish.mul_f64(0.7), "{late:?}");
-    // It publishes who sits in its cluster, itself first.
+    // The record lists the root's agent first.
     let posts = &directory.records[&Name::Root];
     assert_eq!(posts[0].id, root);
 }
 
 #[test]
-fn trees_that_know_nobody_of_each_other_become_one_through_the_directory() {
+fn unrelated_trees_merge_through_the_directory() {
     let mut world = World::new(60, 4, 402);
     for first in [0, 20, 40] {
         world.start(first, &[]);
@@ -112,9 +118,9 @@ fn trees_that_know_nobody_of_each_other_become_one_through_the_directory() {
 }
 
 #[test]
-fn nodes_without_any_seed_that_lives_form_one_tree_through_the_directory() {
+fn nodes_with_dead_seeds_form_tree_through_directory() {
     for seed in 0..3 {
-        // The last never starts, and is the seed of all others.
+        // The last node never starts, and is the seed of all others.
         let mut world = World::new(41, 4, 410 + seed);
         let mut directory = Directory::default();
         for index in 0..40 {
@@ -128,16 +134,16 @@ fn nodes_without_any_seed_that_lives_form_one_tree_through_the_directory() {
 }
 
 #[test]
-fn who_knows_only_the_silent_is_a_tree_of_its_own_at_last() {
+fn node_with_only_silent_seeds_founds_a_tree() {
     let mut world = World::new(10, 4, 430);
-    // A round of asking them takes longer than the pause between two questions to the directory.
+    // One round of these seeds takes longer than the interval between directory queries.
     world.start(0, &[1, 2, 3, 4, 5, 6, 7, 8]);
     world.run(60);
     assert_eq!(world.root(), World::id(0));
 }
 
 #[test]
-fn what_the_directory_names_is_asked_before_what_was_known() {
+fn directory_contacts_are_asked_before_seeds() {
     let mut world = World::new(3, 4, 420);
     world.start(2, &[]);
     world.start(0, &[1]);
@@ -163,7 +169,7 @@ fn alone(seeds: Vec<Contact>) -> (Dicast, Time) {
     (machine, now)
 }
 
-/// As many contacts as a program may name, some of them nonsense.
+/// Returns an excessive number of contacts, some of them invalid.
 fn many() -> Vec<Contact> {
     let contact = |index: u32| Contact {
         id: NodeId::from_index(index % 1_000),
@@ -173,7 +179,7 @@ fn many() -> Vec<Contact> {
 }
 
 #[test]
-fn an_answer_without_end_is_cut_and_what_is_too_long_in_it_is_left_out() {
+fn truncates_directory_results_and_drops_oversized_contacts() {
     for name in [None, Some(Name::Root)] {
         for seeds in [Vec::new(), vec![Contact::bare(NodeId::from_index(9))]] {
             let (mut machine, mut now) = alone(seeds);

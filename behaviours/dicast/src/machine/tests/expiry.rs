@@ -1,4 +1,4 @@
-//! Keys that nobody uses are gone after a while, at every node, and can come back.
+//! Tests that unused keys expire on all nodes and can be defined again.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::{
 };
 
 const KEY: KeyId = KeyId(70);
-/// Well known: it stays.
+/// A well-known key, which never expires.
 const KNOWN: KeyId = KeyId(5);
 
 fn define(world: &mut World, index: u32, key: KeyId) {
@@ -30,7 +30,7 @@ fn knowing(world: &World, key: KeyId) -> usize {
 }
 
 #[test]
-fn a_key_that_nobody_has_a_value_of_expires_everywhere_and_comes_back_when_it_is_defined() {
+fn unused_key_expires_everywhere_and_can_be_redefined() {
     let config = Config {
         size_min: 4,
         key_unused: Duration::from_secs(30),
@@ -45,7 +45,7 @@ fn a_key_that_nobody_has_a_value_of_expires_everywhere_and_comes_back_when_it_is
     set(&mut world, one, KEY, 2.0);
     world.run(45);
     assert_eq!((knowing(&world, KEY), knowing(&world, KNOWN)), (40, 40));
-    // The last value goes, and it is not forgotten at once.
+    // The key outlives its last value for a while.
     world.net.command(one, Command::Unset { id: 2, key: KEY });
     world.run(20);
     assert_eq!(knowing(&world, KEY), 40);

@@ -1,5 +1,5 @@
-//! Agent roles where strangers can dial few nodes or none, and join searches that lead to agents
-//! that cannot be dialled.
+//! Tests of agent roles when few or no nodes are reachable, and of join searches that lead to
+//! unreachable agents.
 
 use std::{cell::RefCell, collections::BTreeSet, rc::Rc, time::Duration};
 
@@ -11,7 +11,7 @@ use opus_model::Place;
 use super::world::World;
 use crate::{Command, Config, Dicast, Event, Message, wire::Places};
 
-/// One cluster, in which strangers can dial only the `fit` nodes.
+/// Builds one cluster in which only the `fit` nodes are reachable.
 fn cluster(nodes: u32, fit: &[u32], seed: u64) -> World {
     let mut world = World::new(nodes, 16, seed);
     for index in (0..nodes).filter(|index| !fit.contains(index)) {
@@ -25,7 +25,7 @@ fn cluster(nodes: u32, fit: &[u32], seed: u64) -> World {
 }
 
 #[test]
-fn unfit_agent_hands_over_to_the_first_fit_member_for_good() {
+fn unfit_agent_permanently_transfers_role_to_fit_member() {
     for seed in 0..4 {
         let mut world = cluster(8, &[], 200 + seed);
         let fit = World::id(5);
@@ -50,7 +50,7 @@ fn unfit_member_replaces_the_agent_without_a_fit_one() {
     }
 }
 
-/// Drops messages to these nodes from peers to which they have not written, as home routers do.
+/// Drops messages to these nodes from peers that they have not contacted, as home routers do.
 fn hide(world: &mut World, hidden: Vec<NodeId>, agent: NodeId) {
     let written = hidden.iter().map(|&node| (node, agent));
     let written = Rc::new(RefCell::new(written.collect::<BTreeSet<_>>()));
@@ -99,7 +99,7 @@ fn members_move_when_their_only_fit_member_is_gone() {
         let found = clusters.find(|(agent, view)| {
             below(*agent) && *agent != root && view.roster.find(root).is_none()
         });
-        let (agent, view) = found.cloned().expect("there are several");
+        let (agent, view) = found.cloned().expect("a matching cluster exists");
         let members: Vec<NodeId> = view.roster.iter().map(|(_, seat)| seat.id()).collect();
         let members: Vec<NodeId> = members.into_iter().filter(|id| *id != agent).collect();
         for &member in &members {
@@ -110,7 +110,9 @@ fn members_move_when_their_only_fit_member_is_gone() {
         world.run(11);
         for member in members {
             let leaf = world.net.machine(member).leaf();
-            let agent = leaf.map(|(view, _)| view.agent.id).expect("it has a seat");
+            let agent = leaf
+                .map(|(view, _)| view.agent.id)
+                .expect("it has joined a cluster");
             assert!(world.alive().contains(&agent), "seed {seed}: {member:?}");
             assert!(world.net.machine(agent).is_fit(), "seed {seed}: {member:?}");
         }
@@ -190,7 +192,7 @@ fn member_moves_if_only_its_parent_reaches_the_agent() {
     let found = clusters.find(|(agent, view)| {
         *agent != root && view.roster.find(root).is_none() && view.roster.len() > 3
     });
-    let (agent, view) = found.expect("there are several");
+    let (agent, view) = found.expect("a matching cluster exists");
     let (agent, first) = (*agent, view.deputies.0[0]);
     let member = view.roster.get(first).expect("it is a member").id();
     world.net.set_fault(move |_, from, to, _: &Message| {
@@ -222,14 +224,14 @@ fn reports_an_unresponsive_agent_once_every_five_seconds() {
             (agent && *who == node && *at >= from).then_some(*at)
         });
         let reported: Vec<Time> = reported.collect();
-        let first = reported.first().expect("it does not answer");
+        let first = reported.first().expect("the agent is reported");
         assert!(first.since(from) < Duration::from_secs(7), "{reported:?}");
         let apart = reported.windows(2).map(|two| two[1].since(two[0]));
         assert!(apart.min().is_none_or(|it| it >= Duration::from_secs(5)));
     }
 }
 
-/// A machine that is driven by hand.
+/// A machine that the test drives directly.
 struct Seeker {
     machine: Dicast,
     now: Time,
@@ -294,9 +296,9 @@ impl Seeker {
         }
     }
 
-    /// The peer that was asked last names the agent to ask.
+    /// Replies to the last join request with a redirect to `agent`.
     fn answer(&mut self, agent: NodeId) {
-        let from = *self.asked.last().expect("it asks somebody");
+        let from = *self.asked.last().expect("a join request was sent");
         let places = Places {
             level: 1,
             same: true,
@@ -308,7 +310,7 @@ impl Seeker {
 }
 
 #[test]
-fn search_asks_the_next_seed_after_an_agent_that_cannot_be_dialled() {
+fn search_asks_next_seed_after_unreachable_agent() {
     let mut seeker = Seeker::new(&[1, 2, 3], &[1, 2, 3]);
     let agent = World::id(50);
     seeker.answer(agent);
@@ -325,7 +327,7 @@ fn search_asks_the_next_seed_after_an_agent_that_cannot_be_dialled() {
 #[test]
 fn search_asks_connected_peers_after_the_first_dead_seed() {
     let mut seeker = Seeker::new(&[1, 2, 3, 4, 5], &[]);
-    assert!(seeker.wants_seeds, "it begins with that");
+    assert!(seeker.wants_seeds, "a search starts by requesting seeds");
     let peer = World::id(9);
     seeker.handle(Input::Connected(peer));
     let found = Command::Found {

@@ -1,4 +1,4 @@
-//! Nodes that stall or are always late: they accuse nobody, and their posts go to others.
+//! Tests that stalled or chronically late nodes suspect no peers and give up their roles.
 
 use std::{cell::RefCell, rc::Rc, time::Duration};
 
@@ -10,7 +10,7 @@ use opus_core::{
 use super::world::World;
 use crate::{Dicast, Message, cluster::View, state::Why};
 
-/// Who accused somebody, or asked whether one still lives, from this moment on.
+/// The senders of pings, indirect pings and claims.
 type Accusers = Rc<RefCell<Vec<NodeId>>>;
 
 fn watch(world: &mut World) -> Accusers {
@@ -29,7 +29,7 @@ fn watch(world: &mut World) -> Accusers {
     accusers
 }
 
-/// Whether `node` stalls for so long and accuses somebody until half a heartbeat after it.
+/// Stalls `node` and returns whether it suspects a peer within half a heartbeat of resuming.
 fn wakes_suspicious(world: &mut World, node: NodeId, stall: Duration, wake: Wake) -> bool {
     let accusers = watch(world);
     world.net.stall(node, stall, wake);
@@ -38,7 +38,7 @@ fn wakes_suspicious(world: &mut World, node: NodeId, stall: Duration, wake: Wake
     accusers.contains(&node)
 }
 
-/// One tree, a minute after it began.
+/// Builds a tree and runs it for a minute.
 fn tree(seed: u64) -> World {
     let mut world = World::new(60, 4, seed);
     world.start_all(Duration::from_millis(100));
@@ -52,8 +52,7 @@ fn levels(world: &World) -> Vec<u8> {
     world.alive().into_iter().map(level).collect()
 }
 
-/// The agent of a cluster of level 1 who is not at the top, its cluster, and a member of it that
-/// holds no post.
+/// Returns a level-1 agent other than the root's, its view, and a member without a role.
 fn cluster_below(world: &World) -> (NodeId, View, NodeId) {
     let root = world.root();
     let posts = world.posts();
@@ -66,7 +65,7 @@ fn cluster_below(world: &World) -> (NodeId, View, NodeId) {
     (*agent, view.clone(), member)
 }
 
-/// A member that holds no post.
+/// Returns a member without a role.
 fn a_leaf_of(world: &World, view: &View) -> NodeId {
     let mut members = view.roster.iter().map(|(_, seat)| seat.id());
     let leaf = |id: &NodeId| world.net.machine(*id).posts().next().is_none();
@@ -82,7 +81,7 @@ fn sits_in(machine: &Dicast, view: &View) -> bool {
 const STALL: Duration = Duration::from_secs(5);
 
 #[test]
-fn a_member_that_stalls_and_wakes_accuses_nobody_and_keeps_its_seat() {
+fn stalled_member_suspects_no_peer_and_stays() {
     for (seed, wake) in (0..).zip([Wake::InputsFirst, Wake::TimersFirst, Wake::TimersFirst]) {
         let mut world = tree(20 + seed);
         let (_, view, member) = cluster_below(&world);
@@ -97,7 +96,7 @@ fn a_member_that_stalls_and_wakes_accuses_nobody_and_keeps_its_seat() {
 }
 
 #[test]
-fn an_agent_that_stalls_and_wakes_tries_none_of_its_members() {
+fn stalled_agent_suspects_no_member() {
     for (seed, wake) in (0..).zip([Wake::InputsFirst, Wake::TimersFirst, Wake::TimersFirst]) {
         let mut world = tree(30 + seed);
         let root = world.root();
@@ -110,7 +109,7 @@ fn an_agent_that_stalls_and_wakes_tries_none_of_its_members() {
 }
 
 #[test]
-fn who_stalls_while_it_waits_for_an_answer_reads_what_came_before_it_claims() {
+fn stalled_deputy_reads_queued_replies_before_claiming() {
     let mut world = tree(40);
     let (agent, view, deputy) = cluster_below(&world);
     world.net.set_fault(move |_, from, to, _: &Message| {
@@ -120,7 +119,7 @@ fn who_stalls_while_it_waits_for_an_answer_reads_what_came_before_it_claims() {
             LinkFault::Deliver
         }
     });
-    // Its last ping is under way.
+    // Wait until its last ping is in progress.
     let waits = |machine: &Dicast| {
         let mut checks = machine.checks.values();
         checks.any(|check| check.why == Why::Agent(1) && check.tries == 2)
@@ -137,7 +136,7 @@ fn who_stalls_while_it_waits_for_an_answer_reads_what_came_before_it_claims() {
     assert!(sits_in(world.net.machine(deputy), &view));
 }
 
-/// The timers of `slow` fire 300 ms late, each of them, for so many seconds.
+/// Delays every timer of `slow` by 300 ms, for `seconds`.
 fn slow_down(world: &mut World, slow: NodeId, seconds: u32) {
     let stall = world.config.heartbeat + Duration::from_millis(300);
     let step = stall + Duration::from_millis(1);
@@ -149,7 +148,7 @@ fn slow_down(world: &mut World, slow: NodeId, seconds: u32) {
 }
 
 #[test]
-fn an_agent_whose_timers_are_always_late_hands_over_its_post() {
+fn chronically_late_agent_transfers_its_role() {
     for seed in 0..3 {
         let mut world = tree(50 + seed);
         let (slow, view, _) = cluster_below(&world);
@@ -160,7 +159,7 @@ fn an_agent_whose_timers_are_always_late_hands_over_its_post() {
         assert_ne!(heir, slow);
         let seat = after.roster.find(slow).and_then(|at| after.roster.get(at));
         assert!(seat.is_some_and(|seat| !seat.marks().fit), "{seed}");
-        // While it is slow nobody gives it a post, also if the heir dies.
+        // It gets no role while it is slow, even if its successor crashes.
         world.crash(heir.index());
         slow_down(&mut world, slow, 20);
         assert_eq!(world.net.machine(slow).posts().count(), 0, "{seed}");
@@ -171,11 +170,11 @@ fn an_agent_whose_timers_are_always_late_hands_over_its_post() {
 }
 
 #[test]
-fn a_node_that_is_always_late_expels_the_dead_all_the_same() {
+fn late_agent_still_evicts_crashed_members() {
     let mut world = tree(60);
     let (agent, view, _) = cluster_below(&world);
     let dead = a_leaf_of(&world, &view);
-    // Every second round is late: it keeps its post.
+    // Only every second interval is late, so the agent keeps its role.
     world.mute(&[dead]);
     for _ in 0..12 {
         slow_down(&mut world, agent, 1);
@@ -193,11 +192,11 @@ fn a_node_that_is_always_late_expels_the_dead_all_the_same() {
 }
 
 #[test]
-fn who_is_known_to_live_unheard_is_not_expelled_for_one_stall() {
+fn indirectly_reachable_member_survives_one_stall() {
     let mut world = tree(61);
     let (agent, view, _) = cluster_below(&world);
     let member = a_leaf_of(&world, &view);
-    // Others reach it and say so, after five to six seconds.
+    // An indirect ping reaches the member after five to six seconds.
     world.net.set_fault(move |_, from, to, _: &Message| {
         if from == member && to == agent {
             LinkFault::Lose
@@ -206,7 +205,7 @@ fn who_is_known_to_live_unheard_is_not_expelled_for_one_stall() {
         }
     });
     world.run_for(Duration::from_millis(9_500));
-    // The next trial is within this stall.
+    // The next suspicion falls within this stall.
     world.net.stall(member, STALL, Wake::InputsFirst);
     world.run(5);
     world.heal();
@@ -216,8 +215,8 @@ fn who_is_known_to_live_unheard_is_not_expelled_for_one_stall() {
     assert!(posts.any(|post| post.roster.find(member).is_some()));
 }
 
-/// Whether a member keeps its seat if what `is_lost` names does not reach its agent from `before` a
-/// stall on until a second after it.
+/// Whether a member avoids eviction when its messages matching `is_lost` are dropped, from `before`
+/// ahead of a stall until one second after it.
 fn survives(
     seed: u64,
     before: Duration,
@@ -250,7 +249,7 @@ fn survives(
 }
 
 #[test]
-fn a_stall_does_not_add_up_with_a_way_that_was_cut_before() {
+fn stall_after_broken_path_causes_no_eviction() {
     for (seed, tenths) in (72..).zip([30, 40, 45, 50, 55, 60]) {
         let before = Duration::from_millis(100 * tenths);
         let kept = survives(seed, before, Wake::InputsFirst, |_| true);
@@ -259,7 +258,7 @@ fn a_stall_does_not_add_up_with_a_way_that_was_cut_before() {
 }
 
 #[test]
-fn a_stall_does_not_add_up_with_beats_that_were_lost_before_and_after() {
+fn stall_amid_lost_heartbeats_causes_no_eviction() {
     let is_beat = |message: &Message| matches!(message, Message::Beat(_));
     for (seed, tenths) in (78..).zip([14, 18, 22, 26, 30]) {
         let before = Duration::from_millis(100 * tenths);
@@ -270,7 +269,7 @@ fn a_stall_does_not_add_up_with_beats_that_were_lost_before_and_after() {
 }
 
 #[test]
-fn in_a_tree_at_rest_all_are_healthy() {
+fn all_nodes_of_a_stable_tree_are_healthy() {
     let mut world = tree(70);
     for _ in 0..20 {
         world.run(1);
@@ -279,7 +278,7 @@ fn in_a_tree_at_rest_all_are_healthy() {
 }
 
 #[test]
-fn loss_makes_nobody_unfit() {
+fn message_loss_keeps_nodes_fit() {
     let mut world = tree(71);
     world.lose(0.05);
     for _ in 0..60 {

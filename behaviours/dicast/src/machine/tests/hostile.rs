@@ -1,4 +1,4 @@
-//! Whatever peers say in whatever order: no panic, no growth, no spin.
+//! Tests that arbitrary messages in any order cause no panic, unbounded growth or busy loop.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,16 +22,16 @@ use crate::{
     wire::{Accuse, Claim, Fenced, Join, Merge, Takeover},
 };
 
-/// Bytes of which a message is drawn. Longer ones end in zeros.
+/// Random bytes per generated message. Longer messages are padded with zeros.
 const BYTES: usize = 600;
 
-/// Drains the machine; tells how much it said.
+/// Drains the machine and returns the number of outputs.
 fn drain(machine: &mut Dicast) -> usize {
     std::iter::from_fn(|| machine.poll_output()).count()
 }
 
 #[test]
-fn liars_neither_stop_nor_bloat_a_machine() {
+fn arbitrary_messages_cause_no_panic_or_output_flood() {
     let seed = Seed::new(test_seed(5));
     let mut heard = Heard::default();
     for run in 0..20 {
@@ -73,7 +73,7 @@ fn liars_neither_stop_nor_bloat_a_machine() {
 }
 
 #[test]
-fn who_says_too_much_is_not_read_and_penalised_and_heard_again_later() {
+fn flooding_peer_is_penalised_and_later_served_again() {
     let config = Config {
         messages_per_s: 10,
         messages_burst: 30,
@@ -108,13 +108,13 @@ fn who_says_too_much_is_not_read_and_penalised_and_heard_again_later() {
     let now = Time::from_millis(1);
     let answered = (0..100).filter(|_| ask(now, flood)).count();
     assert_eq!(answered, 30);
-    assert!(ask(now, calm), "one peer's flood is not another's");
+    assert!(ask(now, calm), "rate limits apply per peer");
     let later = now + Duration::from_secs(1);
     let answered = (0..100).filter(|_| ask(later, flood)).count();
     assert_eq!(answered, 10);
 }
 
-/// What a peer does. A message as it arrives, if it is not refused.
+/// Draws a peer's action. Returns `None` for a message that the decoder rejects.
 fn lie(draw: &mut Draw<'_>, machine: &Dicast) -> Option<Input<Command, Message>> {
     let from = draw.peer();
     Some(match draw.below(20) {
@@ -129,7 +129,7 @@ fn lie(draw: &mut Draw<'_>, machine: &Dicast) -> Option<Input<Command, Message>>
     })
 }
 
-/// Of what the machine heard: a generator of a few seats at a few levels would prove little.
+/// Coverage of the generated messages; a few slots and levels would prove little.
 #[derive(Default)]
 struct Heard {
     count: usize,
@@ -148,7 +148,11 @@ impl Heard {
     }
 
     fn assert_wide(&self) {
-        assert!(self.count > 50_000, "{} were not refused", self.count);
+        assert!(
+            self.count > 50_000,
+            "only {} messages were accepted",
+            self.count
+        );
         let seats = u8::try_from(SEATS_MAX).unwrap();
         assert!((0..seats).all(|slot| self.slots.contains(&slot)));
         assert!(
@@ -159,7 +163,7 @@ impl Heard {
     }
 }
 
-/// A tree at rest, its posts, and one who sits nowhere in it but knows all names.
+/// Returns a stable tree, its clusters, and the id of a node outside it.
 fn tree_and_stranger() -> (World, BTreeMap<ClusterRef, (NodeId, View)>, NodeId) {
     let mut world = World::new(41, 4, 90);
     for index in 0..40 {
@@ -173,7 +177,7 @@ fn tree_and_stranger() -> (World, BTreeMap<ClusterRef, (NodeId, View)>, NodeId) 
 }
 
 #[test]
-fn a_stranger_can_neither_take_a_cluster_over_nor_claim_a_living_one() {
+fn non_member_cannot_take_over_or_claim_a_cluster() {
     let (mut world, posts, stranger) = tree_and_stranger();
     let contact = Contact::bare(stranger);
     for (agent, view) in posts.values() {
@@ -238,7 +242,7 @@ fn a_stranger_can_neither_take_a_cluster_over_nor_claim_a_living_one() {
 }
 
 #[test]
-fn questions_of_others_leave_room_for_ones_own() {
+fn indirect_pings_leave_capacity_for_own_pings() {
     let seed = Seed::new(test_seed(42));
     let me = Contact::bare(NodeId::from_index(0));
     let mut machine = Dicast::new(Config::default(), me, 1, seed.rng());
@@ -261,7 +265,7 @@ fn questions_of_others_leave_room_for_ones_own() {
             nonce: u64::from(nonce),
             about: Contact::bare(NodeId::from_index(100 + nonce)),
         });
-        // Strangers are not listened to.
+        // Every second request comes from a non-member and is ignored.
         let from = NodeId::from_index(1 + nonce % 2);
         machine.handle(Time::ZERO, Input::Received { from, message });
         drain(&mut machine);
@@ -277,6 +281,6 @@ fn questions_of_others_leave_room_for_ones_own() {
         let (of, why) = (ones_own.of.clone(), ones_own.why.clone());
         machine.check(Time::ZERO, of, why);
     }
-    assert!(others > 0, "somebody asked is of help");
+    assert!(others > 0, "a member's requests are served");
     assert_eq!(machine.checks.len(), others + 1 + usize::from(LEVELS_MAX));
 }

@@ -1,4 +1,4 @@
-//! A small internet: public nodes, and homes whose routers drop the dials of strangers.
+//! A small model internet: public nodes, and homes whose routers drop incoming dials.
 //!
 //! Each machine runs in a model of its node, which keeps connections to public nodes, reports new
 //! peers to the machine, and closes dead connections. Connections can be dead without either end
@@ -18,7 +18,7 @@ use crate::{Command, Config, Dicast, Event, Message};
 
 mod counts;
 
-/// One way inside a home, and between any other two nodes.
+/// One-way delay within a home, and between any other two nodes.
 const NEAR: Duration = Duration::from_millis(1);
 const FAR: Duration = Duration::from_millis(25);
 /// Timeout of a dial.
@@ -29,17 +29,17 @@ const REDIAL: Duration = Duration::from_secs(5);
 const KEPT: usize = 3;
 /// A node without a connection starts its join search after this.
 const START_MAX: Duration = Duration::from_secs(5);
-/// A dead connection closes by itself after this: libp2p's ping over TCP.
+/// A dead connection closes after this timeout of libp2p's ping over TCP.
 const DEAD_MAX: Duration = Duration::from_secs(60);
 /// Time in which a node finds out whether a reported connection is dead.
 const CHECK: Duration = Duration::from_secs(2);
 /// A connection that neither end wants closes after this.
 const IDLE: Duration = Duration::from_secs(10);
-/// A new public node is proven to be one after this.
+/// Time until a new public node has confirmed its reachability.
 const PROVEN: Duration = Duration::from_secs(10);
-/// A node that leaves ends after this at the latest.
+/// Maximum duration of a graceful shutdown.
 const FAREWELL: Duration = Duration::from_secs(4);
-/// Most connected peers that a node names at once.
+/// Maximum number of connected peers that a node reports at once.
 const NAMED: usize = 8;
 /// Seconds for which the counts have to stay complete.
 const LASTS: u64 = 15;
@@ -47,7 +47,7 @@ const LASTS: u64 = 15;
 #[derive(Clone, Copy, Debug)]
 struct Link {
     number: u64,
-    /// Nothing passes any more, and neither end knows.
+    /// The connection drops all traffic, and neither end knows.
     dead: bool,
     used: Time,
 }
@@ -55,7 +55,7 @@ struct Link {
 #[derive(Default)]
 struct Node {
     machine: Option<Dicast>,
-    /// Behind which router; none: it has a public address.
+    /// The node's home, or `None` if it has a public address.
     home: Option<usize>,
     boots: u64,
     started: bool,
@@ -75,7 +75,7 @@ enum Act {
     /// The protocols of a peer are known.
     Met(usize, usize, u64),
     Measured(usize, u64, usize, Option<u32>),
-    /// A node looks whether a connection is dead.
+    /// A node checks whether a connection is dead.
     Checked(usize, usize, u64),
     Redial(usize, u64),
     StartLate(usize, u64),
@@ -90,7 +90,7 @@ pub(super) struct Internet {
     now: Time,
     number: u64,
     nodes: Vec<Node>,
-    /// By both ends, the smaller first.
+    /// Connections by their two ends, the smaller first.
     links: BTreeMap<(usize, usize), Link>,
     acts: BTreeMap<(Time, u64), Act>,
     /// Homes without a connection to the outside.
@@ -100,7 +100,7 @@ pub(super) struct Internet {
 }
 
 impl Internet {
-    /// `public` nodes, followed by the nodes of each home. None of them runs.
+    /// Creates `public` nodes, followed by the nodes of each home. None is started.
     pub(super) fn new(public: usize, homes: &[usize], config: Config, seed: u64) -> Self {
         let seed = Seed::new(test_seed(seed));
         let homes = homes.iter().enumerate();
@@ -124,7 +124,7 @@ impl Internet {
         }
     }
 
-    /// Starts all nodes in `within` seconds, and waits until each counts all.
+    /// Starts all nodes during `within`, and waits until each counts all.
     pub(super) fn form(&mut self, within: Duration, formed_max: Duration) {
         let pause = within.div_f64(self.nodes.len() as f64);
         for node in 0..self.nodes.len() {
@@ -138,7 +138,7 @@ impl Internet {
     pub(super) fn start(&mut self, node: usize) {
         let public = self.nodes.iter().take_while(|it| it.home.is_none()).count();
         let others: Vec<usize> = (0..public).filter(|it| *it != node).collect();
-        // All users have configured the first one.
+        // Every node has the first public node in its configuration.
         let more = others.sample(&mut self.rng, KEPT).copied();
         let first = others.first().copied();
         let mut kept: BTreeSet<usize> = first.into_iter().chain(more).take(KEPT).collect();
@@ -193,14 +193,14 @@ impl Internet {
         }
     }
 
-    /// The node hands over its roles, then ends.
+    /// Transfers the node's roles, then stops it.
     pub(super) fn leave(&mut self, node: usize) {
         let boots = self.nodes[node].boots;
         self.after(FAREWELL, Act::Stop(node, boots));
         self.command(node, Command::Leave);
     }
 
-    /// Nothing passes between the home and the outside.
+    /// Disconnects the home from the outside.
     pub(super) fn cut(&mut self, home: usize) {
         self.cut.insert(home);
     }
@@ -218,7 +218,7 @@ impl Internet {
         }
     }
 
-    /// The node is carried to another home. All its connections are dead.
+    /// Moves the node to another home, which kills all its connections.
     pub(super) fn carry(&mut self, node: usize, home: usize) {
         for (&(one, other), link) in &mut self.links {
             link.dead |= one == node || other == node;
@@ -240,7 +240,7 @@ impl Internet {
             };
             self.now = self.now.max(at);
             if act == Some(at) {
-                let (_, act) = self.acts.pop_first().expect("it was seen");
+                let (_, act) = self.acts.pop_first().expect("the queue is not empty");
                 self.happen(act);
             } else if let Some((_, node)) = timer {
                 let now = self.now;
@@ -255,7 +255,7 @@ impl Internet {
         self.assert_fenced();
     }
 
-    /// No two nodes hold one cluster and epoch.
+    /// Asserts that no two nodes hold the same cluster and epoch.
     fn assert_fenced(&self) {
         let mut held: BTreeMap<ClusterRef, usize> = BTreeMap::new();
         for (node, machine) in self.running() {
@@ -295,7 +295,7 @@ impl Internet {
         if near { NEAR } else { FAR }
     }
 
-    /// Whether anything passes between two nodes.
+    /// Whether traffic can pass between two nodes.
     fn is_open(&self, one: usize, other: usize) -> bool {
         let (one, other) = (self.nodes[one].home, self.nodes[other].home);
         let cut = |home: Option<usize>| home.is_some_and(|home| self.cut.contains(&home));
@@ -419,7 +419,7 @@ impl Internet {
         }
     }
 
-    /// Names connected peers to the machine.
+    /// Reports connected peers to the machine.
     fn introduce(&mut self, node: usize) {
         let peers = (0..self.nodes.len())
             .filter(|peer| *peer != node && self.links.contains_key(&pair(node, *peer)));
@@ -538,7 +538,7 @@ impl Internet {
         self.command(node, Command::Start { id: 1, seeds });
     }
 
-    /// A node closes a connection that proved to be dead. The other end learns nothing.
+    /// Closes a connection that proved dead, without notifying the other end.
     fn on_checked(&mut self, node: usize, peer: usize, number: u64) {
         let open = self.is_open(node, peer) && self.nodes[peer].machine.is_some();
         match self.links.get(&pair(node, peer)) {

@@ -1,4 +1,4 @@
-//! Nodes of one site sit together, wherever they stand.
+//! Tests that the nodes of one site are co-located regardless of their positions.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,8 +20,7 @@ fn label(site: u8) -> Option<Label> {
     (site > 0).then_some(Label([site; 16]))
 }
 
-/// A world in which node `i` is of the site `sites[i]`, 0 for none, and its directory, after so
-/// many seconds.
+/// Runs a world for `seconds` in which node `i` belongs to site `sites[i]`, or to none for 0.
 fn grow(sites: &[u8], seed: u64, seconds: u64) -> (World, Directory) {
     let nodes = u32::try_from(sites.len()).unwrap();
     let mut world = World::new(nodes, D, seed);
@@ -37,7 +36,8 @@ fn grow(sites: &[u8], seed: u64, seconds: u64) -> (World, Directory) {
     (world, directory)
 }
 
-/// Of a site: how many of its nodes sit in which cluster, below which, and how many others do.
+/// Returns, for each cluster with nodes of `site`: their number, the number of other members, and
+/// the parent's id.
 fn homes(world: &World, sites: &[u8], site: u8) -> BTreeMap<ClusterRef, (usize, usize, u64)> {
     let posts = world.posts();
     let mut homes = BTreeMap::new();
@@ -55,9 +55,9 @@ fn homes(world: &World, sites: &[u8], site: u8) -> BTreeMap<ClusterRef, (usize, 
 }
 
 #[test]
-fn few_of_a_site_share_one_cluster_and_many_have_clusters_of_their_own_below_one_parent() {
+fn small_sites_share_and_large_sites_get_dedicated_clusters() {
     for seed in 0..4 {
-        // Three, and thirty; they start among sixty others, and stand anywhere.
+        // Sites of three and of thirty nodes start among sixty others, at random positions.
         let sites: Vec<u8> = (0..93)
             .map(|index| match index {
                 10 | 40 | 70 => 1,
@@ -72,7 +72,7 @@ fn few_of_a_site_share_one_cluster_and_many_have_clusters_of_their_own_below_one
         let parents: BTreeSet<u64> = many.values().map(|it| it.2).collect();
         assert!(many.values().all(|it| it.1 == 0), "{seed}: {many:?}");
         assert_eq!(parents.len(), 1, "{seed}: {many:?}");
-        // Most of the many die: what is left shares one cluster.
+        // Most of the large site crashes, and the survivors share one cluster.
         for index in (0..93).filter(|index| sites[*index as usize] == 2).skip(2) {
             world.crash(index);
         }
@@ -84,7 +84,7 @@ fn few_of_a_site_share_one_cluster_and_many_have_clusters_of_their_own_below_one
 }
 
 #[test]
-fn a_cluster_that_is_a_sites_own_takes_in_no_stranger_to_it() {
+fn dedicated_cluster_rejects_other_labels() {
     let sites: Vec<u8> = (0..60).map(|index| u8::from(index >= 30)).collect();
     let sites = [sites, vec![0]].concat();
     let (mut world, _) = grow(&sites, 310, 120);
@@ -119,7 +119,7 @@ fn a_cluster_that_is_a_sites_own_takes_in_no_stranger_to_it() {
 }
 
 #[test]
-fn who_has_a_label_asks_for_its_site_before_it_goes_where_the_way_is_shortest() {
+fn labelled_node_queries_directory_before_joining() {
     let mut world = World::new(2, D, 320);
     world.start(0, &[]);
     world.run(2);
@@ -132,10 +132,13 @@ fn who_has_a_label_asks_for_its_site_before_it_goes_where_the_way_is_shortest() 
     let wanted = Event::Want(Name::Label(label.unwrap()));
     let asks = |it: &(_, NodeId, Event)| it.1 == World::id(1) && it.2 == wanted;
     assert!(world.net.events.iter().any(asks));
-    assert!(world.net.machine(World::id(1)).leaf().is_none(), "it waits");
+    assert!(
+        world.net.machine(World::id(1)).leaf().is_none(),
+        "it waits for the directory"
+    );
     world.run(3);
     assert!(world.net.machine(World::id(1)).leaf().is_some());
-    // A label is for life.
+    // The label cannot change after the start.
     let other = Command::Label { id: 9, label: None };
     world.net.command(World::id(1), other);
     let reason = Refusal::Started;
@@ -144,13 +147,13 @@ fn who_has_a_label_asks_for_its_site_before_it_goes_where_the_way_is_shortest() 
 }
 
 #[test]
-fn an_answer_of_one_who_was_not_asked_moves_nobody() {
+fn ignores_unsolicited_label_count() {
     let sites: Vec<u8> = (0..40).map(|index| u8::from(index % 13 == 1)).collect();
     let (mut world, _) = grow(&sites, 330, 120);
     let home = homes(&world, &sites, 1);
     let cluster = home.keys().next().unwrap();
     let agent = world.posts()[cluster].0;
-    // One that could take them in.
+    // The claimed target is an agent that could admit them.
     let posts = world.posts();
     let other = |(at, view): &&(NodeId, View)| view.level == 1 && *at != agent;
     let liar = posts.values().find(other).unwrap().0;

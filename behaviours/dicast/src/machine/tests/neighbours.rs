@@ -1,5 +1,4 @@
-//! What a node knows of those near it: each member of its cluster, and each cluster beside its own
-//! and beside those above.
+//! Tests of a node's knowledge of its fellow members and of sibling clusters.
 
 use std::{cell::Cell, collections::BTreeMap, rc::Rc, time::Duration};
 
@@ -26,7 +25,7 @@ fn below(posts: &BTreeMap<ClusterRef, (NodeId, View)>, cluster: ClusterRef) -> V
     nodes.collect::<Vec<_>>().concat()
 }
 
-/// Those who sit at `slot` beside the cluster of `level` that `node` is in, or beside itself.
+/// Returns the nodes of the sibling of `node` at this level and slot.
 fn beside(world: &World, node: NodeId, (level, slot): (u8, u8)) -> Vec<NodeId> {
     let posts = world.posts();
     let machine = world.net.machine(node);
@@ -34,7 +33,7 @@ fn beside(world: &World, node: NodeId, (level, slot): (u8, u8)) -> Vec<NodeId> {
     let above = machine.path().iter().map(|ancestor| ancestor.cluster);
     let clusters: Vec<_> = std::iter::once(leaf.cluster).chain(above).collect();
     let view = &posts[&clusters[usize::from(level)]].1;
-    let seat = view.roster.get(slot).expect("somebody sits there");
+    let seat = view.roster.get(slot).expect("the slot is occupied");
     match seat.child() {
         None => vec![seat.id()],
         Some(child) => below(&posts, child),
@@ -47,7 +46,7 @@ fn siblings(world: &World, node: NodeId, key: KeyId) -> BTreeMap<(u8, u8), Answe
 }
 
 #[test]
-fn every_node_knows_each_member_of_its_cluster_and_each_cluster_beside() {
+fn every_node_knows_fellow_members_and_sibling_clusters() {
     let mut world = tree(90, 61);
     world.lose(0.03);
     let mut walk = Walk::new(&world, opus_core::Seed::new(61).rng());
@@ -88,13 +87,13 @@ fn every_node_knows_each_member_of_its_cluster_and_each_cluster_beside() {
             }
         }
     }
-    // Ninety nodes in clusters of 4 to 11 have several clusters of level 1 in one, mostly.
+    // Ninety nodes in clusters of 4 to 11 usually give each level-1 cluster several siblings.
     assert!(members > 500 && clusters > 500, "{members}, {clusters}");
     assert!(oldest < Duration::from_secs(22), "{oldest:?}");
 }
 
 #[test]
-fn a_cluster_that_died_is_no_longer_told_of_and_who_left_has_no_value() {
+fn crashed_cluster_disappears_from_sibling_records() {
     let mut world = tree(90, 62);
     for node in world.alive() {
         set(&mut world, node, MARK, 1.0);
@@ -119,7 +118,10 @@ fn a_cluster_that_died_is_no_longer_told_of_and_who_left_has_no_value() {
         world.crash(index);
     }
     world.run(60);
-    assert!(counted(&world) > 0, "the others are still told of");
+    assert!(
+        counted(&world) > 0,
+        "the surviving siblings are still reported"
+    );
     for node in &others {
         for (whose, answer) in siblings(&world, *node, MARK) {
             let nodes = beside(&world, *node, whose);
@@ -129,10 +131,9 @@ fn a_cluster_that_died_is_no_longer_told_of_and_who_left_has_no_value() {
     }
 }
 
-/// While a key changes, and with it what each node has, nobody believes of a member what it never
-/// had.
+/// While a key and its values change, no node attributes a value to a member that never had it.
 #[test]
-fn a_key_that_changes_again_and_again_mixes_up_no_values() {
+fn repeated_key_changes_do_not_mix_up_values() {
     let mut world = tree(24, 63);
     let owner = World::id(3);
     let everyone = world.alive();
@@ -147,7 +148,7 @@ fn a_key_that_changes_again_and_again_mixes_up_no_values() {
     let mut told = 0;
     let mut last = 0;
     for second in 0..80_u64 {
-        // Twice within a roll, then a while of calm.
+        // The key changes twice within one snapshot interval, then stays for a while.
         let series = 2 * (second / 12) + u64::from(second % 12 >= 2);
         if series != last {
             let mut spec = load();
@@ -176,7 +177,7 @@ fn a_key_that_changes_again_and_again_mixes_up_no_values() {
                 });
                 assert!(
                     had,
-                    "at {second} s {node:?} believes of {whom:?} {answer:?}"
+                    "at {second} s {node:?} attributes {answer:?} to {whom:?}"
                 );
                 told += 1;
             }
@@ -185,9 +186,8 @@ fn a_key_that_changes_again_and_again_mixes_up_no_values() {
     assert!(told > 2_000, "{told}");
 }
 
-/// However often somebody changes a key, the table is told once a heartbeat.
 #[test]
-fn a_storm_of_versions_is_told_on_once_a_heartbeat() {
+fn rapid_key_changes_are_flooded_once_per_heartbeat() {
     let mut world = tree(12, 64);
     world.run(40);
     let (owner, tables) = (World::id(3), Rc::new(Cell::new(0_u32)));

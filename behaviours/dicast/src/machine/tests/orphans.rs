@@ -1,5 +1,4 @@
-//! Agents whose parents are gone, or whose words to them were lost: how soon they are below the
-//! root again.
+//! Tests of how quickly a cluster rejoins after it lost its parent or a grant.
 
 use std::{cell::Cell, collections::BTreeMap, rc::Rc, time::Duration};
 
@@ -21,7 +20,7 @@ fn tree(seed: u64) -> World {
     world
 }
 
-/// A cluster of level 1 whose parent is not the root's cluster: its agent and its view.
+/// Returns the agent and view of a level-1 cluster whose parent is not the root.
 fn deep(world: &World, posts: &Posts) -> (NodeId, View) {
     let root = world.root();
     let deep = |agent: NodeId| {
@@ -45,7 +44,7 @@ fn deep(world: &World, posts: &Posts) -> (NodeId, View) {
 }
 
 #[test]
-fn a_lost_grant_is_made_up_for_by_the_next_word_of_the_parent() {
+fn welcome_from_parent_replaces_lost_grant() {
     for seed in 0..4 {
         let mut world = tree(100 + seed);
         let posts = world.posts();
@@ -62,16 +61,19 @@ fn a_lost_grant_is_made_up_for_by_the_next_word_of_the_parent() {
             LinkFault::Deliver
         });
         world.run(8);
-        let granted = lost.get().expect("somebody claimed the post");
+        let granted = lost.get().expect("a member claimed the role");
         let posts = world.posts();
-        assert!(posts.contains_key(&granted), "{seed}: not what was granted");
+        assert!(
+            posts.contains_key(&granted),
+            "{seed}: no agent holds the granted epoch"
+        );
         world.assert_one_tree_within(15);
     }
 }
 
-/// A search asks one after the other, and waits for each of the dead.
+/// A sequential search would wait for each crashed contact in turn.
 #[test]
-fn an_orphan_whose_parents_all_died_is_below_the_root_at_once() {
+fn orphan_rejoins_quickly_after_all_parent_contacts_crash() {
     for seed in 0..4 {
         let mut world = tree(110 + seed);
         let posts = world.posts();
@@ -97,9 +99,9 @@ fn an_orphan_whose_parents_all_died_is_below_the_root_at_once() {
     }
 }
 
-/// A parent that missed some changes may still have an older seat for one of those who claim.
+/// A parent that missed some changes may still have an older entry for a claimant.
 #[test]
-fn a_seat_of_another_cluster_or_of_an_epoch_that_is_over_is_no_grant() {
+fn welcome_for_other_cluster_or_old_epoch_grants_nothing() {
     let mut world = tree(120);
     let posts = world.posts();
     let (agent, view) = deep(&world, &posts);
@@ -119,7 +121,7 @@ fn a_seat_of_another_cluster_or_of_an_epoch_that_is_over_is_no_grant() {
         world.run_for(Duration::from_millis(5));
         live().find(|id| claims(&world, *id))
     });
-    let machine = world.net.machine(heir.expect("somebody claims the post"));
+    let machine = world.net.machine(heir.expect("a member claims the role"));
     let granted = |child: ClusterRef| {
         let mut welcome = welcome.clone();
         let mut seat = welcome.view.roster.get(slot).unwrap().clone();
@@ -134,7 +136,7 @@ fn a_seat_of_another_cluster_or_of_an_epoch_that_is_over_is_no_grant() {
         granted(ClusterRef { id: 7, epoch: 1 }).map(|it| it.id),
         Some(7)
     );
-    assert_eq!(granted(cluster), None, "an epoch that is over");
+    assert_eq!(granted(cluster), None, "an old epoch");
     let mut other = welcome.clone();
     let seat = other.view.roster.get(slot).unwrap().clone();
     let free = (0..64)
@@ -147,13 +149,13 @@ fn a_seat_of_another_cluster_or_of_an_epoch_that_is_over_is_no_grant() {
     other.view.roster.put(slot, seat);
     assert!(
         machine.as_grant(above, &other).is_none(),
-        "a seat of another cluster"
+        "an entry of another cluster"
     );
 }
 
-/// However many name a tree, one search leads only so far.
+/// Announcements extend one search only a limited number of times.
 #[test]
-fn strangers_lead_an_orphan_about_for_a_while_only() {
+fn bogus_announcements_cannot_extend_a_search_forever() {
     let mut world = tree(130);
     let posts = world.posts();
     let (agent, _) = deep(&world, &posts);
@@ -178,9 +180,9 @@ fn strangers_lead_an_orphan_about_for_a_while_only() {
         }
         world.run(1);
         if world.net.machine(agent).seeks.is_empty() {
-            assert!(second >= 5, "it asks nobody");
+            assert!(second >= 5, "the search ended too early");
             return;
         }
     }
-    panic!("it follows strangers for ever");
+    panic!("the search never ends");
 }

@@ -1,5 +1,4 @@
-//! Parts of a tree that come off and come back: nobody is counted twice, and nobody is missed for
-//! long who is there.
+//! Tests that partitions and merges neither count nodes twice nor miss live nodes for long.
 
 use std::time::Duration;
 
@@ -18,7 +17,7 @@ fn tree(seed: u64) -> World {
     world
 }
 
-/// The greatest count that anybody is told as certain, and the most that anybody is told to miss.
+/// Returns the highest guaranteed count and the highest missing count that any node reports.
 fn told(world: &World) -> (f64, u64) {
     let now = world.net.now();
     let machines = world.alive().into_iter().map(|id| world.net.machine(id));
@@ -34,7 +33,7 @@ fn agents(world: &World) -> Vec<NodeId> {
 }
 
 #[test]
-fn trees_that_came_apart_while_agents_stalled_count_nobody_twice() {
+fn stalled_agents_cause_no_double_counting() {
     for seed in 0..6 {
         let mut world = tree(80 + seed);
         let mut rng = Seed::new(test_seed(seed)).rng();
@@ -58,7 +57,7 @@ fn trees_that_came_apart_while_agents_stalled_count_nobody_twice() {
 }
 
 #[test]
-fn a_tree_that_has_formed_misses_nobody() {
+fn formed_tree_has_no_missing_nodes() {
     for seed in 0..6 {
         let mut world = tree(90 + seed);
         world.run(30);
@@ -70,7 +69,7 @@ fn a_tree_that_has_formed_misses_nobody() {
 }
 
 #[test]
-fn a_part_that_was_cut_off_and_grows_by_a_level_remembers_the_whole() {
+fn growing_partition_remembers_original_tree_size() {
     let (old, few) = (40, 6);
     let mut world = World::new(NODES, 4, 100);
     for index in 0..old {

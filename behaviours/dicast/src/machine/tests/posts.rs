@@ -1,4 +1,4 @@
-//! To whom an agent of level 1 gives its post, and that posts come to rest.
+//! Tests of the choice of a level-1 agent's successor, and of the stability of roles.
 
 use std::{collections::BTreeSet, f64::consts::TAU, time::Duration};
 
@@ -8,7 +8,7 @@ use rand::RngExt;
 use super::world::World;
 use crate::{Command, Config, cluster::Seat};
 
-/// Round a middle, at so many microseconds from it, and one in the middle.
+/// Returns the centre and `around` points on a circle of `radius_us`.
 fn ring(middle: (i32, i32), radius_us: f64, around: u32) -> impl Iterator<Item = (i32, i32)> {
     let on_it = move |at: u32| {
         let angle = TAU * f64::from(at) / f64::from(around);
@@ -22,7 +22,7 @@ fn ring(middle: (i32, i32), radius_us: f64, around: u32) -> impl Iterator<Item =
     std::iter::once(middle).chain((0..around).map(on_it))
 }
 
-/// Clusters of at least four, whose posts may be given on a minute after they were given.
+/// Clusters of at least four members, whose roles may move again a minute after a transfer.
 fn config() -> Config {
     Config {
         size_min: 4,
@@ -35,8 +35,8 @@ fn names(world: &World) -> BTreeSet<ClusterRef> {
     world.posts().into_keys().collect()
 }
 
-/// The seconds at which a cluster was under a name or epoch that it never had: each post that
-/// changes hands does that. `each`: what happens at each second.
+/// Returns the seconds at which a new cluster name or epoch appeared, as it does with every role
+/// transfer. `each` runs once per second.
 fn changes(world: &mut World, seconds: u64, mut each: impl FnMut(&mut World, u64)) -> Vec<u64> {
     let mut known = names(world);
     let mut at = Vec::new();
@@ -51,7 +51,7 @@ fn changes(world: &mut World, seconds: u64, mut each: impl FnMut(&mut World, u64
     at
 }
 
-/// One cluster round its agent, node 0.
+/// Builds one cluster with node 0 as its agent.
 fn cluster(places: Vec<(i32, i32)>) -> World {
     let mut world = World::at(places, config(), 7);
     world.start_all(Duration::from_millis(100));
@@ -61,8 +61,8 @@ fn cluster(places: Vec<(i32, i32)>) -> World {
 }
 
 #[test]
-fn coordinates_that_drift_move_no_post() {
-    // Two in the middle. Where each stands is known to within half a radius.
+fn drifting_coordinates_cause_no_role_transfer() {
+    // Two nodes are in the centre. Each coordinate has an error of up to half the radius.
     let places: Vec<_> = ring((40_000, 40_000), 40_000.0, 8).collect();
     let places: Vec<_> = places[..1].iter().chain(&places).copied().collect();
     let mut world = cluster(places.clone());
@@ -82,8 +82,8 @@ fn coordinates_that_drift_move_no_post() {
 }
 
 #[test]
-fn on_a_local_net_a_post_stays_where_it_is() {
-    // The agent is farther off than all others by more than their heights, and by less than 1 ms.
+fn role_stays_put_in_a_local_network() {
+    // The agent's offset exceeds the nodes' heights but stays below 1 ms.
     let others = std::iter::repeat_n((40_000, 40_000), 9);
     let mut world = cluster(std::iter::once((40_900, 40_000)).chain(others).collect());
     let moved = changes(&mut world, 60, |_, _| {});
@@ -91,10 +91,10 @@ fn on_a_local_net_a_post_stays_where_it_is() {
 }
 
 #[test]
-fn a_post_that_was_given_to_a_better_one_stays_there_for_the_time_of_a_look() {
+fn transferred_role_stays_for_one_relocation_interval() {
     let places: Vec<_> = ring((40_000, 40_000), 20_000.0, 8).collect();
     let mut world = cluster(places.clone());
-    // Whoever holds the post is taken to be far off, and its deputies are not.
+    // The current agent always gets a distant coordinate.
     let moved = changes(&mut world, 200, |world, _| {
         let agent = world.root();
         for (index, &place) in (0..).zip(&places) {
@@ -103,15 +103,16 @@ fn a_post_that_was_given_to_a_better_one_stays_there_for_the_time_of_a_look() {
         }
     });
     let pauses: Vec<u64> = moved.windows(2).map(|at| at[1] - at[0]).collect();
-    assert!(pauses.len() >= 2, "given at {moved:?} s");
+    assert!(pauses.len() >= 2, "transferred at {moved:?} s");
     let least = config().scout.as_secs();
     assert!(
         pauses.iter().all(|&pause| pause >= least),
-        "given at {moved:?} s"
+        "transferred at {moved:?} s"
     );
 }
 
-/// Two clusters. Node 0, at the top, stands in the middle of one whose post it has given away.
+/// Builds two clusters. Node 0 is the root's agent, and the centre of a cluster whose role it has
+/// transferred.
 fn two_clusters() -> (World, NodeId) {
     let one = ring((20_000, 20_000), 20_000.0, 7);
     let other = ring((200_000, 20_000), 20_000.0, 7);
@@ -129,14 +130,14 @@ fn two_clusters() -> (World, NodeId) {
 }
 
 #[test]
-fn the_agent_at_the_top_is_not_given_the_post_of_its_own_cluster() {
+fn root_agent_does_not_regain_its_lower_role() {
     let (mut world, _) = two_clusters();
     let moved = changes(&mut world, 150, |_, _| {});
     assert!(moved.is_empty(), "at {moved:?} s");
 }
 
 #[test]
-fn nor_if_nobody_else_could_have_it() {
+fn root_agent_gets_no_lower_role_as_sole_deputy() {
     let (mut world, agent) = two_clusters();
     for index in 1..8 {
         let id = World::id(index);
@@ -146,7 +147,7 @@ fn nor_if_nobody_else_could_have_it() {
     }
     world.run(3);
     let view = world.net.machine(agent).posts().next().cloned();
-    let view = view.expect("it holds the post");
+    let view = view.expect("it holds the role");
     let deputies = view.deputies.0.iter();
     let deputies: Vec<_> = deputies
         .filter_map(|&slot| view.roster.get(slot))

@@ -55,7 +55,7 @@ const fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-/// The public nodes restart one after the other, each after its farewell or a crash.
+/// Restarts the public nodes one after another, each after a graceful shutdown or a crash.
 fn restart_in_turn(internet: &mut Internet, public: usize, drains: bool, apart: u64) {
     for node in 0..public {
         if drains {
@@ -86,7 +86,7 @@ fn counts_all_after_public_nodes_restart_in_turn() {
 }
 
 #[test]
-fn counts_all_after_the_only_public_node_was_down() {
+fn counts_all_after_only_public_node_was_down() {
     for homes in [&[2, 2][..], &HOMES[..20]] {
         let name = format!("only public node down, {} homes", homes.len());
         recovers(&name, 1, homes, |internet| {
@@ -137,21 +137,21 @@ fn forms(public: usize, homes: &[usize], relayed: bool) {
 }
 
 #[test]
-fn forms_one_tree_in_a_local_network_without_public_nodes() {
+fn forms_tree_in_local_network_without_public_nodes() {
     forms(0, &[100], false);
 }
 
 #[test]
-fn forms_one_tree_in_a_local_network_with_one_public_node() {
+fn forms_tree_in_local_network_with_one_public_node() {
     forms(1, &[100], true);
 }
 
 #[test]
-fn forms_one_tree_of_one_public_node_and_fifty_homes() {
+fn forms_tree_of_one_public_node_and_fifty_homes() {
     forms(1, &[1; 50], false);
 }
 
 #[test]
-fn forms_one_tree_of_one_public_node_and_a_hundred_homes_with_relays() {
+fn forms_tree_of_a_hundred_homes_with_relays() {
     forms(1, &[1; 100], true);
 }

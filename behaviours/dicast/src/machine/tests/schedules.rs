@@ -1,26 +1,26 @@
-//! Model checking of the machine itself: takeover, split, merge and heal of three to six nodes,
-//! under the schedules that a network may bring about.
+//! Model checking of the real machine: takeover, split, merge and tree merge among three to six
+//! nodes, under all schedules that a network can produce.
 //!
-//! A *scene* holds real machines, each with a clock of its own, and what is under way between
-//! them. A *schedule* is a list of steps: a message arrives, is lost, or arrives twice; a node's
-//! next timer fires; a node dies, starts again, leaves; a cut comes and goes. What is under way may
-//! take as long as it likes, and where a schedule says so a node may be paused while others go on.
+//! A *scene* holds machines with separate clocks, and the messages in flight between them. A
+//! *schedule* is a list of steps: a message arrives, is lost or is duplicated; a timer fires; a
+//! node crashes, restarts or leaves; a partition starts or ends. Messages may take arbitrarily
+//! long, and a node may pause while others continue.
 //!
-//! - [`walk`] goes through *all* schedules up to a depth, from a scene that is about to change
-//!   hands, split, merge or heal. Signs of life, values and rosters arrive at once there; what
-//!   changes who sits where or holds what arrives in every order, is lost, comes twice.
-//! - [`chance`] draws long schedules in which every message of every kind may come at any time; in
-//!   some of them nodes wander, and all look for nearer clusters all the time.
+//! - [`walk`] explores all schedules up to a depth, from a scene just before a takeover, split or
+//!   merge. Heartbeats, values and rosters arrive immediately. Messages that change memberships or
+//!   roles are reordered, lost and duplicated.
+//! - [`chance`] draws long random schedules in which any message may arrive at any time. In some,
+//!   nodes change position and relocate constantly.
 //!
-//! After each step [`judge`] looks at what must hold: *no two nodes ever hold, or are granted, one
-//! cluster and epoch*, also one after the other; no panic; nothing beyond its bounds; no word to
-//! itself without end; seats and posts that fit. And *left in peace* ([`calm`]) the nodes become
-//! one tree, each with its one seat, and all count how many they are.
+//! After each step, [`judge`] checks the invariants: no two nodes ever hold or are granted the same
+//! cluster and epoch, nothing panics, all state is bounded, no message loops locally, and
+//! memberships match roles. Once the faults stop ([`calm`]), the nodes must form one tree, each
+//! with one membership and the correct count.
 //!
-//! `OPUS_SCHEDULES=50` goes 50 times as far: so many times the states, so many times the schedules
-//! by chance. `OPUS_SEED` is the first seed by chance, `OPUS_SURVEY` lists all seeds that fail,
-//! `OPUS_TRACE_S` prints so many seconds of the peace that failed, `OPUS_STRICT` fails where it
-//! takes a directory for all to meet, `OPUS_TRIES` bounds the tries to make a schedule shorter.
+//! Environment variables: `OPUS_SCHEDULES=50` multiplies the numbers of states and random schedules
+//! by 50. `OPUS_SEED` is the first random seed. `OPUS_SURVEY` lists all failing seeds.
+//! `OPUS_TRACE_S` prints that many seconds of a failed recovery. `OPUS_STRICT` fails a recovery
+//! that needs a directory. `OPUS_TRIES` limits the attempts to shrink a schedule.
 
 mod calm;
 mod chance;
@@ -42,7 +42,7 @@ use self::{
     walk::{Found, Rules, Spare},
 };
 
-/// What arrives at once in a walk: it says nothing new about who sits where or holds what.
+/// Inputs that an exhaustive walk delivers immediately, because they change no membership or role.
 const EAGER: &[&str] = &[
     "Connected",
     "Disconnected",
@@ -62,15 +62,15 @@ const EAGER: &[&str] = &[
     "Sides",
 ];
 
-/// New states of one walk.
+/// Maximum number of distinct states in one walk.
 const STATES: usize = 3_000;
 
-/// Schedules by chance, those of nodes that wander, and steps of each.
+/// Number of random schedules, of those with moving nodes, and of steps in each.
 const SCHEDULES: u64 = 36;
 const WANDERINGS: u64 = 60;
 const STEPS: usize = 400;
 
-/// Tries to make a schedule shorter.
+/// Maximum attempts to shrink a schedule.
 const TRIES: usize = 400;
 
 const FAIR: Weather = Weather {
@@ -87,7 +87,7 @@ const FAIR: Weather = Weather {
     alive_min: 2,
 };
 
-/// Nodes wander, and time passes in which others look for them.
+/// Nodes change position, and more timers fire so that they relocate.
 const RESTLESS: Weather = Weather {
     fire: 250,
     travel: 30,
@@ -98,12 +98,12 @@ fn number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok()?.parse().ok()
 }
 
-/// How many times as far as in CI.
+/// Returns the factor by which to exceed the CI limits.
 fn far() -> u64 {
     number("OPUS_SCHEDULES").unwrap_or(1).max(1)
 }
 
-/// Nodes that start one after the other.
+/// Starts the nodes one after another.
 fn started(nodes: u8, size_min: usize, seed: u64) -> Calm {
     start_all(Scene::new(nodes, size_min, seed))
 }
@@ -119,18 +119,18 @@ fn start_all(scene: Scene) -> Calm {
     calm
 }
 
-/// The same, and one tree.
+/// Starts the nodes and waits until they form one tree.
 fn formed(nodes: u8, size_min: usize, seed: u64) -> Calm {
     let mut calm = started(nodes, size_min, seed);
     calm.run(Duration::from_secs(40)).unwrap();
     calm
 }
 
-/// The scene in which such a message is under way for the first time.
+/// Runs until a message of this kind is first in flight.
 fn at_first(mut calm: Calm, kind: &str) -> Scene {
     let under_way = |scene: &Scene| scene.flights.iter().any(|flight| flight.kind() == kind);
     let came = calm.until(120, under_way).unwrap();
-    assert!(came, "nobody says {kind}: {}", shrink::posts(&calm.scene));
+    assert!(came, "no {kind} was sent: {}", shrink::posts(&calm.scene));
     let mut scene = calm.end();
     scene.eager = EAGER;
     scene
@@ -150,12 +150,13 @@ fn fail(start: &Scene, found: Found) -> ! {
     panic!("{told}");
 }
 
-/// All schedules with these faults, as deep as the states suffice.
+/// Explores all schedules with these faults, as deep as the state limit allows.
 fn walk_all(what: &str, start: &Scene, spare: Spare, mortal: &'static [u8]) {
     walk_with(what, start, spare, mortal, 0);
 }
 
-/// The same, with timers of different nodes in any order that differ by so much at most.
+/// Like [`walk_all`], but also reorders timers of different nodes that are at most `ahead_us_max`
+/// apart.
 fn walk_with(what: &str, start: &Scene, spare: Spare, mortal: &'static [u8], ahead_us_max: u64) {
     let states_max = STATES * usize::try_from(far()).unwrap();
     let rules = Rules {
@@ -169,7 +170,7 @@ fn walk_with(what: &str, start: &Scene, spare: Spare, mortal: &'static [u8], ahe
     match walk::walk(start, &rules) {
         Ok(seen) => {
             println!("{what}: {seen:?}");
-            // A walk that goes nowhere would find nothing.
+            // A shallow walk would prove nothing.
             let far = seen.states >= STATES / 4 && seen.depth >= 3 && seen.healed > 0;
             assert!(far, "{what} ended early: {seen:?}");
         }
@@ -193,7 +194,7 @@ fn crash(calm: &mut Calm, node: u8) {
     assert_eq!(calm.scene.apply(Act::Crash(node)), Ok(true));
 }
 
-/// Six nodes: 0 is the root; 1 the agent of 0, 1, 2; 4 the agent of 3, 4, 5.
+/// Six nodes: 0 is the root's agent; 1 leads 0, 1, 2; and 4 leads 3, 4, 5.
 fn six() -> Calm {
     let calm = formed(6, 2, 1);
     let posts = |node: u8| {
@@ -210,7 +211,7 @@ fn every_schedule_of_a_takeover() {
     crash(&mut calm, 4);
     let start = at_first(calm, "Claim");
     walk_all("takeover, loss", &start, LOSSY, &[]);
-    walk_all("takeover, deaths", &start, DEADLY, &[0, 3, 5]);
+    walk_all("takeover, crashes", &start, DEADLY, &[0, 3, 5]);
     // Half a heartbeat more than the pause after which an agent is suspected.
     walk_with(
         "takeover, any clocks",
@@ -222,7 +223,7 @@ fn every_schedule_of_a_takeover() {
 }
 
 #[test]
-fn every_schedule_of_a_takeover_from_one_who_lives() {
+fn every_schedule_of_a_takeover_from_a_live_agent() {
     let mut calm = six();
     calm.scene.apply(Act::Cut(1 << 4)).unwrap();
     let start = at_first(calm, "Claim");
@@ -230,12 +231,12 @@ fn every_schedule_of_a_takeover_from_one_who_lives() {
 }
 
 #[test]
-fn every_schedule_of_a_root_that_dies() {
+fn every_schedule_of_a_root_crash() {
     let mut calm = six();
     crash(&mut calm, 0);
     let start = at_first(calm, "Accuse");
-    walk_all("root dies", &start, LOSSY, &[]);
-    walk_all("root dies, another too", &start, DEADLY, &[1, 4]);
+    walk_all("root crashes", &start, LOSSY, &[]);
+    walk_all("root and another node crash", &start, DEADLY, &[1, 4]);
 }
 
 #[test]
@@ -244,13 +245,13 @@ fn every_schedule_of_a_takeover_among_few() {
         let mut calm = formed(nodes, 2, 1);
         crash(&mut calm, 0);
         let start = at_first(calm, "Accuse");
-        walk_all(&format!("root of {nodes} dies"), &start, LOSSY, &[]);
+        walk_all(&format!("root of {nodes} crashes"), &start, LOSSY, &[]);
     }
     // Two levels: 0 is the root and alone in its cluster, 1 the agent of itself and 2.
     let mut calm = formed(3, 1, 1);
     crash(&mut calm, 1);
     let start = at_first(calm, "Claim");
-    walk_all("agent of 3 dies", &start, LOSSY, &[]);
+    walk_all("agent of 3 crashes", &start, LOSSY, &[]);
 }
 
 #[test]
@@ -263,14 +264,14 @@ fn every_schedule_of_a_split() {
     calm.start(5, Some(0)).unwrap();
     let start = at_first(calm, "Sides");
     walk_all("root splits, loss", &start, LOSSY, &[]);
-    walk_all("root splits, deaths", &start, DEADLY, &[0, 1, 3, 4]);
+    walk_all("root splits, crashes", &start, DEADLY, &[0, 1, 3, 4]);
 }
 
 #[test]
 fn every_schedule_of_a_split_below_a_parent() {
     let start = at_first(started(5, 1, 1), "Twin");
     walk_all("child splits, loss", &start, LOSSY, &[]);
-    walk_all("child splits, deaths", &start, DEADLY, &[0, 1, 2, 3]);
+    walk_all("child splits, crashes", &start, DEADLY, &[0, 1, 2, 3]);
 }
 
 #[test]
@@ -280,17 +281,17 @@ fn every_schedule_of_a_merge() {
     crash(&mut calm, 5);
     let start = at_first(calm, "Merge");
     walk_all("merge, loss", &start, LOSSY, &[]);
-    walk_all("merge, deaths", &start, DEADLY, &[0, 1, 3]);
+    walk_all("merge, crashes", &start, DEADLY, &[0, 1, 3]);
 }
 
 #[test]
-fn every_schedule_of_a_post_that_is_given_away() {
+fn every_schedule_of_a_role_transfer() {
     let mut calm = started(6, 2, 1);
-    // The split is over; ten seconds after it the new root gives its lower post away.
+    // The split is complete; ten seconds later the new root's agent transfers its lower role.
     calm.run(Duration::from_secs(9)).unwrap();
     let start = at_first(calm, "Office");
-    walk_all("yield, loss", &start, LOSSY, &[]);
-    walk_all("yield, deaths", &start, DEADLY, &[0, 1, 2]);
+    walk_all("role transfer, loss", &start, LOSSY, &[]);
+    walk_all("role transfer, crashes", &start, DEADLY, &[0, 1, 2]);
 }
 
 #[test]
@@ -303,7 +304,7 @@ fn every_schedule_of_two_trees_that_meet() {
         let start = at_first(calm, "Merge");
         walk_all(&format!("heal {side:b}, loss"), &start, LOSSY, &[]);
         walk_all(
-            &format!("heal {side:b}, deaths"),
+            &format!("heal {side:b}, crashes"),
             &start,
             DEADLY,
             &[0, 1, 3, 4],
@@ -312,13 +313,13 @@ fn every_schedule_of_two_trees_that_meet() {
 }
 
 #[test]
-fn long_schedules_by_chance() {
+fn long_random_schedules() {
     let first = opus_core::seed::test_seed(0);
     let mut surveyed = Survey::default();
     for seed in first..first + SCHEDULES * far() {
         let nodes = 3 + u8::try_from(seed % 4).unwrap();
-        // With d = 1 a chain of clusters of one seat each has more posts than nodes, which hand
-        // them to each other without end: there only what holds at all times is looked at.
+        // With d = 1, a chain of single-member clusters has more roles than nodes, which pass them
+        // around forever. Only the safety invariants are checked there.
         let size_min = if seed / 4 % 3 == 2 { 1 } else { 2 };
         let start = formed(nodes, size_min, seed).end();
         surveyed.run(&start, FAIR, seed);
@@ -326,10 +327,10 @@ fn long_schedules_by_chance() {
     surveyed.end();
 }
 
-/// The same while members and whole clusters look for nearer places, and find them, since nodes
-/// wander. Whole clusters move below a third level, which so few nodes have only with d = 1.
+/// Random schedules in which nodes change position, so that members and whole clusters relocate.
+/// Clusters relocate only with three levels, which so few nodes reach only with d = 1.
 #[test]
-fn long_schedules_by_chance_of_nodes_that_wander() {
+fn long_random_schedules_with_moving_nodes() {
     let first = opus_core::seed::test_seed(0);
     let mut surveyed = Survey::default();
     for seed in first..first + WANDERINGS * far() {
@@ -341,7 +342,7 @@ fn long_schedules_by_chance_of_nodes_that_wander() {
     }
     let (nodes, clusters) = surveyed.moves;
     surveyed.end();
-    // Schedules in which nothing moves would find nothing.
+    // Schedules without any relocation would prove nothing.
     let least = u32::try_from(WANDERINGS).unwrap();
     assert!(
         nodes >= least && clusters > 0,
@@ -349,15 +350,15 @@ fn long_schedules_by_chance_of_nodes_that_wander() {
     );
 }
 
-/// What came of schedules by chance.
+/// Statistics of the random schedules.
 #[derive(Debug, Default)]
 struct Survey {
     schedules: u64,
-    /// The longest until there was peace, seconds.
+    /// Longest recovery, in seconds.
     worst_s: u64,
-    /// Those that took a directory.
+    /// Schedules whose recovery needed a directory.
     directory: u64,
-    /// Nodes, and clusters, that took a nearer seat.
+    /// Number of relocated nodes and clusters.
     moves: (u32, u32),
     broken: u64,
 }

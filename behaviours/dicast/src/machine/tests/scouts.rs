@@ -1,4 +1,4 @@
-//! One node that looks for a nearer cluster; all others are played by the test.
+//! Tests of one node's relocation, with all peers scripted by the test.
 
 use std::time::Duration;
 
@@ -20,7 +20,8 @@ fn contact(index: u32) -> Contact {
     Contact::bare(NodeId::from_index(index))
 }
 
-/// A seat beside this agent, whose cluster has its number, below a root.
+/// Builds a welcome into this agent's cluster, which has the agent's index as its id and is a child
+/// of the root.
 fn welcome(agent: u32, own: Seat) -> Welcome {
     let roster: Roster = [(0, seat(agent)), (1, own)].into_iter().collect();
     let id = u64::from(agent);
@@ -55,7 +56,7 @@ struct Bench {
 }
 
 impl Bench {
-    /// A node that sits beside the agent.
+    /// Creates a node that is a member under `AGENT`.
     fn new() -> Self {
         Self::with(Config::default())
     }
@@ -68,7 +69,7 @@ impl Bench {
         bench
     }
 
-    /// A node that knows this one and has no seat.
+    /// Creates a node that searches for a cluster through `seed`.
     fn seeking(config: Config, seed: u32) -> Self {
         let rng = Seed::new(opus_core::testing::test_seed(31)).rng();
         let mut bench = Self {
@@ -108,7 +109,7 @@ impl Bench {
         }
     }
 
-    /// What it asked `whom` for, since this was asked last.
+    /// Drains the sent messages and returns the join requests to `whom`.
     fn joins(&mut self, whom: u32) -> Vec<Join> {
         let whom = NodeId::from_index(whom);
         let said = std::mem::take(&mut self.said);
@@ -123,32 +124,35 @@ impl Bench {
         joins.collect()
     }
 
-    /// Goes on until it asks `whom` for a seat.
+    /// Runs until the node sends a join request to `whom`.
     fn wait_for_join(&mut self, whom: u32) -> Join {
         for _ in 0..100 {
             if let Some(join) = self.joins(whom).pop() {
                 return join;
             }
-            let next = self.machine.poll_timeout().expect("it beats");
+            let next = self
+                .machine
+                .poll_timeout()
+                .expect("the heartbeat timer is set");
             self.now = next.at;
             contract::timeout(&mut self.machine, self.now);
             self.drain();
         }
-        panic!("it never asks its agent");
+        panic!("no join request was sent");
     }
 
-    /// Goes on until it looks for other clusters.
+    /// Runs until the node starts a relocation attempt.
     fn look(&mut self) {
         self.look_from(AGENT);
     }
 
-    /// The same, where it asks `agent`.
+    /// Runs until the node sends a relocation query to `agent`.
     fn look_from(&mut self, agent: u32) {
         let join = self.wait_for_join(agent);
         assert!(join.moves, "{join:?}");
     }
 
-    /// Goes on for so long; what it said in that time is left in `said`.
+    /// Runs for `time`, collecting the sent messages.
     fn run_for(&mut self, time: Duration) {
         let end = self.now + time;
         while let Some(next) = self.machine.poll_timeout().filter(|next| next.at < end) {
@@ -159,7 +163,7 @@ impl Bench {
         self.now = end;
     }
 
-    /// How often it told `whom` that it left, since this was asked last.
+    /// Drains the sent messages and counts the leave messages to `whom`.
     fn leaves(&mut self, whom: u32) -> usize {
         let whom = NodeId::from_index(whom);
         let said = std::mem::take(&mut self.said);
@@ -168,15 +172,16 @@ impl Bench {
         said.iter().filter(|it| left(it)).count()
     }
 
-    /// It moves to the cluster of node 12.
+    /// Relocates the node to the cluster of node 12.
     fn move_away(&mut self) {
         self.look();
         self.find(50_000, &[(12, 10_000)]);
-        let join = self.joins(12).pop().expect("it asks for a seat");
+        let join = self.joins(12).pop().expect("a join request was sent");
         self.hear(12, Message::Welcome(welcome(12, join.seat)));
     }
 
-    /// The agent names these, who are so many microseconds away, as it is itself.
+    /// Replies with the agents in `others` and reports their round-trip times, and `own_us` for the
+    /// current agent.
     fn find(&mut self, own_us: u32, others: &[(u32, u32)]) {
         self.find_from(AGENT, own_us, others);
     }
@@ -191,7 +196,7 @@ impl Bench {
             agents: Few(agents.collect()),
         };
         self.hear(agent, Message::Places(places));
-        let (id, targets) = self.measured.pop().expect("it measures them");
+        let (id, targets) = self.measured.pop().expect("a measurement was requested");
         for target in targets {
             let other = others.iter().find(|it| contact(it.0) == target);
             let rtt_us = Some(other.map_or(own_us, |it| it.1));
@@ -202,7 +207,7 @@ impl Bench {
 }
 
 #[test]
-fn who_is_refused_asks_the_next_nearest_and_nobody_who_is_farther_than_its_own_agent() {
+fn refused_node_tries_only_other_nearer_agents() {
     let mut bench = Bench::new();
     bench.look();
     bench.find(50_000, &[(11, 20_000), (12, 10_000), (13, 60_000)]);
@@ -214,29 +219,32 @@ fn who_is_refused_asks_the_next_nearest_and_nobody_who_is_farther_than_its_own_a
 }
 
 #[test]
-fn an_answer_that_nobody_waits_for_moves_nobody() {
+fn ignores_unsolicited_refusal() {
     let mut bench = Bench::new();
     bench.look();
     bench.find(50_000, &[(11, 20_000), (12, 10_000)]);
     assert_eq!(bench.joins(12).len(), 1);
-    // It was not asked for a seat.
+    // Node 13 received no join request.
     bench.hear(13, Message::Busy((1, Duration::from_secs(1))));
     assert_eq!(bench.said, []);
 }
 
 #[test]
-fn who_left_says_so_again_and_comes_back_in_peace() {
+fn retransmits_leave_unless_node_returns() {
     let mut bench = Bench::new();
     bench.move_away();
     assert_eq!(bench.leaves(AGENT), 1);
     bench.run_for(Duration::from_secs(4));
     assert_eq!(bench.leaves(AGENT), 2);
-    // Had it gone back before that, it would not have said so.
+    // A node that returns in time stops retransmitting.
     let mut bench = Bench::new();
     bench.move_away();
     bench.look_from(ROOT);
     bench.find_from(ROOT, 50_000, &[(AGENT, 10_000)]);
-    let join = bench.joins(AGENT).pop().expect("it asks for its old seat");
+    let join = bench
+        .joins(AGENT)
+        .pop()
+        .expect("a join request went to the previous agent");
     bench.hear(AGENT, Message::Welcome(welcome(AGENT, join.seat)));
     bench.said.clear();
     bench.run_for(Duration::from_secs(4));
@@ -244,7 +252,7 @@ fn who_left_says_so_again_and_comes_back_in_peace() {
 }
 
 #[test]
-fn a_seat_that_nobody_sought_is_declined_when_it_is_offered_again() {
+fn declines_unsolicited_membership_on_second_offer() {
     let mut bench = Bench::new();
     let offers = [21, 22];
     let offer = |bench: &mut Bench| {
@@ -258,17 +266,17 @@ fn a_seat_that_nobody_sought_is_declined_when_it_is_offered_again() {
         })
     };
     bench.said.clear();
-    // It may have been merged, and hear of it later.
+    // The first offer may be due to a merge that the node has not learnt of yet.
     assert_eq!(offer(&mut bench), [0, 0]);
     bench.run_for(Duration::from_millis(1_500));
     bench.said.clear();
     assert_eq!(offer(&mut bench), [1, 1]);
-    let leaf = bench.machine.leaf().expect("it keeps its seat");
+    let leaf = bench.machine.leaf().expect("it stays a member");
     assert_eq!(leaf.0.agent, contact(AGENT));
 }
 
 #[test]
-fn a_cluster_that_offers_another_seat_than_before_may_have_taken_in_ours() {
+fn offer_of_another_slot_counts_as_new() {
     let mut bench = Bench::new();
     let mut offered = welcome(21, seat(0));
     bench.hear(21, Message::Welcome(offered.clone()));
@@ -284,7 +292,7 @@ fn a_cluster_that_offers_another_seat_than_before_may_have_taken_in_ours() {
 }
 
 #[test]
-fn who_learns_where_it_stands_asks_again_before_it_goes_down() {
+fn repeats_join_request_after_getting_a_coordinate() {
     let mut bench = Bench::seeking(Config::default(), ROOT);
     let join = bench.wait_for_join(ROOT);
     assert_eq!(join.seat.place, Place::default());
@@ -299,7 +307,7 @@ fn who_learns_where_it_stands_asks_again_before_it_goes_down() {
 }
 
 #[test]
-fn who_knows_of_a_nearer_cluster_without_a_seat_looks_again_soon() {
+fn refusal_by_nearer_cluster_extends_early_relocation() {
     let looks = |refused: bool| {
         let mut bench = Bench::with(Config {
             scouts_soon: 2,
@@ -322,10 +330,10 @@ fn who_knows_of_a_nearer_cluster_without_a_seat_looks_again_soon() {
     assert_eq!((looks(false), looks(true)), (0, 1));
 }
 
-/// The word of a split was lost, and the agent does not know the old name any more. To leave what
-/// was called so would free the new seat.
+/// The notice of a split was lost, and the agent has forgotten the old name. Leaving the old
+/// cluster would remove the new entry.
 #[test]
-fn who_comes_back_to_its_agent_leaves_nothing() {
+fn rejoining_the_same_agent_sends_no_leave() {
     let mut bench = Bench::new();
     let (view, _) = bench.machine.leaf().unwrap();
     let tag = view.cluster.tag();
@@ -338,7 +346,7 @@ fn who_comes_back_to_its_agent_leaves_nothing() {
             break;
         }
     }
-    let mut welcome = welcome(AGENT, back.expect("it seeks a seat").seat);
+    let mut welcome = welcome(AGENT, back.expect("a join search started").seat);
     welcome.view.cluster = ClusterRef { id: 77, epoch: 1 };
     bench.said.clear();
     bench.hear(AGENT, Message::Welcome(welcome));

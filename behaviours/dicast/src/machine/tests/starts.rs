@@ -1,4 +1,4 @@
-//! The beginning and the end of a node in the tree, and what it learns of itself in between.
+//! Tests of joining, leaving, and changes of a node's address or coordinate.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ fn nodes_that_wait_for_each_other_form_one_tree() {
     }
 }
 
-/// Whether all that `machine` knows of `id` says that it may be dialled at `hint`.
+/// Whether every contact that `machine` has for `id` carries `hint`.
 fn knows_at(machine: &Dicast, id: NodeId, hint: &Hint) -> bool {
     let views = machine.posts().chain(machine.leaf().map(|(view, _)| view));
     let views: Vec<_> = views.collect();
@@ -32,7 +32,7 @@ fn knows_at(machine: &Dicast, id: NodeId, hint: &Hint) -> bool {
 }
 
 #[test]
-fn a_new_address_reaches_all_who_know_the_node() {
+fn new_address_propagates_to_all_contacts() {
     let mut world = World::new(40, 4, 90);
     world.start_all(Duration::from_millis(100));
     world.run(60);
@@ -54,7 +54,7 @@ fn a_new_address_reaches_all_who_know_the_node() {
 }
 
 #[test]
-fn who_is_alone_leaves_at_once() {
+fn sole_member_leaves_immediately() {
     let mut world = World::new(2, 4, 91);
     world.start(0, &[]);
     world.run(3);
@@ -66,7 +66,7 @@ fn who_is_alone_leaves_at_once() {
 }
 
 #[test]
-fn two_trees_whose_roots_do_not_fit_into_one_cluster_become_one() {
+fn trees_merge_although_roots_exceed_one_cluster() {
     let mut world = World::new(80, 16, 95);
     world.cut(|id| id.index() < 40);
     world.start(0, &[]);
@@ -85,8 +85,8 @@ fn two_trees_whose_roots_do_not_fit_into_one_cluster_become_one() {
     world.assert_one_tree_within(120);
 }
 
-/// Nodes that joined all at once before they knew where they stand: the delays to their own agents
-/// and to the nearest ones, and the world.
+/// Joins all nodes at once, before they have coordinates. Returns the world and the mean delays to
+/// the own and to the nearest agent.
 fn flash(scouts_soon: u32) -> (World, (u64, u64)) {
     let config = Config {
         size_min: 4,
@@ -108,12 +108,12 @@ fn flash(scouts_soon: u32) -> (World, (u64, u64)) {
 }
 
 #[test]
-fn who_came_before_it_knew_where_it_stands_moves_to_a_nearer_cluster() {
+fn node_that_joined_without_coordinate_relocates() {
     let (_, (still_us, _)) = flash(0);
     let (world, (own_us, nearest_us)) = flash(3);
     assert!(own_us * 10 < still_us * 9, "{own_us} of {still_us} us");
     assert!(own_us * 10 < nearest_us * 15, "{own_us}, {nearest_us} us");
-    // Each is counted once, and nobody is missing who moved some time ago.
+    // Each node is counted once, including those that moved.
     for node in world.alive() {
         let machine = world.net.machine(node);
         let members = machine.view(world.net.now(), KeyId::MEMBERS, Scope::Root);
@@ -123,10 +123,10 @@ fn who_came_before_it_knew_where_it_stands_moves_to_a_nearer_cluster() {
 }
 
 #[test]
-fn a_post_goes_to_whoever_is_more_central() {
+fn role_moves_to_more_central_member() {
     let (world, _) = flash(3);
     let mean_us = |view: &View, id: NodeId| {
-        let slot = view.roster.find(id).expect("it sits there");
+        let slot = view.roster.find(id).expect("it is a member");
         let here = view.roster.get(slot).unwrap().place;
         let seats = view.roster.iter();
         let us = seats.map(|(_, seat)| u64::from(seat.place.estimate_us(here)));
@@ -135,7 +135,7 @@ fn a_post_goes_to_whoever_is_more_central() {
     let mut given = 0;
     for (agent, view) in world.posts().values().filter(|(_, view)| view.level == 1) {
         if world.net.machine(*agent).posts[&1].given {
-            // It holds the post for long, wherever members go meanwhile.
+            // A transferred role stays for a long time, wherever the members move.
             given += 1;
             continue;
         }
@@ -151,5 +151,5 @@ fn a_post_goes_to_whoever_is_more_central() {
             "{agent:?} at {ours} us, {first:?} at {theirs} us"
         );
     }
-    assert!((1..6).contains(&given), "{given} posts were given away");
+    assert!((1..6).contains(&given), "{given} roles were transferred");
 }

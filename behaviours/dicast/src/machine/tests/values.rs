@@ -1,4 +1,4 @@
-//! Values up and down the tree: everyone's answers hold, whatever is lost and whoever dies.
+//! Tests that every node's answers hold under message loss and crashes.
 
 use std::{cell::Cell, collections::BTreeMap, rc::Rc, time::Duration};
 
@@ -28,11 +28,11 @@ pub(super) fn set(world: &mut World, node: NodeId, key: KeyId, value: f64) {
     world.net.command(node, Command::Set { id: 9, key, sample });
 }
 
-/// Values that walk, and all that they ever were.
+/// Random walks of the nodes' values, with their full history.
 pub(super) struct Walk {
     rng: Rng,
     values: BTreeMap<NodeId, f64>,
-    /// Since when each node has which value.
+    /// Each node's values with their start times.
     past: BTreeMap<NodeId, Vec<(Time, f64)>>,
 }
 
@@ -51,14 +51,14 @@ impl Walk {
         for node in world.alive() {
             let value = self.values.get_mut(&node).unwrap();
             *value = (*value + self.rng.random_range(-1.0..1.0)).clamp(0.0, 100.0);
-            // As all nodes see it.
+            // Record the value at wire precision.
             let seen = load().admit(*value).map(f64::from).unwrap();
             self.past.entry(node).or_default().push((now, seen));
             set(world, node, LOAD, *value);
         }
     }
 
-    /// The least and the greatest value of a node since then.
+    /// Returns the minimum and maximum of a node's values since `from`.
     fn between(&self, node: NodeId, from: Time) -> (f64, f64) {
         let past = &self.past[&node];
         let before = past.partition_point(|(at, _)| *at <= from);
@@ -67,7 +67,7 @@ impl Walk {
         since.iter().fold((f64::MAX, f64::MIN), fold)
     }
 
-    /// Whether the mean that is told holds for those `of` which it is.
+    /// Asserts that the reported mean is possible for the nodes in `of`.
     pub(super) fn assert_holds(&self, world: &World, answer: &Answer, of: &[NodeId]) {
         let start = world.net.now().since(Time::ZERO);
         let from = Time::ZERO + start.saturating_sub(answer.age);
@@ -96,7 +96,7 @@ pub(super) fn tree(nodes: u32, seed: u64) -> World {
 }
 
 #[test]
-fn every_node_knows_the_mean_within_its_bounds_though_words_are_lost() {
+fn mean_stays_within_bounds_under_message_loss() {
     let mut world = tree(60, 51);
     world.lose(0.03);
     let mut walk = Walk::new(&world, opus_core::Seed::new(51).rng());
@@ -111,10 +111,10 @@ fn every_node_knows_the_mean_within_its_bounds_though_words_are_lost() {
         for &node in &everyone {
             let machine = world.net.machine(node);
             let members = machine.view(world.net.now(), KeyId::MEMBERS, Scope::Root);
-            let members = members.expect("the count comes down");
+            let members = members.expect("the count is known");
             assert_eq!((members.lo, members.hi), (60.0, 60.0), "{members:?}");
             let answer = machine.view(world.net.now(), LOAD, Scope::Root);
-            let answer = answer.expect("the mean comes down");
+            let answer = answer.expect("the mean is known");
             assert_eq!((answer.count, answer.double_max), (60, 0), "{answer:?}");
             walk.assert_holds(&world, &answer, &everyone);
             widest = widest.max((answer.hi - answer.lo) / 2.0);
@@ -125,7 +125,7 @@ fn every_node_knows_the_mean_within_its_bounds_though_words_are_lost() {
 }
 
 #[test]
-fn a_cluster_tells_what_is_approximate_with_its_beats_and_what_is_exact_before() {
+fn only_exact_keys_are_reported_between_heartbeats() {
     for (key, before) in [(LOAD, false), (EXACT, true)] {
         let mut world = tree(60, 53);
         world.run(60);
@@ -162,13 +162,13 @@ fn a_cluster_tells_what_is_approximate_with_its_beats_and_what_is_exact_before()
         assert_eq!(
             each > 1.2,
             before,
-            "{key:?}: {each} beats a second and cluster"
+            "{key:?}: {each} heartbeats per second and cluster"
         );
     }
 }
 
 #[test]
-fn an_eager_value_is_seen_by_all_at_once_and_its_withdrawal_too() {
+fn eager_value_and_withdrawal_propagate_immediately() {
     let mut world = tree(60, 52);
     world.run(60);
     let of = |world: &World, node: NodeId| {
@@ -201,11 +201,11 @@ fn an_eager_value_is_seen_by_all_at_once_and_its_withdrawal_too() {
 }
 
 #[test]
-fn the_dead_are_missed_and_the_living_counted_whoever_dies() {
+fn counts_stay_correct_when_agents_crash() {
     let mut world = tree(60, 53);
     let mut walk = Walk::new(&world, opus_core::Seed::new(53).rng());
-    // Long enough that no cluster has moved lately: what it counts for a while as missing, a new
-    // root would inherit.
+    // Wait until no cluster has moved recently, or a new root would inherit its temporarily missing
+    // nodes.
     for _ in 0..100 {
         walk.step(&mut world);
         world.run(1);
@@ -225,7 +225,7 @@ fn the_dead_are_missed_and_the_living_counted_whoever_dies() {
             let Some(members) = machine.view(now, KeyId::MEMBERS, Scope::Root) else {
                 continue;
             };
-            // Whoever was alive throughout is counted, or named as missing.
+            // Every surviving node is counted or reported as missing.
             let counted = members.hi + members.missing_max as f64;
             assert!(counted >= 58.0, "after {second} s {node:?}: {members:?}");
             assert!(members.lo <= before.len() as f64, "{members:?}");
@@ -238,7 +238,7 @@ fn the_dead_are_missed_and_the_living_counted_whoever_dies() {
             .view(world.net.now(), KeyId::MEMBERS, Scope::Root)
             .unwrap();
         assert_eq!((members.lo, members.hi), (58.0, 58.0), "{members:?}");
-        // An agent that dies takes along what it remembered of others.
+        // A crashed agent's record of missing nodes is lost.
         assert!(members.missing_max <= 4, "{members:?}");
         let answer = machine.view(world.net.now(), LOAD, Scope::Root).unwrap();
         assert_eq!(answer.count, 58);
@@ -254,7 +254,7 @@ fn the_dead_are_missed_and_the_living_counted_whoever_dies() {
 }
 
 #[test]
-fn each_side_of_a_cut_says_how_many_it_misses() {
+fn each_partition_reports_the_missing_nodes() {
     let mut world = tree(60, 55);
     world.run(60);
     world.cut(|id| id.index() % 5 < 2);
@@ -285,7 +285,7 @@ fn each_side_of_a_cut_says_how_many_it_misses() {
 }
 
 #[test]
-fn commands_that_cannot_be_carried_out_are_refused_with_a_reason() {
+fn refuses_invalid_commands_with_a_reason() {
     let mut world = tree(12, 54);
     world.run(30);
     let (mine, other) = (World::id(3), World::id(5));
@@ -325,7 +325,7 @@ fn commands_that_cannot_be_carried_out_are_refused_with_a_reason() {
             "{command:?}: {events:?}"
         );
     }
-    // Its owner may change it, and all hear of it.
+    // The owner may change the key, and the change reaches all nodes.
     let wider = KeySpec {
         range: (0.0, 1_000.0),
         ..load()

@@ -1,4 +1,5 @@
-//! Nodes on a plane whose delays are distances, and what must hold of their tree.
+//! A test network of nodes on a plane, with delays equal to distances, and the invariants of their
+//! tree.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -11,7 +12,7 @@ use rand::RngExt;
 
 use crate::{Command, Config, Dicast, Event, Message, cluster::View};
 
-/// A step in which measurements are answered.
+/// Interval at which measurement requests are served.
 const STEP: Duration = Duration::from_millis(50);
 
 pub(super) struct World {
@@ -24,7 +25,7 @@ pub(super) struct World {
 }
 
 impl World {
-    /// `nodes` machines in clusters of at least `size_min`, none of them started.
+    /// Creates `nodes` unstarted machines with a minimum cluster size of `size_min`.
     pub(super) fn new(nodes: u32, size_min: usize, seed: u64) -> Self {
         let config = Config {
             size_min,
@@ -33,7 +34,7 @@ impl World {
         Self::with(nodes, config, seed)
     }
 
-    /// The same, with other settings.
+    /// Like [`World::new`], with a custom configuration.
     pub(super) fn with(nodes: u32, config: Config, seed: u64) -> Self {
         let seed = Seed::new(opus_core::seed::test_seed(seed));
         let mut rng = seed.derive("places", 0).rng();
@@ -42,7 +43,7 @@ impl World {
         Self::placed(places, config, seed)
     }
 
-    /// A node at each of these places.
+    /// Creates a node at each position.
     pub(super) fn at(places: Vec<(i32, i32)>, config: Config, seed: u64) -> Self {
         Self::placed(places, config, Seed::new(opus_core::seed::test_seed(seed)))
     }
@@ -74,7 +75,7 @@ impl World {
         NodeId::from_index(index)
     }
 
-    /// The first alone, then one after the other, each with the first as its seed.
+    /// Starts the nodes one after another, with the first as the seed of all others.
     pub(super) fn start_all(&mut self, apart: Duration) {
         self.start(0, &[]);
         for index in 1..u32::try_from(self.places.len()).unwrap() {
@@ -88,19 +89,19 @@ impl World {
         self.start_lost(index, seeds);
     }
 
-    /// Tells the node where it stands.
+    /// Gives the node its true coordinate.
     pub(super) fn locate(&mut self, index: u32) {
         self.place(index, self.places[index as usize]);
     }
 
-    /// Tells the node that it stands there, wherever it does.
+    /// Gives the node this coordinate, regardless of its true position.
     pub(super) fn place(&mut self, index: u32, (x, y): (i32, i32)) {
         let position = Position([x, y, 0], 1_000, 10);
         let place = Command::Coordinate(position);
         self.net.command(Self::id(index), place);
     }
 
-    /// Starts a node that does not know where it stands.
+    /// Starts a node without a coordinate.
     pub(super) fn start_lost(&mut self, index: u32, seeds: &[u32]) {
         let id = Self::id(index);
         let seeds = seeds.iter().map(|&seed| Contact::bare(Self::id(seed)));
@@ -114,7 +115,7 @@ impl World {
         self.crashed.push(id);
     }
 
-    /// Their power fails: nobody is told that a connection closed.
+    /// Crashes nodes as in a power failure, without closing their connections.
     pub(super) fn mute(&mut self, nodes: &[NodeId]) {
         self.crashed.extend(nodes);
         let mute = self.crashed.clone();
@@ -127,7 +128,7 @@ impl World {
         });
     }
 
-    /// Loses this share of all messages from this moment on.
+    /// Drops this fraction of all messages from now on.
     pub(super) fn lose(&mut self, rate: f64) {
         let mut rng = self.seed.derive("loss", 0).rng();
         self.net.set_fault(move |_, _, _, _: &Message| {
@@ -139,7 +140,7 @@ impl World {
         });
     }
 
-    /// Loses what goes between the nodes that `side` names and the others.
+    /// Partitions the nodes selected by `side` from the others.
     pub(super) fn cut(&mut self, side: impl Fn(NodeId) -> bool + 'static) {
         self.net.set_fault(move |_, from, to, _: &Message| {
             if side(from) == side(to) {
@@ -162,8 +163,7 @@ impl World {
         self.crashed.push(id);
     }
 
-    /// The round trips of all nodes to their agents, and to the nearest agent that there is: means
-    /// in microseconds.
+    /// Returns the mean round-trip times to the own and to the nearest agent, in microseconds.
     pub(super) fn nearness_us(&self) -> (u64, u64) {
         let posts = self.posts();
         let agents = posts.values().filter(|(_, view)| view.level == 1);
@@ -185,7 +185,7 @@ impl World {
         (own / leaves, nearest / leaves)
     }
 
-    /// The agent at the top.
+    /// Returns the root's agent.
     pub(super) fn root(&self) -> NodeId {
         let posts = self.posts();
         let top = posts.values().max_by_key(|(_, view)| view.level);
@@ -205,7 +205,7 @@ impl World {
         }
     }
 
-    /// Answers what machines want measured.
+    /// Serves the machines' measurement requests.
     fn measure(&mut self) {
         while let Some((_, at, event)) = self.net.events.get(self.seen) {
             self.seen += 1;
@@ -231,7 +231,8 @@ impl World {
         ids.filter(|id| !crashed.contains(id)).collect()
     }
 
-    /// All posts, by cluster id. Panics if two agents hold the same cluster and epoch.
+    /// Returns the agent and view of every cluster. Panics if two agents hold the same cluster and
+    /// epoch.
     pub(super) fn posts(&self) -> BTreeMap<ClusterRef, (NodeId, View)> {
         let mut posts = BTreeMap::new();
         for id in self.alive() {
@@ -247,7 +248,8 @@ impl World {
         posts
     }
 
-    /// What is wrong with the tree, in sentences; empty if each live node has its place in one.
+    /// Describes the defects of the tree. The list is empty if all live nodes are members of one
+    /// tree.
     pub(super) fn faults(&self) -> Vec<String> {
         let mut faults = Vec::new();
         let posts = self.posts();
@@ -255,14 +257,17 @@ impl World {
         for id in self.alive() {
             let machine = self.net.machine(id);
             let Some((leaf, slot)) = machine.leaf() else {
-                faults.push(format!("{id:?} sits nowhere"));
+                faults.push(format!("{id:?} is in no cluster"));
                 continue;
             };
             let held = posts.get(&leaf.cluster);
             match held {
                 Some((_, post)) if post.roster.get(slot).is_some_and(|seat| seat.id() == id) => {}
-                Some(_) => faults.push(format!("{id:?} has no seat where it thinks")),
-                None => faults.push(format!("{id:?} sits in {:?} of nobody", leaf.cluster)),
+                Some(_) => faults.push(format!("{id:?} is not in the slot that it assumes")),
+                None => faults.push(format!(
+                    "{id:?} is in {:?}, which has no agent",
+                    leaf.cluster
+                )),
             }
         }
         for (agent, post) in posts.values() {
@@ -278,7 +283,7 @@ impl World {
             });
             if !seated {
                 faults.push(format!(
-                    "{agent:?} of level {} has no seat above",
+                    "{agent:?} of level {} is not a member of its parent",
                     post.level
                 ));
             }
@@ -299,7 +304,7 @@ impl World {
                 };
                 if !known {
                     faults.push(format!(
-                        "seat {slot} of {:?} level {} is empty: {:?}",
+                        "slot {slot} of {:?} level {} is empty: {:?}",
                         post.cluster,
                         post.level,
                         seat.id()
@@ -313,7 +318,7 @@ impl World {
         faults
     }
 
-    /// One tree, at the latest in so many seconds.
+    /// Asserts that one tree forms within `seconds`.
     pub(super) fn assert_one_tree_within(&mut self, seconds: u64) {
         for _ in 0..seconds {
             if self.faults().is_empty() {
@@ -328,11 +333,11 @@ impl World {
         self.assert_one_tree_but(&[]);
     }
 
-    /// One tree, in which `out` have no place.
+    /// Asserts that all nodes except `out` form one tree.
     pub(super) fn assert_one_tree_but(&self, out: &[NodeId]) {
         let mut faults = self.faults();
         for id in out {
-            faults.retain(|fault| *fault != format!("{id:?} sits nowhere"));
+            faults.retain(|fault| *fault != format!("{id:?} is in no cluster"));
         }
         let now = self.net.now();
         assert!(
@@ -342,7 +347,7 @@ impl World {
         );
     }
 
-    /// Sizes: d..3d-1, the root's 2..3d-1.
+    /// Asserts that clusters have d to 3d - 1 members; the root may have fewer.
     pub(super) fn assert_sizes(&self) {
         let top = self
             .posts()
@@ -360,7 +365,7 @@ impl World {
             let most = self.config.size_split() - 1;
             assert!(
                 (least..=most).contains(&size),
-                "{size} seats at level {}",
+                "{size} members at level {}",
                 post.level
             );
         }
@@ -372,7 +377,7 @@ fn apart_us(a: (i32, i32), b: (i32, i32)) -> u32 {
     2_000 + u32::try_from((x * x + y * y).isqrt()).unwrap()
 }
 
-/// What is known of the clusters that have something wrong, for the reader of a failure.
+/// Describes the defective clusters, for failure messages.
 fn dump(world: &World, faults: &[String]) -> String {
     let mut lines = Vec::new();
     for id in world.alive() {
@@ -386,8 +391,8 @@ fn dump(world: &World, faults: &[String]) -> String {
             let (seats, phase) = (post.view.roster.len(), &post.phase);
             let (calm, seeks) = (post.calm_until, &machine.seeks);
             lines.push(format!(
-                "{id:?} level {level} {named}: {seats} seats, {phase:?}, calm until {calm:?}, \
-                 up {up:?}, seeks {seeks:?}\n  {:?}",
+                "{id:?} level {level} {named}: {seats} members, {phase:?}, paused until {calm:?}, \
+                 parent {up:?}, searches {seeks:?}\n  {:?}",
                 post.children
             ));
         }

@@ -1,10 +1,11 @@
-//! Who leaves, moves and takes over in the made-up tree.
+//! Departures, moves and takeovers in the model tree.
 
 use super::{KEYS, Shadows, World};
 use crate::aggregate::*;
 
 impl World {
-    /// A leaf is lost to its agent, or moves to another one, where it may count twice for a while.
+    /// Loses a leaf, replaces an agent, or moves a leaf to another agent, where it may be counted
+    /// twice for a while.
     pub(in crate::aggregate::tests) fn churn(&mut self) {
         let pick = |it: &mut Self, leaf: bool| {
             let all: Vec<usize> = (0..it.nodes.len())
@@ -46,7 +47,7 @@ impl World {
         }
     }
 
-    /// At most one old slot of a leaf stays; one in the agent that it joins goes at once.
+    /// Keeps at most one old slot of a leaf, and none at the agent that it joins.
     fn leave_ghosts(&mut self, leaf: usize, to: usize) {
         let now = self.now();
         let last = self.nodes[leaf].parent.unwrap().0;
@@ -67,7 +68,7 @@ impl World {
         }
     }
 
-    /// Another node becomes agent of a cluster and knows only who is in it.
+    /// Replaces a cluster's agent with one that knows only the roster.
     fn take_over(&mut self, agent: usize) {
         let now = self.now();
         let children = std::mem::take(&mut self.nodes[agent].children);

@@ -1,4 +1,4 @@
-//! Which nodes count which: what a test asks of the network.
+//! Queries for the member counts in the model internet.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -6,7 +6,7 @@ use super::{Internet, LASTS};
 use crate::{Dicast, Scope, aggregate::KeyId};
 
 impl Internet {
-    /// Seconds until each node counts all, and does so for [`LASTS`].
+    /// Returns the seconds until every node counts all nodes and keeps doing so for [`LASTS`].
     pub(in super::super) fn recovers_within(&mut self, seconds: u64) -> Option<u64> {
         let mut since = 0;
         for second in 0..seconds + LASTS {
@@ -47,7 +47,7 @@ impl Internet {
         agents.map(|(node, _)| node).collect()
     }
 
-    /// State of each node, for the reader of a failure.
+    /// Describes the state of each node, for failure messages.
     pub(in super::super) fn told(&self) -> String {
         let lines = self.running().map(|(node, machine)| {
             let count = self.count_of(machine);

@@ -1,4 +1,5 @@
-//! Peace: clocks run alike, everything arrives in its time. What was begun must come to its end.
+//! Fault-free execution: clocks run at the same rate and all messages arrive on time. The nodes
+//! must recover.
 
 use std::time::Duration;
 
@@ -9,33 +10,33 @@ use super::{
     scene::{Act, Broken, Scene},
 };
 
-/// Until there is one tree again, at most: agents below a root greet others each 60 to 75 s, and
-/// what they begin may have to be begun anew.
+/// Maximum time to form one tree. Non-root agents announce every 60 to 75 s, and a merge may need a
+/// second attempt.
 const TREE_S_MAX: u64 = 180;
 
-/// After that, until all know how many there are.
+/// Maximum further time until all nodes have the correct count.
 const COUNT_S_MAX: u64 = 60;
 
-/// What happens next while all is calm.
+/// The next event of a fault-free run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Next {
-    /// The flight at this place of the list arrives.
+    /// The message at this index arrives.
     Arrival(usize),
     /// This node's timer is due.
     Timer(u8),
 }
 
-/// A scene in peace: each clock goes on from where it stood.
+/// A scene that runs without faults. Each clock continues from its current time.
 pub(super) struct Calm {
     pub(super) scene: Scene,
-    /// What to add to the scene's time for each node's clock.
+    /// Offset of each node's clock from the scene's time.
     ahead: Vec<Duration>,
     /// Whether a directory answers with the agents of all roots.
     directory: bool,
 }
 
 impl Calm {
-    /// All that is under way arrives after its link's delay from this moment on.
+    /// Reschedules all messages in flight to arrive one link delay from now.
     pub(super) fn new(mut scene: Scene) -> Self {
         let clocks = scene.nodes.iter().flatten().map(|node| node.clock);
         scene.now = clocks.min().unwrap_or(scene.now);
@@ -73,10 +74,10 @@ impl Calm {
         next.map(|(at, _, _, next)| (at.max(scene.now), next))
     }
 
-    /// Lets one thing happen.
+    /// Executes the next event.
     pub(super) fn step(&mut self) -> Result<(), Broken> {
         let Some((at, next)) = self.next() else {
-            return Err("peace: nothing will ever happen".into());
+            return Err("recovery: no event is pending".into());
         };
         self.scene.now = at;
         match next {
@@ -114,7 +115,7 @@ impl Calm {
         Ok(())
     }
 
-    /// Runs until `done`, for at most so many seconds. Tells whether it came to it.
+    /// Runs until `done`, for at most `seconds`. Returns whether `done` held.
     pub(super) fn until(
         &mut self,
         seconds: u64,
@@ -148,7 +149,7 @@ impl Calm {
         self.scene.now + self.ahead[usize::from(node)]
     }
 
-    /// An arrival at a node that was told nothing for a while: its clock went on.
+    /// Advances the clock of an idle node before a message arrives.
     fn tell_time(&mut self, node: u8) {
         let at = self.clock(node);
         self.scene.set_clock(node, at);
@@ -159,23 +160,23 @@ fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// How a scene came to rest.
+/// How a scene recovered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Rest {
-    /// Seconds until then.
+    /// Duration of the recovery, in seconds.
     pub(super) seconds: u64,
-    /// Whether it took a directory, since no agent knew anybody in another tree.
+    /// Whether it needed a directory, because no agent had a contact in another tree.
     pub(super) directory: bool,
-    /// Nodes, and clusters, that took a nearer seat in the whole schedule.
+    /// Number of nodes and clusters that relocated during the whole schedule.
     pub(super) moves: (u32, u32),
 }
 
-/// *Left in peace, all live nodes are in one tree, and know how many they are.*
+/// Checks that, without further faults, all live nodes form one tree and count each other.
 pub(super) fn heals(scene: &Scene) -> Result<Rest, Broken> {
     heals_within(scene, TREE_S_MAX)
 }
 
-/// The same with another limit, seconds, until there is one tree.
+/// Like [`heals`], with another limit in seconds for forming the tree.
 pub(super) fn heals_within(scene: &Scene, tree_s_max: u64) -> Result<Rest, Broken> {
     let mut scene = scene.clone();
     scene.side = 0;
@@ -209,7 +210,7 @@ pub(super) fn heals_within(scene: &Scene, tree_s_max: u64) -> Result<Rest, Broke
             tree_s = 0;
         }
         if tree_s > tree_s_max || count_s > COUNT_S_MAX {
-            return Err(format!("peace: {}", faults.join("; ")));
+            return Err(format!("recovery: {}", faults.join("; ")));
         }
         calm.run(Duration::from_secs(1))?;
         rest.seconds += 1;

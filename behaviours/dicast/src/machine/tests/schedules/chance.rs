@@ -1,4 +1,5 @@
-//! Long schedules by chance, with every message at any time: what a walk does not reach.
+//! Long random schedules with arbitrary message delays, which reach states beyond an exhaustive
+//! walk.
 
 use opus_core::{Machine, Rng, Seed};
 use rand::{RngExt, seq::IndexedRandom};
@@ -9,10 +10,10 @@ use super::{
     walk::Found,
 };
 
-/// Under way at once, beyond which only arrivals happen.
+/// With more messages in flight, the next step is always a delivery.
 const FLIGHTS_MAX: usize = 80;
 
-/// How kind the network is, in thousandths of all steps.
+/// Frequency of each kind of step, in thousandths.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Weather {
     pub(super) fire: u32,
@@ -24,13 +25,13 @@ pub(super) struct Weather {
     pub(super) travel: u32,
     pub(super) cut: u32,
     pub(super) heal: u32,
-    /// Of a hundred timers, so many are the slowest clock's, of arrivals the oldest.
+    /// Percentage of timers and deliveries that happen in their natural order.
     pub(super) order: u32,
-    /// Nodes that always live.
+    /// Minimum number of live nodes.
     pub(super) alive_min: usize,
 }
 
-/// One schedule of so many steps, and then peace, if there is one. Returns how it came to rest.
+/// Runs one schedule of `steps` steps and, with `peace`, checks the recovery afterwards.
 pub(super) fn run(
     start: &Scene,
     weather: Weather,

@@ -1,11 +1,11 @@
-//! A second machine in the same state: a walk goes on from it in more than one way.
+//! Clones a machine, so that a walk can branch from one state.
 
 use crate::Dicast;
 
 macro_rules! copy {
     ($of:ident: $($field:ident)*) => {
         Self {
-            // The generator has no `Clone`, so that nobody draws the same numbers by mistake.
+            // The generator is not `Clone`, to prevent drawing the same numbers by mistake.
             rng: $of.rng.twin(),
             $($field: $of.$field.clone()),*
         }

@@ -1,8 +1,7 @@
-//! What makes two states the same: all that decides who sits where and holds what.
+//! State hashes for the model checker. They cover everything that determines memberships and roles.
 //!
-//! Left out are values on their way up and down with their numbers and round trips, what was asked
-//! of the directory, how often an agent was heard, and the state of the generator: two states that
-//! differ by these alone count as one.
+//! They omit aggregation state with its sequence numbers and round trips, directory queries, the
+//! agent's message rate, and the random generator. States that differ only in these count as one.
 
 use std::{
     fmt::{Debug, Write},
@@ -18,7 +17,7 @@ use crate::{
     state::{Membership, Post},
 };
 
-/// Of one machine at this time of its clock.
+/// Hashes one machine at the given time of its clock.
 pub(super) fn of(machine: &Dicast, clock: Time) -> u64 {
     let mut to = Digest(DefaultHasher::new());
     clock.hash(&mut to.0);
@@ -50,7 +49,7 @@ pub(super) fn of(machine: &Dicast, clock: Time) -> u64 {
     to.0.finish()
 }
 
-/// Of everything. `spare`: what the schedule may still do.
+/// Hashes a whole scene and the remaining fault budget `spare`.
 pub(super) fn of_scene(scene: &Scene, spare: impl Hash) -> u64 {
     let mut to = DefaultHasher::new();
     spare.hash(&mut to);
@@ -58,7 +57,7 @@ pub(super) fn of_scene(scene: &Scene, spare: impl Hash) -> u64 {
     for node in &scene.nodes {
         node.as_ref().map(|node| node.digest).hash(&mut to);
     }
-    // In which order they were sent says nothing.
+    // The send order is irrelevant.
     let mut flights: Vec<u64> = scene
         .flights
         .iter()
@@ -93,7 +92,7 @@ impl Write for Digest {
 
 impl Digest {
     fn debug(&mut self, value: &impl Debug) {
-        write!(self, "{value:?}").expect("a hasher takes everything");
+        write!(self, "{value:?}").expect("writing to a hasher cannot fail");
     }
 
     fn membership(&mut self, it: &Membership) {

@@ -1,4 +1,4 @@
-//! Schedules that once broke something, each as short as it could be made.
+//! Regression tests: minimised schedules that exposed defects.
 
 use std::time::Duration;
 
@@ -16,7 +16,8 @@ fn machine(calm: &Calm, node: u8) -> (Dicast, opus_core::Time) {
     (node.machine.clone(), node.clock)
 }
 
-/// A root grants its own epochs; the parent that it had may have granted the next one of its name.
+/// A root grants its own epochs, and its former parent may have granted the next epoch of the old
+/// name.
 #[test]
 fn a_cluster_that_becomes_the_root_takes_a_new_name() {
     let calm = formed(3, 1, 1);
@@ -31,9 +32,9 @@ fn a_cluster_that_becomes_the_root_takes_a_new_name() {
     assert_ne!(after.view.cluster.id, before.id);
 }
 
-/// Two who take each other for the root passed a greeting on to each other without end.
+/// Two nodes that take each other for the root must not forward an announcement in a loop.
 #[test]
-fn a_greeting_for_the_root_is_passed_on_once_a_heartbeat() {
+fn announcement_is_forwarded_once_per_heartbeat() {
     let calm = formed(6, 2, 1);
     let (mut machine, now) = machine(&calm, 4);
     let hint = Hello {
@@ -64,9 +65,9 @@ fn a_greeting_for_the_root_is_passed_on_once_a_heartbeat() {
     assert_eq!(passed, 1);
 }
 
-/// A node whose agent said that the seat was its own after all went on to seek one without end.
+/// A search must end when the agent confirms the old membership.
 #[test]
-fn a_seat_that_was_taken_for_lost_and_is_not_ends_the_search() {
+fn confirmed_membership_ends_the_search() {
     let mut calm = formed(3, 2, 1);
     let it = std::rc::Rc::make_mut(calm.scene.nodes[2].as_mut().unwrap());
     let now = it.clock;
@@ -76,7 +77,7 @@ fn a_seat_that_was_taken_for_lost_and_is_not_ends_the_search() {
     assert!(!rest.directory);
 }
 
-/// Each had only the other to ask, and each told the other to wait.
+/// Each node can ask only the other, so they must not both wait.
 #[test]
 fn two_nodes_that_know_only_each_other_become_a_tree() {
     let mut calm = Calm::new(Scene::new(2, 2, 1));
@@ -86,9 +87,9 @@ fn two_nodes_that_know_only_each_other_become_a_tree() {
     assert!(!rest.directory);
 }
 
-/// The survivor had been expelled by one that forgot it at once, and had only dead seeds.
+/// The survivor has only dead seeds, so the agent that evicted it must remember it.
 #[test]
-fn a_root_finds_again_whom_it_expelled() {
+fn root_finds_an_evicted_member_again() {
     let mut scene = formed(3, 2, 12).end();
     for act in [
         Act::Crash(1),

@@ -1,4 +1,4 @@
-//! What must hold: of each machine after each step, and of all once they were left in peace.
+//! The invariants: of each machine after every step, and of the whole tree after recovery.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,14 +13,15 @@ use crate::{
     state::{Phase, Post},
 };
 
-/// Contacts that a search may still ask: all ancestors with their deputies, seeds, far contacts.
+/// Maximum number of contacts in a search: all ancestors with their deputies, seeds and remote
+/// contacts.
 const NEXT_MAX: usize = 64;
 
-/// What holds of one machine whatever happened.
+/// Checks the invariants that hold for one machine at all times.
 pub(super) fn node(machine: &Dicast) -> Result<(), Broken> {
     let me = machine.id();
     bounds(machine).map_err(|what| format!("bounds: {what} of {me:?}"))?;
-    seats(machine).map_err(|what| format!("seats: {what} of {me:?}"))
+    seats(machine).map_err(|what| format!("membership: {what} of {me:?}"))
 }
 
 fn bounds(machine: &Dicast) -> Result<(), String> {
@@ -43,9 +44,7 @@ fn bounds(machine: &Dicast) -> Result<(), String> {
         ("outputs left", machine.outputs.len(), 0),
     ];
     if let Some(word) = machine.local.front() {
-        return Err(format!(
-            "a word to itself that is never the last, {word:?},"
-        ));
+        return Err(format!("an endless loop of local messages, {word:?},"));
     }
     match limits.iter().find(|(_, have, most)| have > most) {
         Some((what, have, most)) => Err(format!("{have} {what}, more than {most}")),
@@ -62,17 +61,17 @@ fn seats(machine: &Dicast) -> Result<(), String> {
         view(&post.view, level)?;
         if post.view.agent.id != me {
             return Err(format!(
-                "a post of {:?} at level {level}",
+                "a role with agent {:?} at level {level}",
                 post.view.agent.id
             ));
         }
         let seated: Vec<u8> = post.view.roster.iter().map(|(slot, _)| slot).collect();
         let children: Vec<u8> = post.children.keys().copied().collect();
         if seated != children {
-            return Err(format!("seats {seated:?} but children {children:?}"));
+            return Err(format!("slots {seated:?} but children {children:?}"));
         }
         if let Some(twice) = twice(&post.view.roster) {
-            return Err(format!("{twice:?} sits twice in a post at level {level}"));
+            return Err(format!("{twice:?} is listed twice at level {level}"));
         }
         let Some(up) = &post.up else {
             continue;
@@ -83,7 +82,7 @@ fn seats(machine: &Dicast) -> Result<(), String> {
         let leaf = machine.leaf.as_ref().map(|leaf| leaf.view.cluster);
         if leaf != Some(post.view.cluster) {
             return Err(format!(
-                "a seat in {leaf:?} but the post of {:?}",
+                "a member of {leaf:?} but the agent of {:?}",
                 post.view
             ));
         }
@@ -91,8 +90,8 @@ fn seats(machine: &Dicast) -> Result<(), String> {
     Ok(())
 }
 
-/// *Agents stay, and clusters that are about to change.* The levels at which a machine may take a
-/// nearer seat.
+/// Returns the levels at which a machine may relocate. Agents stay in their cluster, and changing
+/// clusters stay with their parent.
 pub(super) fn movable(machine: &Dicast) -> Vec<u8> {
     let acting = |post: &Post| matches!(post.phase, Phase::Acting);
     let posts = machine.posts.iter().filter(|(_, post)| acting(post));
@@ -116,7 +115,8 @@ fn twice(roster: &Roster) -> Option<NodeId> {
     seats.find(|id| !ids.insert(*id))
 }
 
-/// What is wrong with the tree, in sentences: none if each live node has its one place in it.
+/// Describes the defects of the tree. The list is empty if each live node has exactly one
+/// membership.
 pub(super) fn tree(scene: &Scene) -> Vec<String> {
     let mut faults = Vec::new();
     let mut posts: BTreeMap<ClusterRef, (u8, &View)> = BTreeMap::new();
@@ -128,17 +128,17 @@ pub(super) fn tree(scene: &Scene) -> Vec<String> {
     }
     for (node, it) in scene.alive() {
         if let Some(level) = it.machine.seeks.keys().next() {
-            faults.push(format!("node {node} seeks a seat at level {level}"));
+            faults.push(format!("node {node} is searching at level {level}"));
         }
         let Some((leaf, slot)) = it.machine.leaf() else {
-            faults.push(format!("node {node} sits nowhere"));
+            faults.push(format!("node {node} is in no cluster"));
             continue;
         };
         let seat = posts
             .get(&leaf.cluster)
             .and_then(|(_, post)| post.roster.get(slot));
         if seat.is_none_or(|seat| seat.id() != id_of(node)) {
-            faults.push(format!("node {node} has no seat in {:?}", leaf.cluster));
+            faults.push(format!("node {node} is not a member of {:?}", leaf.cluster));
         }
         for view in it.machine.posts() {
             let Some((above, slot)) = it.machine.seat_above(view.level) else {
@@ -151,7 +151,9 @@ pub(super) fn tree(scene: &Scene) -> Vec<String> {
                 .is_some_and(|seat| seat.child() == Some(view.cluster) && seat.id() == id_of(node));
             if !seated {
                 let level = view.level;
-                faults.push(format!("post of node {node} at level {level} has no seat"));
+                faults.push(format!(
+                    "cluster of node {node} at level {level} is not a member of its parent"
+                ));
             }
         }
     }
@@ -169,7 +171,7 @@ pub(super) fn tree(scene: &Scene) -> Vec<String> {
             if !taken {
                 let level = view.level;
                 faults.push(format!(
-                    "seat {slot} of node {agent} at level {level} is empty"
+                    "slot {slot} of node {agent} at level {level} is empty"
                 ));
             }
         }
@@ -187,7 +189,8 @@ pub(super) fn roots(scene: &Scene) -> Vec<u8> {
     roots.map(|(node, _)| node).collect()
 }
 
-/// Whether there are trees whose agents know nobody in the others: only a directory can help.
+/// Whether there are several trees whose agents have no contacts in each other, so that only a
+/// directory can help.
 pub(super) fn strangers(scene: &Scene) -> bool {
     let root = |it: &Dicast| it.root().map(|root| root.cluster.id);
     let agents = || scene.alive().filter(|(_, it)| !it.machine.posts.is_empty());
@@ -199,7 +202,7 @@ pub(super) fn strangers(scene: &Scene) -> bool {
     lonely && roots(scene).len() > 1
 }
 
-/// Who does not know how many there are, and what it thinks.
+/// Describes each node with a wrong member count.
 pub(super) fn count(scene: &Scene) -> Vec<String> {
     let truth = scene.alive().count() as f64;
     let wrong = scene.alive().filter_map(|(node, it)| {

@@ -1,5 +1,4 @@
-//! The network between the machines of a scene: what is sent, dialled and lost, and what the fence
-//! knows of it.
+//! The network of a scene: sending, dialling and loss, and the record of who holds each epoch.
 
 use std::{rc::Rc, time::Duration};
 
@@ -12,10 +11,10 @@ impl Scene {
     pub(super) fn rtt_us(&self, from: u8, to: u8) -> Option<u32> {
         let reached = self.node(to).is_some() && !is_apart(self.side, from, to);
         let us = 2 * self.delay(from, to).as_micros();
-        reached.then(|| u32::try_from(us).expect("it is some milliseconds"))
+        reached.then(|| u32::try_from(us).expect("delays are a few milliseconds"))
     }
 
-    /// *No two nodes ever hold, or are granted, one cluster and epoch.*
+    /// Checks that no two nodes ever hold or are granted the same cluster and epoch.
     pub(super) fn note_posts(&mut self, node: u8) -> Result<(), Broken> {
         let held: Vec<ClusterRef> = self.node(node).map_or_else(Vec::new, |it| {
             let views = it.machine.posts.values().map(|post| &post.view);
@@ -30,7 +29,7 @@ impl Scene {
     fn note(&mut self, cluster: ClusterRef, node: u8, how: &str) -> Result<(), Broken> {
         match self.holders.get(&cluster) {
             Some(&other) if other != node => Err(format!(
-                "fence: node {node} {how} {cluster:?}, which is of node {other}"
+                "fence: node {node} {how} {cluster:?}, which belongs to node {other}"
             )),
             Some(_) => Ok(()),
             None => {
@@ -72,7 +71,7 @@ impl Scene {
         }
     }
 
-    /// Puts something under way. What crosses a cut is lost.
+    /// Puts an input in flight. Messages across a partition are lost.
     pub(super) fn post(&mut self, from: u8, to: u8, what: What) {
         if matches!(what, What::Message(..)) && is_apart(self.side, from, to) {
             return;
@@ -84,7 +83,7 @@ impl Scene {
         self.flights.push(Flight { id, to, what, due });
     }
 
-    /// One way. Different for most pairs, so that few things happen at once.
+    /// Returns the one-way delay. It differs for most pairs, so few events coincide.
     pub(super) fn delay(&self, from: u8, to: u8) -> Duration {
         let group = |node: u8| self.groups[usize::from(node)];
         let far = u64::from(group(from) != group(to));

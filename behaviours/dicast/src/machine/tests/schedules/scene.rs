@@ -1,4 +1,4 @@
-//! Machines with a clock each, the messages under way, and all that a network may do to them.
+//! Machines with separate clocks, the messages in flight, and the faults that a network can apply.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,60 +15,60 @@ use opus_model::Position;
 use super::{digest, judge, network::is_apart};
 use crate::{Command, Config, Dicast, Event, Message};
 
-/// Outputs of one input, at most: ten for each peer and level of six nodes in three levels.
+/// Maximum outputs per input: ten for each peer and level, with six nodes on three levels.
 const OUTPUTS_MAX: usize = 192;
 
-/// Messages under way that are delivered at once, in a row; more would be a loop.
+/// Maximum number of consecutive immediate deliveries; more would indicate a loop.
 const EAGER_MAX: usize = 4_096;
 
-/// Groups in which nodes stand: near those of their own, far from all others.
+/// Number of node groups. Nodes are near within a group and far from other groups.
 pub(super) const GROUPS: u8 = 3;
 
-/// What must hold and does not, in a sentence. The part before the colon names the rule.
+/// Describes a violated invariant, whose name precedes the colon.
 pub(super) type Broken = String;
 
-/// Who sent it, and as its which message.
+/// Identifies a message by its sender and sequence number.
 pub(super) type Id = (u8, u32);
 
 /// One step of a schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Act {
-    /// It arrives.
+    /// The message arrives.
     Deliver(Id),
-    /// It never arrives.
+    /// The message is lost.
     Lose(Id),
-    /// It arrives, and will once more.
+    /// The message arrives and stays in flight.
     Double(Id),
-    /// The clock of this node goes to its next deadline.
+    /// This node's clock advances to its next deadline.
     Fire(u8),
-    /// A node dies; its peers see connections close, sooner or later.
+    /// A node crashes; its peers eventually see their connections close.
     Crash(u8),
-    /// A node that died starts again, with the node `seed` to ask.
+    /// A crashed node restarts with `seed` as its contact.
     Restart { node: u8, seed: u8 },
-    /// A node is told to leave.
+    /// A node receives the command to leave.
     Leave(u8),
-    /// A node is in another group from this moment on, and learns it.
+    /// A node moves to another group and gets a new coordinate.
     Travel { node: u8, group: u8 },
-    /// What goes between these nodes, one bit each, and the others is lost.
+    /// Partitions the nodes in this bitmap from the others.
     Cut(u8),
-    /// Nothing is lost any more.
+    /// The partition ends.
     Heal,
 }
 
-/// Under way.
+/// An input in flight.
 #[derive(Clone, Debug)]
 pub(super) struct Flight {
     pub(super) id: Id,
     pub(super) to: u8,
     pub(super) what: What,
-    /// When it arrives while all is calm.
+    /// Arrival time in a fault-free run.
     pub(super) due: Time,
 }
 
-/// What is under way.
+/// The content of an input in flight.
 #[derive(Clone, Debug)]
 pub(super) enum What {
-    /// As the codec makes it, and the name of its kind.
+    /// An encoded message and the name of its kind.
     Message(Rc<[u8]>, &'static str),
     Connected(u8),
     Disconnected(u8),
@@ -79,46 +79,46 @@ pub(super) enum What {
 #[derive(Clone, Debug)]
 pub(super) struct Node {
     pub(super) machine: Dicast,
-    /// Its own: no machine knows another's.
+    /// The node's own clock.
     pub(super) clock: Time,
     pub(super) digest: u64,
 }
 
-/// See the module. A clone shares all that does not change.
+/// The state of all nodes and the network. Clones share unchanged nodes.
 #[derive(Clone, Debug)]
 pub(super) struct Scene {
     pub(super) config: Config,
     seed: Seed,
     pub(super) nodes: Vec<Option<Rc<Node>>>,
     incarnations: Vec<u64>,
-    /// Where each node stands.
+    /// The group of each node.
     pub(super) groups: Vec<u8>,
     pub(super) flights: Vec<Flight>,
     pub(super) links: BTreeSet<(u8, u8)>,
-    /// The nodes of one side of a cut, one bit each.
+    /// Bitmap of the nodes on one side of the partition.
     pub(super) side: u8,
-    /// While all is calm: the time from which the clocks differ by constants.
+    /// In a fault-free run, the time from which each clock has a constant offset.
     pub(super) now: Time,
     pub(super) sent: Vec<u32>,
-    /// Who ever held, or was granted, which cluster under which epoch.
+    /// The node that held or was granted each cluster and epoch.
     pub(super) holders: Rc<BTreeMap<ClusterRef, u8>>,
-    /// Nodes, and clusters, that took a nearer seat.
+    /// Number of relocated nodes and clusters.
     pub(super) moves: (u32, u32),
-    /// Nodes that asked a directory for others, one bit each.
+    /// Bitmap of the nodes that requested seeds.
     pub(super) wants: u8,
-    /// Kinds of messages that arrive at once.
+    /// Message kinds that are delivered immediately.
     pub(super) eager: &'static [&'static str],
 }
 
 impl Scene {
-    /// `nodes` of at most eight, none of them started, in clusters of at least `size_min`.
+    /// Creates at most eight unstarted nodes, with a minimum cluster size of `size_min`.
     pub(super) fn new(nodes: u8, size_min: usize, seed: u64) -> Self {
-        assert!(nodes <= 8, "sides of a cut have eight bits");
+        assert!(nodes <= 8, "a partition bitmap has eight bits");
         let count = usize::from(nodes);
         Self {
             config: Config {
                 size_min,
-                // Each look would add its schedules to those that a walk is about.
+                // Relocation would multiply the schedules that a walk must explore.
                 scouts_soon: 0,
                 scout: Duration::from_secs(86_400),
                 ..Config::default()
@@ -139,7 +139,7 @@ impl Scene {
         }
     }
 
-    /// The same, in which all look for nearer clusters all the time.
+    /// Like [`Scene::new`], but all nodes attempt to relocate constantly.
     pub(super) fn restless(nodes: u8, size_min: usize, seed: u64) -> Self {
         let mut scene = Self::new(nodes, size_min, seed);
         scene.config.scout_soon = Duration::from_secs(1);
@@ -147,7 +147,7 @@ impl Scene {
         scene
     }
 
-    /// Room for one more node.
+    /// Adds one unstarted node.
     pub(super) fn grow(&mut self) {
         self.groups.push(self.count() / 3);
         self.nodes.push(None);
@@ -159,7 +159,7 @@ impl Scene {
         u8::try_from(self.nodes.len()).expect("at most eight")
     }
 
-    /// Starts a node, with another to ask.
+    /// Starts a node with an optional seed contact.
     pub(super) fn start(&mut self, node: u8, seed: Option<u8>) -> Result<(), Broken> {
         let at = usize::from(node);
         self.incarnations[at] += 1;
@@ -182,7 +182,7 @@ impl Scene {
         self.touch(node, Some(Input::Command(command)))
     }
 
-    /// Tells a node where it stands: groups lie on a line, at first 0, 1, 2 and 3, 4, 5.
+    /// Gives a node its coordinate. Groups lie on a line, initially with nodes 0, 1, 2 and 3, 4, 5.
     fn locate(&mut self, node: u8) -> Result<(), Broken> {
         let group = self.groups[usize::from(node)];
         let x = i32::from(node) * 1_000 + i32::from(group) * 40_000;
@@ -191,7 +191,7 @@ impl Scene {
         self.touch(node, Some(Input::Command(command)))
     }
 
-    /// Takes a step. False if it is none here: nothing has changed then.
+    /// Executes a step. Returns false and changes nothing if the step is not applicable.
     pub(super) fn apply(&mut self, act: Act) -> Result<bool, Broken> {
         let done = match act {
             Act::Deliver(id) => match self.position(id).filter(|&at| self.is_next(at)) {
@@ -266,7 +266,8 @@ impl Scene {
         self.flights[at].is_message().then_some(at)
     }
 
-    /// Messages overtake each other; what a node's own network says of one peer comes in order.
+    /// Whether the input at `at` may be delivered next. Messages can overtake each other, but
+    /// connection events for one peer stay in order.
     pub(super) fn is_next(&self, at: usize) -> bool {
         let flight = &self.flights[at];
         let peer = flight.what.peer();
@@ -278,14 +279,14 @@ impl Scene {
         self.nodes.get(usize::from(node))?.as_deref()
     }
 
-    /// Those that have started and did not die or leave.
+    /// Iterates over the running nodes.
     pub(super) fn alive(&self) -> impl Iterator<Item = (u8, &Node)> {
         let numbered = (0..).zip(&self.nodes);
         let nodes = numbered.filter_map(|(at, node)| Some((at, &**node.as_ref()?)));
         nodes.filter(|(_, node)| node.machine.running)
     }
 
-    /// Delivers at once what the scene says arrives at once.
+    /// Delivers all inputs of the immediate kinds.
     fn absorb(&mut self) -> Result<(), Broken> {
         for _ in 0..EAGER_MAX {
             let eager = |&at: &usize| {
@@ -298,7 +299,7 @@ impl Scene {
             let flight = self.flights.remove(at);
             self.arrive(&flight)?;
         }
-        Err(format!("no rest: {EAGER_MAX} messages in a row"))
+        Err(format!("loop: {EAGER_MAX} messages in a row"))
     }
 
     fn fire(&mut self, node: u8) -> Result<bool, Broken> {
@@ -309,7 +310,7 @@ impl Scene {
         Ok(true)
     }
 
-    /// Fires what is due at this time of the node's clock.
+    /// Fires the timers that are due at this time of the node's clock.
     pub(super) fn fire_at(&mut self, node: u8, at: Time) -> Result<(), Broken> {
         self.set_clock(node, at);
         self.touch(node, None)
@@ -358,8 +359,8 @@ impl Scene {
         self.touch(to, Some(input))
     }
 
-    /// Lets a machine handle an input, or what is due if there is none; does what it says, and
-    /// looks at what must hold.
+    /// Feeds a machine an input, or its timeout if there is none. Then executes its outputs and
+    /// checks the invariants.
     fn touch(&mut self, node: u8, input: Option<Input<Command, Message>>) -> Result<(), Broken> {
         let Some(touched) = &mut self.nodes[usize::from(node)] else {
             return Ok(());
@@ -387,9 +388,7 @@ impl Scene {
         let after = levels_under(&it.machine, wanted).into_iter();
         for level in after.filter(|level| !before.contains(level)) {
             if !free.contains(&level) {
-                return Err(format!(
-                    "moves: node {node} takes a nearer seat at level {level}"
-                ));
+                return Err(format!("moves: node {node} relocates at level {level}"));
             }
             self.moves.0 += u32::from(level == 1);
             self.moves.1 += u32::from(level > 1);
@@ -426,7 +425,7 @@ impl Scene {
         Ok(())
     }
 
-    /// The directory answers a node with these.
+    /// Sends a node a directory result with these contacts.
     pub(super) fn found(&mut self, node: u8, others: &[u8]) -> Result<(), Broken> {
         let contacts = others.iter().map(|&other| Contact::bare(id_of(other)));
         let contacts = contacts.collect();
@@ -440,7 +439,7 @@ impl Scene {
 }
 
 impl What {
-    /// Of whose connection it tells.
+    /// Returns the peer of a connection event.
     fn peer(&self) -> Option<u8> {
         match self {
             Self::Message(..) => None,
@@ -466,7 +465,7 @@ impl Flight {
     }
 }
 
-/// The levels at which a machine sits under this agent.
+/// Returns the levels at which a machine is a member under this agent.
 fn levels_under(machine: &Dicast, agent: Option<NodeId>) -> Vec<u8> {
     let mut levels = machine.membership_levels();
     levels.retain(|&level| {

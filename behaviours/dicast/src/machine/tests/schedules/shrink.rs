@@ -1,4 +1,4 @@
-//! The shortest schedule that still shows what a long one showed, and what happens in it.
+//! Minimises a failing schedule and prints its steps.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use super::{
 };
 use crate::Message;
 
-/// Shorter than elsewhere: most tries of a schedule that does not heal last that long.
+/// A shorter recovery limit, because most attempts with a failing schedule run until the limit.
 const TREE_S_MAX: u64 = 120;
 
-/// Plays a schedule, leaving out the steps that are none, and then may leave all in peace.
+/// Replays a schedule, skipping inapplicable steps. With `peace`, it also checks the recovery.
 pub(super) fn play(start: &Scene, acts: &[Act], peace: bool) -> Result<(), Broken> {
     let mut scene = start.clone();
     for &act in acts {
@@ -26,7 +26,7 @@ pub(super) fn play(start: &Scene, acts: &[Act], peace: bool) -> Result<(), Broke
     calm::heals_within(&scene, TREE_S_MAX).map(|_| ())
 }
 
-/// Leaves out what is not needed: halves, quarters, down to single steps, until nothing can go.
+/// Removes unnecessary steps: halves, then quarters, down to single steps.
 pub(super) fn shrink(start: &Scene, found: Found, tries_max: usize) -> Found {
     let mut best = found;
     best.acts = taken(start, &best.acts);
@@ -59,7 +59,7 @@ pub(super) fn shrink(start: &Scene, found: Found, tries_max: usize) -> Found {
     best
 }
 
-/// The steps that are any.
+/// Returns the applicable steps.
 fn taken(start: &Scene, acts: &[Act]) -> Vec<Act> {
     let mut scene = start.clone();
     let mut is_any = |act: &&Act| scene.apply(**act) != Ok(false);
@@ -70,7 +70,7 @@ fn rule(broken: &str) -> &str {
     broken.split(':').next().unwrap_or_default()
 }
 
-/// The schedule as source, each step with what it is.
+/// Formats the schedule as source code, with a comment for each step.
 pub(super) fn tell(start: &Scene, found: &Found) -> String {
     let mut scene = start.clone();
     let mut lines = vec![found.broken.clone()];
@@ -106,7 +106,7 @@ pub(super) fn tell(start: &Scene, found: &Found) -> String {
     lines.join("\n")
 }
 
-/// Who holds which post and sits where, in a line.
+/// Summarises all roles and memberships in one line.
 pub(super) fn posts(scene: &Scene) -> String {
     let mut told = Vec::new();
     for (node, it) in scene.alive() {
@@ -133,7 +133,7 @@ pub(super) fn posts(scene: &Scene) -> String {
     format!("        // {}", told.join(" | "))
 }
 
-/// What arrives in the first seconds of peace but signs of life and values, a line each.
+/// Lists the messages in the first seconds of the recovery, except heartbeats, pings and values.
 pub(super) fn peace(start: &Scene, acts: &[Act], seconds: u64) -> Result<String, Broken> {
     const NOISE: [&str; 8] = [
         "Beat", "Pulse", "Push", "Got", "Widths", "Check", "Alive", "Full",

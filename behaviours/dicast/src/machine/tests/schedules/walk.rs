@@ -1,4 +1,5 @@
-//! Every schedule up to a depth, depth first; a state that was seen with as much left is left.
+//! Exhaustive depth-first search over schedules. A state already visited with at least as many
+//! remaining steps is skipped.
 
 use std::collections::{BTreeSet, HashMap, hash_map::Entry};
 
@@ -9,24 +10,24 @@ use super::{
     scene::{Act, Broken, Node, Scene, What},
 };
 
-/// What a walk may do, and how far it goes.
+/// The faults and limits of a walk.
 #[derive(Clone, Debug)]
 pub(super) struct Rules {
-    /// Steps of a schedule.
+    /// Maximum number of steps in a schedule.
     pub(super) depth: u8,
-    /// New states, after which the walk ends unfinished.
+    /// Number of distinct states after which the walk is cut off.
     pub(super) states_max: usize,
-    /// One state in so many is left in peace, to see whether it heals.
+    /// Recovery is checked for one state in this many.
     pub(super) heal_every: u64,
-    /// How much later than the earliest timer of all another node's may be that fires before it,
-    /// microseconds: 0 if clocks run alike, so that only what is under way comes at any time.
+    /// How far a timer may overtake the earliest timer of all nodes, in microseconds. With 0,
+    /// clocks are synchronous and only messages are reordered.
     pub(super) ahead_us_max: u64,
     pub(super) spare: Spare,
     /// Nodes that may crash.
     pub(super) mortal: &'static [u8],
 }
 
-/// What a schedule may still do to the network.
+/// The remaining fault budget of a schedule.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Spare {
     pub(super) losses: u8,
@@ -34,34 +35,34 @@ pub(super) struct Spare {
     pub(super) crashes: u8,
 }
 
-/// What was seen.
+/// Statistics of a walk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Seen {
     pub(super) states: usize,
     pub(super) steps: usize,
-    /// States left in peace.
+    /// States whose recovery was checked.
     pub(super) healed: usize,
-    /// The longest that took, seconds.
+    /// Longest recovery, in seconds.
     pub(super) healed_s_max: u64,
-    /// Those for which it took a directory.
+    /// Recoveries that needed a directory.
     pub(super) directory: usize,
     /// Steps of the longest schedules.
     pub(super) depth: u8,
-    /// Whether the walk ended for want of states.
+    /// Whether the walk finished within the state limit.
     pub(super) whole: bool,
 }
 
-/// A schedule after which something does not hold.
+/// A schedule that violates an invariant.
 #[derive(Clone, Debug)]
 pub(super) struct Found {
     pub(super) acts: Vec<Act>,
     pub(super) broken: Broken,
-    /// Whether it came out only when all was left in peace.
+    /// Whether the violation appeared only during recovery.
     pub(super) in_peace: bool,
 }
 
-/// Walks every schedule that the rules allow: all of one step, of two, and so on, as long as the
-/// states suffice. Tells what was seen at the greatest depth that was walked as a whole.
+/// Explores all allowed schedules by iterative deepening, until the state limit is reached. Returns
+/// the statistics of the deepest complete walk.
 pub(super) fn walk(start: &Scene, rules: &Rules) -> Result<Seen, Found> {
     let mut best = Seen::default();
     for depth in 1..=rules.depth {
@@ -98,9 +99,9 @@ fn walk_to(start: &Scene, rules: &Rules, depth: u8) -> Result<Seen, Found> {
 
 struct Walk<'a> {
     rules: &'a Rules,
-    /// With how many steps left each state was seen.
+    /// The remaining steps with which each state was visited.
     known: HashMap<u64, u8>,
-    /// From the start to here.
+    /// The steps that led to the current state.
     acts: Vec<Act>,
     seen: Seen,
 }
@@ -148,7 +149,7 @@ impl Walk<'_> {
     }
 }
 
-/// All steps from here, and what is to spare after each.
+/// Returns all possible next steps, each with the fault budget left after it.
 fn choices(scene: &Scene, spare: Spare, rules: &Rules) -> Vec<(Act, Spare)> {
     let mut acts = Vec::new();
     let mut equal = BTreeSet::new();
@@ -156,7 +157,7 @@ fn choices(scene: &Scene, spare: Spare, rules: &Rules) -> Vec<(Act, Spare)> {
         if !scene.is_next(at) {
             continue;
         }
-        // Equal messages on one link: one stands for all.
+        // Identical messages on one link are interchangeable.
         if let What::Message(bytes, _) = &flight.what
             && !equal.insert((flight.id.0, flight.to, bytes))
         {
