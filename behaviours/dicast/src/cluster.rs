@@ -19,6 +19,7 @@ mod seat;
 pub use self::seat::{Seat, Standing};
 
 /// Maximum number of members, reached only during a split: four times the minimum size.
+// RENAME-PUB SEATS_MAX SLOTS_MAX
 pub const SEATS_MAX: usize = 64;
 
 /// Ranked deputies of a cluster of level 1.
@@ -293,6 +294,7 @@ packed!(Ancestor {
 
 impl Ancestor {
     /// Iterates over the agent and the deputies.
+    // RENAME-PUB posts contacts
     pub fn posts(&self) -> impl Iterator<Item = &Contact> {
         std::iter::once(&self.agent).chain(&self.deputies.0)
     }

@@ -11,6 +11,7 @@ use crate::{
 /// A name under which the directory stores contacts. The node provides the directory, whose records
 /// other nodes store. Any peer can write them, so results are only hints.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+// RENAME-PUB Name DirectoryName
 pub enum Name {
     /// The root cluster.
     Root,
@@ -136,6 +137,7 @@ pub enum Event {
     AgentChanged(Contact),
     /// Enough members accused this level-1 agent of misreporting, and this node reassigned or took
     /// its role.
+    // RENAME-PUB Deposed AgentRemoved
     Deposed(NodeId),
     /// The root cluster or its agent changed.
     RootChanged(ClusterRef),

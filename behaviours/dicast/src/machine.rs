@@ -277,12 +277,14 @@ impl Dicast {
 
     /// Returns the authoritative views of the clusters that this node is the agent of, lowest level
     /// first.
+    // RENAME-PUB posts agent_views
     pub fn posts(&self) -> impl Iterator<Item = &View> {
         self.posts.values().map(|post| &post.view)
     }
 
     /// Returns the parent's view of the cluster that this node leads at `level`, and that cluster's
     /// slot there.
+    // RENAME-PUB seat_above parent_view
     pub fn seat_above(&self, level: u8) -> Option<(&View, u8)> {
         let up = self.posts.get(&level)?.up.as_ref()?;
         Some((&up.view, up.slot))

@@ -35,6 +35,7 @@ pub enum Value {
 
 /// An answer for one key and one part of the tree.
 #[derive(Clone, Debug, PartialEq)]
+// RENAME-PUB Answer AggregateAnswer
 pub struct Answer {
     /// The value.
     pub value: Value,

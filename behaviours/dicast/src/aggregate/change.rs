@@ -35,6 +35,7 @@ const KEY_LONG: u8 = 63;
 
 /// A change of one key.
 #[derive(Clone, Debug, PartialEq)]
+// RENAME-PUB Change ValueChange
 pub enum Change {
     /// A node's value.
     Value(KeyId, f32),

@@ -72,6 +72,7 @@ fn age_of(age: Up16) -> Duration {
 
 /// A record that an agent pushes to its members.
 #[derive(Clone, Debug, PartialEq)]
+// RENAME-PUB Down PushedRecord
 pub struct Down {
     key: KeyId,
     origin: Origin,

@@ -40,6 +40,7 @@ const FULL_BYTES_MAX: usize = 6_000;
 /// omitted if all are empty. The report number (2 bytes) comes first unless the enclosing message
 /// carries it.
 #[derive(Clone, Debug, Default, PartialEq)]
+// RENAME-PUB Report ValueReport
 pub struct Report {
     /// Report number, non-zero and increasing within a term. The reporter or the enclosing message
     /// assigns it.

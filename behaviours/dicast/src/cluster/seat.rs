@@ -81,6 +81,7 @@ impl Seat {
     }
 
     /// The member's fitness, label and admission policy.
+    // RENAME-PUB marks flags
     pub fn marks(&self) -> Marks {
         self.standing.marks()
     }

@@ -14,6 +14,7 @@ use crate::aggregate::key::{KeySpec, TOP_MAX};
 
 /// A node and its value.
 #[derive(Clone, Copy, Debug, PartialEq)]
+// RENAME-PUB Entry TopEntry
 pub struct Entry {
     /// The value.
     pub value: f32,
