@@ -1,9 +1,9 @@
-//! The command line of `opus-node`: verbs that speak to a running node over opus-ipc, verbs that
-//! need none, and `run`.
+//! The command line of `opus-node`: `run`, subcommands that call a running node over opus-ipc, and
+//! offline subcommands.
 //!
-//! Every verb gives a result to `output::Output`, as text or, with `--json`, as one document, and
-//! ends in an `exit::Exit`. What a person sees, a program can see: no verb has knowledge that the
-//! socket does not give.
+//! Each subcommand writes its result to `output::Output`, as text or, with `--json`, as one
+//! document, and returns an `exit::Exit`. Subcommands use only the public socket API, so programs
+//! can obtain everything that they show.
 
 mod apps;
 mod args;
@@ -20,8 +20,8 @@ mod invite;
 mod join;
 mod keys;
 mod limit;
-mod look;
 mod market;
+mod market_args;
 mod output;
 mod overlays;
 mod prices;
@@ -30,8 +30,8 @@ mod resolve;
 mod run;
 mod service;
 mod show;
+mod status;
 mod subscribe;
-mod trade;
 mod tune;
 mod usage;
 
@@ -42,7 +42,7 @@ use serde_json::json;
 use tracing::Level;
 
 use self::{
-    args::{Cli, Verb},
+    args::{Cli, Command},
     exit::{Exit, Failure},
     output::Output,
 };
@@ -54,12 +54,15 @@ use crate::{
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
     // Even parsing takes milliseconds, in which a supervisor may already send SIGHUP.
-    if std::env::args_os().nth(1).is_some_and(|verb| verb == "run") {
+    if std::env::args_os()
+        .nth(1)
+        .is_some_and(|command| command == "run")
+    {
         catch_hangups();
     }
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
-        Err(error) => return refuse(&error),
+        Err(error) => return report_parse_error(&error),
     };
     let mut output = Output::new(cli.global.json, Box::new(std::io::stdout()));
     let done = dispatch(&cli, &mut output).and_then(|exit| {
@@ -80,55 +83,55 @@ pub fn main() -> ExitCode {
 
 fn dispatch(cli: &Cli, output: &mut Output) -> Result<Exit, Failure> {
     let global = &cli.global;
-    match &cli.verb {
-        Verb::Run(args) => run::run(global, args),
-        Verb::Join(args) => invite::join(global, args),
-        Verb::Invite(args) => blocking(invite::invite(global, args, output)),
-        Verb::Limit(args) => blocking(limit::limit(global, args, output)),
-        Verb::Reload => blocking(limit::reload(global, output)),
-        Verb::Config(args) => configure::config(global, args, output),
-        Verb::Service(args) => service::service(global, args, output),
-        Verb::Env => configure::env(output),
-        Verb::Completions { shell } => configure::completions(*shell, output),
-        Verb::Id(args) => identify::id(global, args, output),
-        Verb::App(args) => apps::app(global, args, output),
-        Verb::Status(args) => blocking(look::status(global, args, output)),
-        Verb::Peers => blocking(look::peers(global, output)),
-        Verb::Overlays(args) => blocking(overlays::overlays(global, args, output)),
-        Verb::Prices(args) => blocking(prices::prices(global, args, output)),
-        Verb::Market(args) => blocking(market::market(global, args, output)),
-        Verb::Usage(args) => blocking(usage::usage(global, args, output)),
-        Verb::Dicast(args) => blocking(dicast::dicast(global, args, output)),
-        Verb::Events(args) => blocking(look::events(global, args, output)),
-        Verb::Drain(args) => blocking(look::drain(global, args, output)),
-        Verb::Doctor(args) => blocking(doctor::doctor(global, args, output)),
-        Verb::Resolve(args) => blocking(resolve::resolve(global, args, output)),
-        Verb::Call(args) => blocking(call::call(global, args, output)),
-        Verb::Component(args) => components::component(args, output),
-        Verb::Publish(args) => blocking(publish::publish(global, args, output)),
-        Verb::Subscribe(args) => blocking(subscribe::subscribe(global, args, output)),
+    match &cli.command {
+        Command::Run(args) => run::run(global, args),
+        Command::Join(args) => invite::join(global, args),
+        Command::Invite(args) => blocking(invite::invite(global, args, output)),
+        Command::Limit(args) => blocking(limit::limit(global, args, output)),
+        Command::Reload => blocking(limit::reload(global, output)),
+        Command::Config(args) => configure::config(global, args, output),
+        Command::Service(args) => service::service(global, args, output),
+        Command::Env => configure::env(output),
+        Command::Completions { shell } => configure::completions(*shell, output),
+        Command::Id(args) => identify::id(global, args, output),
+        Command::App(args) => apps::app(global, args, output),
+        Command::Status(args) => blocking(status::status(global, args, output)),
+        Command::Peers => blocking(status::peers(global, output)),
+        Command::Overlays(args) => blocking(overlays::overlays(global, args, output)),
+        Command::Prices(args) => blocking(prices::prices(global, args, output)),
+        Command::Market(args) => blocking(market::market(global, args, output)),
+        Command::Usage(args) => blocking(usage::usage(global, args, output)),
+        Command::Dicast(args) => blocking(dicast::dicast(global, args, output)),
+        Command::Events(args) => blocking(status::events(global, args, output)),
+        Command::Drain(args) => blocking(status::drain(global, args, output)),
+        Command::Doctor(args) => blocking(doctor::doctor(global, args, output)),
+        Command::Resolve(args) => blocking(resolve::resolve(global, args, output)),
+        Command::Call(args) => blocking(call::call(global, args, output)),
+        Command::Component(args) => components::component(args, output),
+        Command::Publish(args) => blocking(publish::publish(global, args, output)),
+        Command::Subscribe(args) => blocking(subscribe::subscribe(global, args, output)),
     }
 }
 
-/// Runs the future of one verb on this thread.
-fn blocking<T>(verb: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+/// Runs the future of a subcommand on the current thread.
+fn blocking<T>(command: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().build().map_err(|error| {
         Failure::new(Exit::Failed, format!("cannot start the runtime: {error}"))
     })?;
     let done = runtime.block_on(async {
         tokio::select! {
-            done = verb => done,
+            done = command => done,
             _ = tokio::signal::ctrl_c() => Err(Failure::new(Exit::Failed, "interrupted")),
         }
     });
-    // A read of standard input may never end; it must not keep the process.
+    // A blocked read of standard input must not delay the exit.
     runtime.shutdown_background();
     done
 }
 
-/// What clap says: help and version are no failure, all else is a wrong usage.
-fn refuse(error: &clap::Error) -> ExitCode {
+/// Prints a message from clap. Help and version exit with 0, everything else is a usage error.
+fn report_parse_error(error: &clap::Error) -> ExitCode {
     let exit = if error.use_stderr() {
         Exit::Usage
     } else {
@@ -145,8 +148,8 @@ fn refuse(error: &clap::Error) -> ExitCode {
     }
 }
 
-/// One line on standard error; if even that fails, the exit code is left to tell.
-fn complain(text: &str) {
+/// Writes one line to standard error, ignoring write errors.
+fn print_error(text: &str) {
     write_stderr(
         Level::ERROR,
         &format!("opus-node: {text}"),
@@ -154,13 +157,13 @@ fn complain(text: &str) {
     );
 }
 
-/// A warning on standard error.
+/// Writes a warning to standard error.
 fn warn(text: &str) {
     let line = format!("opus-node: warning: {text}");
     write_stderr(Level::WARN, &line, &json!({"message": text}));
 }
 
-/// A remark for people on standard error.
+/// Writes an informational line to standard error.
 fn note(text: &str) {
     write_stderr(Level::INFO, text, &json!({"message": text}));
 }

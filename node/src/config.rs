@@ -8,6 +8,7 @@
 //! value that does not fit its key is always refused.
 
 mod build;
+mod directories;
 mod document;
 pub mod filter;
 pub mod keys;
@@ -15,7 +16,6 @@ mod kind;
 pub mod layers;
 pub mod owner;
 mod paths;
-mod places;
 pub mod preflight;
 pub mod prices;
 mod profile;
@@ -31,16 +31,16 @@ use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf, time::Duration}
 use libp2p::{Multiaddr, PeerId, multiaddr::Protocol};
 
 pub use self::{
+    directories::{BaseDirectories, JOINED_FILE, SYSTEM_CONFIG_DIR, socket_in},
     layers::{Layers, Origin, Settled, Sources},
-    places::{JOINED_FILE, Places, SYSTEM_CONFIG_DIR, socket_in},
     prices::LinkPrices,
     profile::Profile,
-    programs::{Apps, Program, Run, Trusted},
+    programs::{Apps, Program, RunPolicy, Trusted},
     rule::{Block, Rule},
 };
 use crate::{gateway::Gate, names};
 
-/// Everything that the daemon reads at its start. Made by [`Config::load`].
+/// The typed configuration of the daemon, created by [`Config::load`].
 #[expect(
     clippy::struct_excessive_bools,
     reason = "each is one switch that an operator may turn"
@@ -120,7 +120,7 @@ pub struct Config {
 /// Where the page and the metrics are served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Metrics {
-    /// Nowhere.
+    /// Disabled.
     Off,
     /// On `127.0.0.1`, at the first free port from 4880 to 4889.
     Default,
@@ -128,12 +128,13 @@ pub enum Metrics {
     At(SocketAddr),
 }
 
-/// Offer of a node in the market.
+/// A node's offer in the market.
 #[derive(Clone, Copy, Debug, PartialEq)]
+// RENAME-PUB Offer MarketOffer
 pub struct Offer {
-    /// Slots.
+    /// Number of slots for sale.
     pub slots: u32,
-    /// Lowest price of a slot for a second.
+    /// Reserve price per slot-second.
     pub reserve: f64,
     /// Public key of the authority that grants weight to applications; `None`: all weigh the same.
     pub authority: Option<[u8; 32]>,
@@ -142,13 +143,13 @@ pub struct Offer {
 /// Whether and how the node takes part in the hash table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kademlia {
-    /// Not at all.
+    /// Disabled.
     Off,
     /// As a client until the node is known to be reachable, then as a server.
     Auto,
-    /// Only asks.
+    /// Sends queries only.
     Client,
-    /// Also answers.
+    /// Also answers queries.
     Server,
 }
 
@@ -157,13 +158,13 @@ pub enum Kademlia {
 pub enum PrivateAddresses {
     /// Addresses in the node's own subnets.
     Own,
-    /// None.
+    /// No private addresses.
     Never,
-    /// All: a company's network, a lab.
+    /// All private addresses, as in a company network or a lab.
     Any,
 }
 
-/// Limits of a volunteer; `None` is no limit.
+/// Resource limits; `None` is no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Memory of the process, bytes; `u64::MAX` is no limit.
@@ -174,7 +175,7 @@ pub struct Limits {
     pub per_address: usize,
     /// Connections with one /24 (IPv4) or /56 (IPv6).
     pub per_block: usize,
-    /// Applications whose specs are kept.
+    /// Maximum number of applications whose specs are stored.
     pub apps: usize,
     /// State and caches on disk, bytes; `u64::MAX` is no limit.
     pub disk_bytes: u64,
@@ -213,16 +214,16 @@ impl Limits {
 pub struct Log {
     /// A filter of `tracing`, such as `info,opus_overlay=debug`.
     pub filter: String,
-    /// Lines or JSON.
+    /// Text or JSON.
     pub format: LogFormat,
 }
 
 /// The form of a log line, on standard error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable lines.
     Text,
-    /// One JSON document a line.
+    /// One JSON document per line.
     Json,
 }
 
@@ -247,7 +248,7 @@ pub enum ConfigError {
         /// The cause and the remedy.
         problem: String,
     },
-    /// A value does not fit its key.
+    /// A value is invalid for its key.
     #[error(
         "{key} ({origin}{}): {problem}",
         line.map(|n| format!(", line {n}")).unwrap_or_default()
@@ -262,7 +263,7 @@ pub enum ConfigError {
         /// The value, and the valid ones.
         problem: String,
     },
-    /// `--strict` and something to warn of.
+    /// A warning under `--strict`.
     #[error("refused by --strict: {0}")]
     Strict(String),
     /// Neither a home directory nor a flag names a directory for the state.
@@ -275,7 +276,7 @@ impl Config {
     ///
     /// Errors: [`ConfigError`].
     pub fn load(sources: &Sources) -> Result<(Self, Settled), ConfigError> {
-        let (mut reader, mut layers) = layers::Reader::read(sources);
+        let (mut reader, mut layers) = layers::SourceReader::read(sources);
         if reader.errors.is_empty() {
             let (config, _) = Self::of_layers(layers.clone(), &sources.places)?;
             let data_dir = sources.owner_dir.as_ref().unwrap_or(&config.data_dir);
@@ -296,7 +297,10 @@ impl Config {
     }
 
     /// Merges settings that were read before. Errors: values contradict each other.
-    pub fn of_layers(layers: Layers, places: &Places) -> Result<(Self, Settled), ConfigError> {
+    pub fn of_layers(
+        layers: Layers,
+        places: &BaseDirectories,
+    ) -> Result<(Self, Settled), ConfigError> {
         let mut settled = layers.settle();
         let config = build::build(&mut settled, places)?;
         Ok((config, settled))
@@ -322,11 +326,11 @@ impl Config {
 ///
 /// Clients use this to find a running node while the configuration for its next start is invalid.
 pub fn load_leniently(sources: &Sources) -> (Settled, Vec<ConfigError>) {
-    let (mut reader, layers) = layers::Reader::read(sources);
+    let (mut reader, layers) = layers::SourceReader::read(sources);
     let mut settled = layers.settle();
     reader
         .errors
-        .extend(build::place(&mut settled, &sources.places).err());
+        .extend(build::default_paths(&mut settled, &sources.places).err());
     (settled, reader.errors)
 }
 

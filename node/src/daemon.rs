@@ -9,7 +9,7 @@
 mod anchors;
 mod clock;
 mod files;
-mod fronts;
+mod frontends;
 mod greeting;
 mod listen;
 mod log;
@@ -50,7 +50,7 @@ pub use self::{
     log::{FilterHandle, flush_log, set_log_format, start_log, write_stderr},
 };
 
-/// The node does not run.
+/// Why the node failed to start or stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
     /// The configuration.
@@ -80,20 +80,20 @@ pub enum RunError {
          or create a key with: opus-node id new --psk --out FILE"
     )]
     Psk {
-        /// Its file.
+        /// Path of the key file.
         path: String,
-        /// Why.
+        /// The cause.
         why: String,
     },
-    /// The node's loop ended by itself: a defect.
+    /// The node's event loop ended unexpectedly, which is a bug.
     #[error("the node stopped because of a defect ({0}); please report it with the end of the log")]
     Ended(String),
-    /// The system.
+    /// A system call failed.
     #[error("cannot {action}: {error}")]
     System {
-        /// The attempt.
+        /// The attempted action.
         action: &'static str,
-        /// The answer of the system.
+        /// The system's error.
         error: std::io::Error,
     },
 }
@@ -122,7 +122,7 @@ pub(crate) async fn run(
     let facts = facts(&settings, &dir, &files, &runner, &specs, &limiter, log);
     let service = NodeService::new(handle.clone(), facts);
     let (scraped, page) = metrics::start(&config, &service).await?;
-    let fronts = fronts::open(&settings, &handle).await?;
+    let frontends = frontends::open(&settings, &handle).await?;
     let mut stop_asked = service.stop_asked();
     let about = about(&config, &identity);
     let components = runner.start(service.clone(), about.clone());
@@ -147,7 +147,7 @@ pub(crate) async fn run(
     };
     let limit = asked.map_or(config.drain, |asked| asked.min(config.drain));
     notifier.stopping(limit);
-    drop(fronts);
+    drop(frontends);
     runner.stop();
     let drained = async {
         // Components that remain after the limit end with the node.
@@ -160,7 +160,7 @@ pub(crate) async fn run(
     };
     tokio::select! {
         () = drained => {}
-        () = signals.next() => tracing::warn!("a second signal: ending at once"),
+        () = signals.next() => tracing::warn!("received a second signal, exiting immediately"),
     }
     scraped.abort();
     hangups.abort();
@@ -211,7 +211,7 @@ fn ipc_server(config: &Config, service: &NodeService, about: About) -> Server {
     )
 }
 
-/// Facts that each program receives first.
+/// The node's description in the welcome message to each client.
 fn about(config: &Config, identity: &Identity) -> About {
     About {
         node: identity.peer().to_string(),
@@ -243,19 +243,19 @@ async fn drain(handle: &Handle, server: &Server, anchors: &mut Anchors, limit: D
     let left = async {
         // The node leaves an overlay when no attachment holds it. After that, one more interval
         // lets the last messages leave.
-        let mut look = tokio::time::interval(Duration::from_millis(100));
-        let mut looks = 0;
-        while looks < 2 {
-            look.tick().await;
+        let mut ticks = tokio::time::interval(Duration::from_millis(100));
+        let mut idle_ticks = 0;
+        while idle_ticks < 2 {
+            ticks.tick().await;
             match handle.ask(|core| core.has_left()).await {
-                Ok(true) => looks += 1,
-                Ok(false) => looks = 0,
+                Ok(true) => idle_ticks += 1,
+                Ok(false) => idle_ticks = 0,
                 Err(_) => return,
             }
         }
     };
     if tokio::time::timeout(limit, left).await.is_err() {
-        tracing::warn!("the drain took too long; the rest is cut off");
+        tracing::warn!("drain timed out, closing remaining connections");
     }
     server.close();
 }

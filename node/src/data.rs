@@ -1,10 +1,9 @@
-//! The data plane of a node: one forwarding core behind one lock, between the connections' frame
-//! channels and the local attachments.
+//! The node's data plane: one forwarding core behind one lock, between the frame channels of the
+//! connections and the local attachments.
 //!
-//! Frames go substream -> [`Forward`] -> substream in the tasks of the connections; the swarm task
-//! never sees one. A batch of frames takes the lock once. What the core delivers waits in the
-//! queue of its attachment, which the core itself bounds (4 MiB a sink); what it tells waits in a
-//! bounded queue for the node's loop.
+//! Frames go substream -> [`Forward`] -> substream in the connection tasks, bypassing the swarm
+//! task. A batch of frames takes the lock once. Deliveries wait in the queue of their attachment,
+//! which the core bounds to 4 MiB per sink. Events wait in a bounded queue for the node's loop.
 
 mod plane;
 mod sink;
@@ -28,8 +27,7 @@ pub use self::{
 };
 use crate::traffic::{Tally, Traffic};
 
-/// Most events that wait for the node's loop. Overflow: the newest is dropped, counted and told by
-/// `doctor`.
+/// Maximum queued events. Overflow: the newest is dropped, counted, and reported by `doctor`.
 const EVENTS_MAX: usize = 1_024;
 
 /// The data plane. Shared by the frame handlers, the service and the node's loop.
@@ -37,17 +35,17 @@ const EVENTS_MAX: usize = 1_024;
 pub struct Data {
     clock: Clock,
     traffic: Traffic,
-    inner: Mutex<Inner>,
-    /// The core's next deadline moved.
+    inner: Mutex<PlaneState>,
+    /// Signals that the core's next deadline moved.
     rearm: Notify,
-    /// Events wait for the node's loop.
-    told: Notify,
-    /// A source may have room again, or frames became stable.
-    moved: Notify,
+    /// Signals that an event is queued.
+    event_ready: Notify,
+    /// Signals that a source may have buffer space again, or that frames became stable.
+    progress: Notify,
 }
 
 #[derive(Debug)]
-struct Inner {
+struct PlaneState {
     forward: Forward,
     wakes: BTreeMap<NodeId, Wake>,
     /// Payload of the frames that were handed to the connections.
@@ -59,21 +57,21 @@ struct Inner {
     complete: BTreeSet<OverlayId>,
     /// Overlays with a local source.
     sources: BTreeSet<OverlayId>,
-    /// Overlays in which many send and a program here will too, once the root has listed it.
+    /// Multi-sender overlays with a local source that the root has not necessarily listed yet.
     awaited: BTreeSet<OverlayId>,
-    /// Highest stable sequence by overlay and flow of our own sources.
+    /// Highest stable sequence number of local sources, by overlay and flow.
     stable: BTreeMap<(OverlayId, u8), u64>,
-    /// Last sequence sent by overlay and flow of our own sources.
+    /// Last sequence number sent by local sources, by overlay and flow.
     sent: BTreeMap<(OverlayId, u8), u64>,
-    /// Share in time that is kept, of own sources whose overlays bring less than they promise.
+    /// Achievable fraction of frames in time, for local sources whose overlays miss their target.
     kept: BTreeMap<OverlayId, f64>,
-    /// When [`Data::run`] wakes: never later than the core's deadline, and earlier when that moved
-    /// away since, as it does with each batch of frames.
+    /// When [`Data::run`] wakes up. It is never after the core's deadline, but may be before it,
+    /// since each batch of frames postpones that deadline.
     armed: Option<Time>,
 }
 
-impl Inner {
-    /// Keeps what senders and receivers ask about in step with the core.
+impl PlaneState {
+    /// Mirrors a command in the state that senders and receivers query.
     fn note(&mut self, command: &Command) {
         match *command {
             Command::Open {
@@ -120,12 +118,12 @@ impl Inner {
 }
 
 impl Data {
-    /// A data plane around `forward`. [`Data::run`] must be running for its timers to fire.
+    /// Wraps `forward`. Its timers fire only while [`Data::run`] is running.
     pub fn new(forward: Forward, clock: Clock, traffic: Traffic) -> Self {
         Self {
             clock,
             traffic,
-            inner: Mutex::new(Inner {
+            inner: Mutex::new(PlaneState {
                 forward,
                 wakes: BTreeMap::new(),
                 tally: Tally::default(),
@@ -141,8 +139,8 @@ impl Data {
                 armed: None,
             }),
             rearm: Notify::new(),
-            told: Notify::new(),
-            moved: Notify::new(),
+            event_ready: Notify::new(),
+            progress: Notify::new(),
         }
     }
 
@@ -166,7 +164,7 @@ impl Data {
         }
     }
 
-    /// Gives the core a command of the site manager.
+    /// Passes a command from the site manager to the core.
     pub fn command(&self, command: Command) {
         let moves = matches!(
             command,
@@ -175,19 +173,19 @@ impl Data {
         self.lock().note(&command);
         self.mutate(|forward, now| forward.command(now, command));
         if moves {
-            // Senders that wait may begin, or learn that there is no room to come.
-            self.moved.notify_waiters();
+            // Blocked senders may now proceed or fail.
+            self.progress.notify_waiters();
         }
     }
 
     /// Waits for the next event of the core.
     pub async fn next_event(&self) -> Event {
         loop {
-            let told = self.told.notified();
+            let event_ready = self.event_ready.notified();
             if let Some(event) = self.lock().events.pop_front() {
                 return event;
             }
-            told.await;
+            event_ready.await;
         }
     }
 
@@ -211,29 +209,28 @@ impl Data {
         self.lock().forward.set_ring_bytes(bytes);
     }
 
-    /// Events that the node's loop never saw because it was too slow.
+    /// Number of events dropped because the node's loop was too slow.
     pub fn events_dropped(&self) -> u64 {
         self.lock().events_dropped
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        // A panic while holding the lock leaves counters half-updated at worst; frames of others
-        // must go on.
+    fn lock(&self) -> MutexGuard<'_, PlaneState> {
+        // A panic under the lock leaves counters inconsistent at worst, so keep forwarding.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// One mutation of the core, then drain.
     fn mutate<T>(&self, change: impl FnOnce(&mut Forward, Time) -> T) -> T {
         let mut inner = self.lock();
-        // Read under the lock: the core never sees time go back.
+        // Read the clock under the lock, so that the core sees monotonic time.
         let now = self.clock.now();
         let result = change(&mut inner.forward, now);
-        self.settle(&mut inner);
+        self.drain_outputs(&mut inner);
         result
     }
 
-    /// Hands out everything the core has to say after a mutation.
-    fn settle(&self, inner: &mut Inner) {
+    /// Dispatches all outputs of the core after a mutation.
+    fn drain_outputs(&self, inner: &mut PlaneState) {
         while let Some(peer) = inner.forward.poll_wake() {
             if let Some(wake) = inner.wakes.get(&peer) {
                 wake.wake();
@@ -255,13 +252,13 @@ impl Data {
         }
     }
 
-    fn on_event(&self, inner: &mut Inner, event: Event) {
+    fn on_event(&self, inner: &mut PlaneState, event: Event) {
         match event {
             Event::Stable { overlay, flow, seq } => {
                 inner.stable.insert((overlay, flow), seq);
-                self.moved.notify_waiters();
+                self.progress.notify_waiters();
             }
-            Event::Room { .. } => self.moved.notify_waiters(),
+            Event::Room { .. } => self.progress.notify_waiters(),
             Event::SlowSink { .. }
             | Event::SlowBranch { .. }
             | Event::Tried { .. }
@@ -274,7 +271,7 @@ impl Data {
                     inner.events_dropped += 1;
                 } else {
                     inner.events.push_back(event);
-                    self.told.notify_one();
+                    self.event_ready.notify_one();
                 }
             }
         }

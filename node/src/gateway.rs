@@ -1,10 +1,10 @@
-//! The gateway: a port of this node behind which a service is, for clients that know neither names
-//! nor `route.resolve`.
+//! Gateways: local ports that forward to a service, for clients that use neither DNS nor
+//! `route.resolve`.
 //!
-//! Each connection goes to a replica that was drawn for it by weight, and to the next one if that
-//! does not answer soon: through a [`tunnel`](crate::tunnel), or directly if it is at this node.
-//! Bytes are passed on as they come; an end of one side is passed on too. Nothing is sent twice:
-//! once a replica was reached, its end is the client's end.
+//! Each connection goes to a replica drawn by weight. If that replica is slow to accept, the next
+//! one is tried in parallel. Remote replicas are reached through a [`tunnel`](crate::tunnel), local
+//! ones directly. Bytes and half-closes are forwarded as they arrive. There are no retries after a
+//! replica has accepted: its close also closes the client.
 
 use std::{io, net::SocketAddr, str::FromStr, sync::Arc, time::Duration};
 
@@ -21,30 +21,29 @@ use tokio_util::compat::FuturesAsyncReadCompatExt;
 use crate::{
     runtime::{Followed, Handle},
     traffic::{Admission, Counted, Payload, Why, metered_socket},
-    tunnel::{Reached, Tunnels, pass_on, places_of_files},
+    tunnel::{Reached, Tunnels, descriptor_permits, proxy},
 };
 
-/// Clients of all gateways at a time, as far as the system lets the node have files: each takes up
-/// to two, and half of all are for them. Overflow: a further one waits to be accepted.
+/// Maximum concurrent clients of all gateways. Each takes up to two file descriptors, and together
+/// they get at most half of the process's limit. Overflow: clients wait to be accepted.
 const CLIENTS_MAX: u64 = 4_096;
-/// Replicas that are tried for a client.
+/// Replicas drawn for each client.
 const TRIES: usize = 4;
-/// Who has not taken the client by then gets a rival: longer than most need to answer.
-const HESITATES: Duration = Duration::from_millis(500);
-/// A client waits for so long until a replica takes it: a way to a node behind a router takes
-/// several round trips.
-const CONNECT: Duration = Duration::from_secs(5);
-/// A client waits for so long until somebody serves.
+/// Delay before the next replica is tried in parallel. Most replicas accept sooner.
+const HEDGE_DELAY: Duration = Duration::from_millis(500);
+/// Timeout for reaching any replica. Connecting to a node behind NAT takes several round trips.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a client waits for the spec, and for the first replica.
 const FIRST_WAIT: Duration = Duration::from_secs(5);
-/// After an error of accepting, and before another look for a spec or a replica.
-const PAUSE: Duration = Duration::from_millis(200);
+/// Delay after a failed `accept`, and between two checks for a spec or a replica.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// One port, and the service behind it: `APP=IP:PORT`.
+/// A gateway's port and its service: `APP=IP:PORT`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Gate {
-    /// Which service.
+    /// The service.
     pub app: AppRef,
-    /// Where clients come.
+    /// Listen address for clients.
     pub listen: SocketAddr,
 }
 
@@ -52,12 +51,12 @@ impl FromStr for Gate {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (app, listen) = text.split_once('=').ok_or("is not APP=IP:PORT")?;
+        let (app, listen) = text.split_once('=').ok_or("must be APP=IP:PORT")?;
         Ok(Self {
             app: app.parse().map_err(|error| format!("{app:?}: {error}"))?,
             listen: listen
                 .parse()
-                .map_err(|_| format!("{listen:?} is no address and port"))?,
+                .map_err(|_| format!("{listen:?} is not an address and port"))?,
         })
     }
 }
@@ -69,13 +68,13 @@ pub(crate) async fn bind(gate: &Gate) -> io::Result<TcpListener> {
     Ok(listener)
 }
 
-/// Places for the clients of all gateways of a node.
-pub(crate) fn places_for_clients() -> Arc<Semaphore> {
-    places_of_files(4, CLIENTS_MAX)
+/// Creates the permits for the clients of all gateways of a node.
+pub(crate) fn client_permits() -> Arc<Semaphore> {
+    descriptor_permits(4, CLIENTS_MAX)
 }
 
-/// Passes clients on until it is dropped. Outside loopback, the port is closed while the month has
-/// no budget for clients.
+/// Forwards clients until dropped. Outside loopback, the port is closed while the month has no
+/// budget for clients.
 pub(crate) async fn run(
     listener: TcpListener,
     app: AppRef,
@@ -109,7 +108,7 @@ pub(crate) async fn run(
             accept(&listener, &app, &tunnels, &clients).await;
         };
         tokio::select! {
-            () = serve => sleep(PAUSE).await,
+            () = serve => sleep(RETRY_DELAY).await,
             _ = async { admission.wait_for(|it| terms_of(it) != terms).await.is_ok() } => {}
         }
     }
@@ -129,27 +128,27 @@ async fn listen(
 }
 
 async fn accept(listener: &TcpListener, app: &AppRef, tunnels: &Tunnels, clients: &Arc<Semaphore>) {
-    let (admission, places) = (tunnels.handle().traffic().admission(), places_for_clients());
-    while let Ok(place) = Arc::clone(clients).acquire_owned().await {
+    let (admission, permits) = (tunnels.handle().traffic().admission(), client_permits());
+    while let Ok(permit) = Arc::clone(clients).acquire_owned().await {
         let Ok((client, _)) = listener.accept().await else {
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
             continue;
         };
-        // Each gateway holds a place while it waits, so the count may be a few too high.
+        // Each gateway holds a permit while it waits, so the count may be slightly too high.
         let others = || {
-            places
+            permits
                 .available_permits()
                 .saturating_sub(clients.available_permits() + 1)
         };
         while others() >= admission.borrow().clients_max {
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
         let (app, tunnels) = (app.clone(), tunnels.clone());
         tokio::spawn(async move {
             if let Err(error) = serve(client, &app, &tunnels).await {
-                tracing::debug!(%app, %error, "a client was not served");
+                tracing::debug!(%app, %error, "failed to serve a gateway client");
             }
-            drop(place);
+            drop(permit);
         });
     }
 }
@@ -164,8 +163,8 @@ async fn serve(client: TcpStream, app: &AppRef, tunnels: &Tunnels) -> io::Result
         let payload = is_remote.then(|| Payload::own(service.overlay, Why::Gateway, None));
         let client = Counted::new(client, traffic, payload).compat();
         match replica {
-            Reached::Here(program) => pass_on(client, program).await,
-            Reached::There(tunnel, _place) => pass_on(client, tunnel).await,
+            Reached::Local(program) => proxy(client, program).await,
+            Reached::Remote(tunnel, _permit) => proxy(client, tunnel).await,
         }
     };
     let mut admission = traffic.admission();
@@ -176,23 +175,22 @@ async fn serve(client: TcpStream, app: &AppRef, tunnels: &Tunnels) -> io::Result
     }
 }
 
-/// The spec may still be on its way to this node.
+/// Subscribes to the service, waiting for its spec to reach this node if necessary.
 async fn follow(app: &AppRef, handle: &Handle) -> io::Result<Arc<Followed>> {
-    let seek = async {
+    let subscribe = async {
         loop {
-            let wanted = app.clone();
-            let followed = handle.ask(move |core| core.follow(&wanted)).await;
+            let name = app.clone();
+            let followed = handle.ask(move |core| core.follow(&name)).await;
             match followed.map_err(io::Error::other)? {
                 Ok(service) => return Ok(service),
-                Err(_) => sleep(PAUSE).await,
+                Err(_) => sleep(RETRY_DELAY).await,
             }
         }
     };
-    timeout(FIRST_WAIT, seek).await?
+    timeout(FIRST_WAIT, subscribe).await?
 }
 
-/// The first of the replicas that were drawn for a client to take it. Who lets it wait gets company
-/// by the next one.
+/// Connects to the first drawn replica that accepts. Attempts start [`HEDGE_DELAY`] apart.
 async fn connect(service: &Followed, tunnels: &Tunnels) -> io::Result<Reached> {
     if service.watch().borrow().replicas.is_empty() {
         service.wait(FIRST_WAIT).await;
@@ -206,16 +204,18 @@ async fn connect(service: &Followed, tunnels: &Tunnels) -> io::Result<Reached> {
                 tries.push(async move { tunnels.reach(&node, service.overlay).await });
             }
             let reached = if drawn.len() > 0 {
-                timeout(HESITATES, tries.next()).await
+                timeout(HEDGE_DELAY, tries.next()).await
             } else {
                 Ok(tries.next().await)
             };
             match reached {
                 Ok(Some(Ok(replica))) => return Ok(replica),
-                Ok(Some(Err(error))) => tracing::debug!(app = %service.app, %error, "not reached"),
+                Ok(Some(Err(error))) => {
+                    tracing::debug!(app = %service.app, %error, "failed to reach a replica");
+                }
                 Ok(None) => {
-                    // Slots may be on the move: others are named soon.
-                    sleep(PAUSE).await;
+                    // Slots may be moving, so new replicas can appear soon.
+                    sleep(RETRY_DELAY).await;
                     let found = service.watch().borrow().clone();
                     drawn = service.draw(&found, TRIES, None).into_iter();
                 }
@@ -223,7 +223,7 @@ async fn connect(service: &Followed, tunnels: &Tunnels) -> io::Result<Reached> {
             }
         }
     };
-    timeout(CONNECT, tries).await?
+    timeout(CONNECT_TIMEOUT, tries).await?
 }
 
 #[cfg(test)]
@@ -231,7 +231,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_gate_is_a_service_and_where_its_clients_come() {
+    fn parses_service_and_listen_address() {
         let gate: Gate = "kv=127.0.0.1:80".parse().unwrap();
         assert_eq!(
             (gate.app.to_string().as_str(), gate.listen.port()),

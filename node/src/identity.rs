@@ -1,7 +1,8 @@
-//! The identity of a node, and the keys of owners: an ed25519 key alone in its file.
+//! Key files of nodes and owners. Each holds one ed25519 key.
 //!
-//! The file is a state file (see [`crate::state`]) of mode 0600. It is made on the first start and
-//! never replaced: a damaged one stops the node, because a new identity is a decision of its owner.
+//! A key file is a state file (see [`crate::state`]) with mode 0600. The node creates it on the
+//! first start and never replaces it. A corrupt file stops the node, because only its owner may
+//! decide on a new identity.
 
 use std::{
     fs::{self, File},
@@ -14,19 +15,19 @@ use libp2p::{PeerId, identity, pnet::PreSharedKey};
 use opus_core::NodeId;
 use rand::{TryRng, rngs::SysRng};
 
-use crate::state::{Damage, Kind, sync_dir, write};
+use crate::state::{Damage, FileKind, sync_dir, write};
 
 /// Name of the identity in the data directory.
 pub const FILE: &str = "identity.key";
 
-const KIND: Kind = Kind {
+const KIND: FileKind = FileKind {
     name: FILE,
     tag: *b"KEY1",
     version: 1,
     bytes_max: 32,
 };
 
-/// Permission bits of everybody but the owner.
+/// Permission bits of group and others.
 const MODE_OTHERS: u32 = 0o077;
 
 /// An ed25519 key pair.
@@ -36,23 +37,23 @@ pub struct Identity {
     public: [u8; 32],
 }
 
-/// Why there is no identity. No file was changed.
+/// Why a key cannot be loaded or created. No file was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// The file cannot be opened, read or written.
     #[error("cannot {action} the key file {path}: {error}")]
     File {
-        /// What was tried.
+        /// The attempted action.
         action: &'static str,
-        /// Which file.
+        /// Path of the key file.
         path: PathBuf,
-        /// Why it failed.
+        /// The system's error.
         error: io::Error,
     },
-    /// Others than the owner may read or write the file.
+    /// Other users may read or write the file.
     #[error("others may read the key file {path} (mode {mode:o}); run: chmod 600 {path}")]
     Permissions {
-        /// Which file.
+        /// Path of the key file.
         path: PathBuf,
         /// Its permission bits.
         mode: u32,
@@ -63,26 +64,26 @@ pub enum IdentityError {
              to begin with a new identity"
     )]
     Damaged {
-        /// Which file.
+        /// Path of the key file.
         path: PathBuf,
-        /// What is wrong.
+        /// The defect of the file.
         damage: Damage,
     },
-    /// There is a file already.
+    /// The file already exists.
     #[error("{path} exists; a key is never overwritten, so choose another file")]
     Exists {
-        /// Which file.
+        /// Path of the key file.
         path: PathBuf,
     },
-    /// The system has no randomness to give.
-    #[error("the system gives no random numbers: {0}")]
+    /// The system's random number generator failed.
+    #[error("cannot get random numbers from the system: {0}")]
     Randomness(String),
 }
 
 impl Identity {
-    /// The identity in this file; made if there is none. Tells whether it was made.
+    /// Loads the identity from `path`, or creates it. Also returns whether it was created.
     ///
-    /// Errors: [`IdentityError`]; a node stops then.
+    /// Errors: [`IdentityError`].
     pub fn load_or_create(path: &Path) -> Result<(Self, bool), IdentityError> {
         match Self::load(path) {
             Ok(identity) => Ok((identity, false)),
@@ -93,10 +94,10 @@ impl Identity {
         }
     }
 
-    /// The identity in this file. Errors: [`IdentityError`].
+    /// Loads the identity from `path`. Errors: [`IdentityError`].
     pub fn load(path: &Path) -> Result<Self, IdentityError> {
         let mut file = File::open(path).map_err(failed("open", path))?;
-        let metadata = file.metadata().map_err(failed("look at", path))?;
+        let metadata = file.metadata().map_err(failed("inspect", path))?;
         let mode = metadata.mode() & 0o7777;
         if mode & MODE_OTHERS != 0 {
             return Err(IdentityError::Permissions {
@@ -107,23 +108,23 @@ impl Identity {
         let mut bytes = Vec::new();
         let count = Read::by_ref(&mut file).take(1_024).read_to_end(&mut bytes);
         count.map_err(failed("read", path))?;
-        let damaged = |damage| IdentityError::Damaged {
+        let corrupt = |damage| IdentityError::Damaged {
             path: path.to_owned(),
             damage,
         };
-        let payload = KIND.open(&bytes).map_err(damaged)?;
-        let secret = payload.try_into().map_err(|_| damaged(Damage::Length))?;
+        let payload = KIND.open(&bytes).map_err(corrupt)?;
+        let secret = payload.try_into().map_err(|_| corrupt(Damage::Length))?;
         Ok(Self::from_secret(secret))
     }
 
-    /// Draws a key and writes it to a new file. Errors: [`IdentityError`].
+    /// Generates a key and writes it to a new file. Errors: [`IdentityError`].
     pub fn create(path: &Path) -> Result<Self, IdentityError> {
-        let identity = Self::from_secret(draw()?);
+        let identity = Self::from_secret(random_secret()?);
         write_new(path, &KIND.seal(&identity.secret))?;
         Ok(identity)
     }
 
-    /// The key pair of a secret.
+    /// Derives the key pair from a secret.
     pub fn from_secret(secret: [u8; 32]) -> Self {
         let pair = identity::ed25519::SecretKey::try_from_bytes(secret);
         let pair = identity::ed25519::Keypair::from(pair.expect("any 32 bytes are a secret"));
@@ -131,12 +132,12 @@ impl Identity {
         Self { secret, public }
     }
 
-    /// The node that this identity is.
+    /// The node id.
     pub fn node(&self) -> NodeId {
         NodeId(self.public)
     }
 
-    /// The same node in libp2p.
+    /// The libp2p peer id.
     pub fn peer(&self) -> PeerId {
         self.keypair().public().to_peer_id()
     }
@@ -160,12 +161,12 @@ impl Identity {
 /// Creates the key of a private network in a new file, for `psk_file`. The file has libp2p's key
 /// format and mode 0600. Errors: [`IdentityError`].
 pub fn create_psk(path: &Path) -> Result<PreSharedKey, IdentityError> {
-    let key = PreSharedKey::new(draw()?);
+    let key = PreSharedKey::new(random_secret()?);
     write_new(path, key.to_key_file().as_bytes())?;
     Ok(key)
 }
 
-fn draw() -> Result<[u8; 32], IdentityError> {
+fn random_secret() -> Result<[u8; 32], IdentityError> {
     let mut secret = [0; 32];
     let drawn = SysRng.try_fill_bytes(&mut secret);
     drawn.map_err(|error| IdentityError::Randomness(error.to_string()))?;
@@ -198,7 +199,7 @@ fn write_new(path: &Path, content: &[u8]) -> Result<(), IdentityError> {
 }
 
 impl std::fmt::Debug for Identity {
-    /// The secret is not shown.
+    /// Omits the secret.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Identity({})", self.peer())
     }
@@ -226,19 +227,19 @@ mod tests {
     }
 
     #[test]
-    fn the_first_start_makes_it_and_later_ones_find_it() {
+    fn creates_the_key_once_and_loads_it_later() {
         let (_temp, path) = temp();
-        let (first, made) = Identity::load_or_create(&path).unwrap();
-        assert!(made);
-        let (second, made) = Identity::load_or_create(&path).unwrap();
-        assert!(!made);
+        let (first, created) = Identity::load_or_create(&path).unwrap();
+        assert!(created);
+        let (second, created) = Identity::load_or_create(&path).unwrap();
+        assert!(!created);
         assert_eq!(first.peer(), second.peer());
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
         assert_eq!(fs::read_dir(path.parent().unwrap()).unwrap().count(), 1);
     }
 
     #[test]
-    fn a_key_is_never_overwritten() {
+    fn never_overwrites_a_key() {
         let (_temp, path) = temp();
         let first = Identity::create(&path).unwrap();
         assert!(matches!(
@@ -264,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_others_may_read_is_refused() {
+    fn rejects_key_that_others_can_access() {
         let (_temp, path) = temp();
         Identity::create(&path).unwrap();
         for mode in [0o640, 0o604, 0o620] {
@@ -275,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_key_stops_and_stays_where_it_is() {
+    fn rejects_corrupt_key_and_leaves_it_unchanged() {
         let (_temp, path) = temp();
         Identity::create(&path).unwrap();
         let good = fs::read(&path).unwrap();

@@ -1,8 +1,8 @@
 //! Invitations: everything that a new node needs to join a network, as one line of text.
 //!
-//! An invitation is input from a stranger. It can name a network and its addresses, and propose
-//! limits; it can never name programs, owners or paths. `code` is the format, and [`addresses`]
-//! chooses the addresses.
+//! An invitation is untrusted input. It can name a network and its addresses, and propose limits;
+//! it can never name programs, owners or paths. `code` is the format, and [`addresses`] chooses the
+//! addresses.
 
 pub mod addresses;
 mod code;
@@ -27,7 +27,7 @@ pub use crate::config::JOINED_FILE;
 /// The file next to [`JOINED_FILE`] that holds the key of a private network.
 pub const KEY_FILE: &str = "joined.psk";
 
-/// Most addresses in an invitation.
+/// Maximum addresses in an invitation.
 pub const ADDRESSES_MAX: usize = 3;
 
 /// The content of a code. Parse it with [`str::parse`].

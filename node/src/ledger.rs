@@ -1,12 +1,11 @@
-//! The node's ledger on disk: what its leases earned, signed, and safe from crashes.
+//! The node's ledger on disk: signed, crash-safe records of the earnings of its leases.
 //!
-//! A thread of its own writes, since a disk may take its time: the node's loop hands over what
-//! leases did in an epoch ([`Ledger::append`]) and goes on. What is on disk is told by
-//! [`Ledger::ended`], to be signed by the agent of the node's cell and given back
-//! ([`Ledger::seal`]). A disk that is full stops nothing: records wait in memory, and `doctor` says
-//! so.
+//! A dedicated thread writes the file, so a slow disk cannot block the node's loop. The loop
+//! submits each epoch's usage with [`Ledger::append`]. [`Ledger::ended`] announces the epoch once
+//! it is on disk. The agent of the node's cell then signs it, and [`Ledger::seal`] stores the
+//! signature. On a full disk, records wait in memory and `doctor` reports the problem.
 //!
-//! The rules of records and books are in [`opus_market::ledger`].
+//! [`opus_market::ledger`] defines the records and their rules.
 
 mod open;
 #[cfg(test)]
@@ -19,46 +18,45 @@ use std::{sync::PoisonError, thread};
 use opus_market::ledger::{Head, RECORD_BYTES_MAX, Seal, Signer, Used};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use self::writer::{Trouble, Writer};
+use self::writer::{WriteFailure, Writer};
 pub use self::{
-    open::Report,
+    open::OpenReport,
     usage::{By, Filter, ROWS_MAX, Row},
 };
-use crate::state::{Kind, StateDir};
+use crate::state::{FileKind, StateDir};
 
-/// The file: one record in each envelope.
-const KIND: Kind = Kind {
+/// The file holds one record in each envelope.
+const KIND: FileKind = FileKind {
     name: "ledger",
     tag: *b"LEDG",
     version: 1,
     bytes_max: RECORD_BYTES_MAX,
 };
 
-/// Jobs that wait for the disk. Overflow: [`Ledger::append`] refuses. A node appends once an epoch,
-/// so this is ten minutes of a disk that does not answer.
+/// Maximum queued jobs. Overflow: [`Ledger::append`] fails. With one append per epoch, this covers
+/// a disk stall of ten minutes.
 const JOBS_MAX: usize = 64;
 
-/// The ledger of a running node. Cheap to clone; its thread ends with the last one.
+/// Handle to the ledger of a running node. Cheap to clone; the thread ends with the last handle.
 #[derive(Clone, Debug)]
 pub struct Ledger {
     jobs: mpsc::Sender<Job>,
     ended: watch::Receiver<Option<Ended>>,
-    trouble: Trouble,
+    trouble: WriteFailure,
 }
 
 /// An epoch whose entries are on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ended {
-    /// Which.
+    /// The epoch.
     pub epoch: u64,
-    /// Where the chain ended: for the agent to sign.
+    /// Head of the hash chain, for the agent to sign.
     pub head: Head,
 }
 
-/// The disk has not answered for long, or the node is stopping: what was handed over is not in the
-/// ledger.
+/// The disk has stalled, or the node is stopping. The job was not recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the ledger takes nothing more: its disk does not answer")]
+#[error("the ledger is not accepting records: its disk does not respond")]
 pub struct Busy;
 
 enum Job {
@@ -69,19 +67,19 @@ enum Job {
 }
 
 impl Ledger {
-    /// Opens the ledger of the node with this ed25519 `secret` (32 bytes, the seed), and tells what
-    /// was wrong with it. It always works: without a readable file it counts in memory, and leaves
-    /// the file alone.
-    pub fn open(dir: &StateDir, secret: &[u8; 32], network: &str) -> (Self, Option<Report>) {
+    /// Opens the ledger of the node with this ed25519 `secret`, and reports any problem with the
+    /// file. Never fails: if the file is unreadable, it is left untouched and usage is counted in
+    /// memory.
+    pub fn open(dir: &StateDir, secret: &[u8; 32], network: &str) -> (Self, Option<OpenReport>) {
         let (writer, report) = open::open(dir, Signer::new(secret, network));
         let trouble = writer.trouble();
         let (jobs, work) = mpsc::channel(JOBS_MAX);
-        let (tell, ended) = watch::channel(None);
+        let (ended_sender, ended) = watch::channel(None);
         let thread = thread::Builder::new().name("ledger".to_owned());
-        let started = thread.spawn(move || run(writer, work, &tell));
+        let started = thread.spawn(move || run(writer, work, &ended_sender));
         if let Err(error) = started {
-            // Each call then finds nobody who takes jobs.
-            tracing::error!(%error, "no thread for the ledger: usage is not recorded");
+            // All later calls fail, because the receiver is dropped.
+            tracing::error!(%error, "failed to start the ledger thread; usage is not recorded");
         }
         let ledger = Self {
             jobs,
@@ -91,8 +89,8 @@ impl Ledger {
         (ledger, report)
     }
 
-    /// Charges what leases did in an epoch, all of it at once: a sealed epoch takes nothing more.
-    /// Never waits.
+    /// Charges the usage of an epoch. Pass all of it at once, since a sealed epoch accepts no more.
+    /// Never blocks.
     ///
     /// Errors: [`Busy`].
     pub fn append(&self, epoch: u64, used: Vec<Used>) -> Result<(), Busy> {
@@ -100,20 +98,20 @@ impl Ledger {
         self.jobs.try_send(job).map_err(|_| Busy)
     }
 
-    /// Keeps what the agent signed. One that comes late, when the chain has gone on, is left out:
-    /// the next one covers the same. Never waits.
+    /// Stores the agent's seal. A seal is dropped if the chain has advanced meanwhile; the next one
+    /// covers the same records. Never blocks.
     ///
     /// Errors: [`Busy`].
     pub fn seal(&self, seal: Seal) -> Result<(), Busy> {
         self.jobs.try_send(Job::Seal(seal)).map_err(|_| Busy)
     }
 
-    /// The last epoch that is on disk; changes once an epoch.
+    /// Watches the last epoch that is on disk.
     pub fn ended(&self) -> watch::Receiver<Option<Ended>> {
         self.ended.clone()
     }
 
-    /// What was used and charged; at most [`ROWS_MAX`] rows, the newest.
+    /// Returns usage and charges: the newest [`ROWS_MAX`] rows at most.
     ///
     /// Errors: [`Busy`], if the thread has ended.
     pub async fn usage(&self, filter: Filter) -> Result<Vec<Row>, Busy> {
@@ -123,7 +121,7 @@ impl Ledger {
         rows.await.map_err(|_| Busy)
     }
 
-    /// Waits until all that was handed over before is on disk. Tells why, if it cannot be.
+    /// Waits until all submitted records are on disk. Returns the cause if writing fails.
     pub async fn flush(&self) -> Option<String> {
         let (reply, done) = oneshot::channel();
         let asked = self.jobs.send(Job::Flush(reply)).await;
@@ -136,16 +134,16 @@ impl Ledger {
 
     /// Why the newest records are not on disk; `None` if they are.
     pub fn trouble(&self) -> Option<String> {
-        said(&self.trouble)
+        read_failure(&self.trouble)
     }
 }
 
-fn said(trouble: &Trouble) -> Option<String> {
+fn read_failure(trouble: &WriteFailure) -> Option<String> {
     let trouble = trouble.lock().unwrap_or_else(PoisonError::into_inner);
     trouble.clone()
 }
 
-/// The thread: until nobody has a handle any more.
+/// Runs jobs until the last handle is dropped.
 fn run(mut writer: Writer, mut work: mpsc::Receiver<Job>, ended: &watch::Sender<Option<Ended>>) {
     while let Some(job) = work.blocking_recv() {
         match job {
@@ -160,11 +158,11 @@ fn run(mut writer: Writer, mut work: mpsc::Receiver<Job>, ended: &watch::Sender<
                 writer.seal(seal);
                 writer.flush();
             }
-            // Who asked may have gone.
+            // The caller may be gone.
             Job::Usage(filter, reply) => drop(reply.send(writer.usage(&filter))),
             Job::Flush(reply) => {
                 writer.flush();
-                drop(reply.send(said(&writer.trouble())));
+                drop(reply.send(read_failure(&writer.trouble())));
             }
         }
     }

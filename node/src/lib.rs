@@ -1,10 +1,10 @@
-//! The Opus node as a library: what the binary `opus-node` runs, and what the lab runs hundreds of.
+//! The Opus node as a library. The binary `opus-node` runs one node, and the lab runs hundreds.
 //!
-//! [`runtime`] is the loop of one node over any transport: libp2p's swarm with our machines
-//! ([`net`]), the data plane ([`data`]) and the mechanical glue between them. [`service`] answers
-//! local programs over `opus-ipc/1`; [`names`] and [`gateway`] send clients of services to their
-//! replicas, the latter through a [`tunnel`]. [`daemon`] puts all of it into a process:
-//! configuration ([`config`]), [`identity`], [`state`] files, [`ledger`], socket, signals, log.
+//! [`runtime`] is the event loop of one node over any transport. It connects libp2p's swarm with
+//! the protocol machines ([`net`]) and the data plane ([`data`]). [`service`] serves local programs
+//! over `opus-ipc/1`. [`names`] and [`gateway`] direct clients of services to replicas, the latter
+//! through a [`tunnel`]. [`daemon`] adds the process around it: [`config`], [`identity`], [`state`]
+//! files, [`ledger`], socket, signals and log.
 
 pub mod cli;
 pub mod config;

@@ -1,8 +1,8 @@
 //! Keeps a running node within the limits that its owner has set.
 //!
 //! The [`Limiter`] follows the configuration. It passes the rates to the meter, records the month's
-//! traffic on disk before it is used, and measures the resident memory. Once a second it tells the
-//! node's loop what is left to lend. `limits.disk` is enforced by [`crate::state`].
+//! traffic on disk before it is used, and measures the resident memory. Once a second it sends the
+//! remaining allowance to the node's loop. [`crate::state`] enforces `limits.disk`.
 
 mod memory;
 mod month;
@@ -20,7 +20,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 pub use self::memory::share_for_buffers;
-use self::{month::Stage, record::Record};
+use self::{month::BudgetStage, record::Record};
 use crate::{
     config::{Config, Limits, units},
     daemon::since_1970,
@@ -36,12 +36,12 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Memory of a stalled client of a gateway: the window of its tunnel, and two buffers.
 const CLIENT_BYTES: u64 = (256 + 32) << 10;
 
-/// See the module. Cheap to clone.
+/// Enforces the limits on traffic and memory. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Limiter(Arc<Shared>);
+pub struct Limiter(Arc<LimiterState>);
 
 #[derive(Debug)]
-struct Shared {
+struct LimiterState {
     settings: Settings,
     handle: Handle,
     dir: StateDir,
@@ -49,7 +49,7 @@ struct Shared {
     started_s: u64,
     closed: CancellationToken,
     /// The state that the loop and the log last learned.
-    reported: Mutex<(Stage, Restraint)>,
+    reported: Mutex<(BudgetStage, Restraint)>,
 }
 
 impl Limiter {
@@ -57,14 +57,14 @@ impl Limiter {
     /// end it with [`Limiter::close`].
     pub fn start(settings: Settings, handle: Handle, dir: StateDir, specs: Specs) -> Self {
         let meter = handle.traffic().meter().clone();
-        let limiter = Self(Arc::new(Shared {
+        let limiter = Self(Arc::new(LimiterState {
             record: Record::load(dir.clone(), meter, handle.tellers()),
             settings,
             handle,
             dir,
             started_s: since_1970().as_secs(),
             closed: CancellationToken::new(),
-            reported: Mutex::new((Stage::Open, Restraint::None)),
+            reported: Mutex::new((BudgetStage::Open, Restraint::None)),
         }));
         limiter.apply(&specs);
         tokio::spawn(limiter.clone().run(specs));
@@ -160,7 +160,7 @@ impl Limiter {
         let memory = memory::finding(self.reported().1, config.limits.memory_bytes);
         let stage = self.stage(&config.limits);
         let month = self.month_finding(stage, &config.limits);
-        let month = month.filter(|_| stage >= Stage::Membership);
+        let month = month.filter(|_| stage >= BudgetStage::Membership);
         let unsaved = || {
             let cause = format!("{}; a crash would lose traffic", self.0.record.failure()?);
             Some((cause, "make the data directory writable".to_owned()))
@@ -192,14 +192,14 @@ impl Limiter {
         set_rates(traffic.meter(), limits);
         self.0.record.limit(limits);
         let (stage, memory) = self.report(limits);
-        traffic.set_offline(stage == Stage::Offline);
+        traffic.set_offline(stage == BudgetStage::Offline);
         traffic.set_admission(admission(limits, stage, memory));
         let permits = permits(&config, specs, stage, memory);
         self.0.handle.order(move |core| core.obey(permits));
     }
 
     /// Measures month and memory, and logs each change of their state.
-    fn report(&self, limits: &Limits) -> (Stage, Restraint) {
+    fn report(&self, limits: &Limits) -> (BudgetStage, Restraint) {
         let mut reported = self.reported();
         let (stage_before, memory_before) = *reported;
         let stage = self.stage(limits);
@@ -225,19 +225,21 @@ impl Limiter {
         (stage, memory)
     }
 
-    fn stage(&self, limits: &Limits) -> Stage {
+    fn stage(&self, limits: &Limits) -> BudgetStage {
         let limit = limits.month_bytes;
-        limit.map_or(Stage::Open, |limit| Stage::of(self.month_bytes(), limit))
+        limit.map_or(BudgetStage::Open, |limit| {
+            BudgetStage::of(self.month_bytes(), limit)
+        })
     }
 
     /// Cause and remedy of a month that restricts the node.
-    fn month_finding(&self, stage: Stage, limits: &Limits) -> Option<(String, String)> {
+    fn month_finding(&self, stage: BudgetStage, limits: &Limits) -> Option<(String, String)> {
         let (used, effect) = match stage {
-            Stage::Open => return None,
-            Stage::NoNewWork => ("90 % used", "accepts no new work for others"),
-            Stage::Shed => ("95 % used", "ends its work for others"),
-            Stage::Membership => ("nearly used up", "stops the traffic of programs"),
-            Stage::Offline => ("used up", "is disconnected"),
+            BudgetStage::Open => return None,
+            BudgetStage::NoNewWork => ("90 % used", "accepts no new work for others"),
+            BudgetStage::Shed => ("95 % used", "ends its work for others"),
+            BudgetStage::Membership => ("nearly used up", "stops the traffic of programs"),
+            BudgetStage::Offline => ("used up", "is disconnected"),
         };
         let limit = units::show_size(limits.month_bytes?);
         let until = self.0.record.read(|months| months.current().ends_on());
@@ -247,7 +249,7 @@ impl Limiter {
         ))
     }
 
-    fn reported(&self) -> MutexGuard<'_, (Stage, Restraint)> {
+    fn reported(&self) -> MutexGuard<'_, (BudgetStage, Restraint)> {
         let reported = self.0.reported.lock();
         reported.unwrap_or_else(PoisonError::into_inner)
     }
@@ -276,12 +278,12 @@ pub fn set_rates(meter: &Meter, limits: &Limits) {
     meter.set_rate(Direction::Down, down);
 }
 
-fn admission(limits: &Limits, stage: Stage, memory: Restraint) -> Admission {
+fn admission(limits: &Limits, stage: BudgetStage, memory: Restraint) -> Admission {
     let size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
     // Many clients may send at once, so each gets a small part of the window.
     let buffer = || receive_window(limits).map_or(u64::MAX, |bytes| bytes / 16);
     Admission {
-        is_open: stage < Stage::Membership,
+        is_open: stage < BudgetStage::Membership,
         clients_max: if memory == Restraint::None {
             size(limits.memory_bytes / 3 / CLIENT_BYTES).max(1)
         } else {
@@ -293,7 +295,7 @@ fn admission(limits: &Limits, stage: Stage, memory: Restraint) -> Admission {
     }
 }
 
-fn permits(config: &Config, specs: &Specs, stage: Stage, memory: Restraint) -> Permits {
+fn permits(config: &Config, specs: &Specs, stage: BudgetStage, memory: Restraint) -> Permits {
     let owners = config.carry_owners.clone();
     let ring_bytes = share_for_buffers(config.limits.memory_bytes);
     Permits {
@@ -304,7 +306,7 @@ fn permits(config: &Config, specs: &Specs, stage: Stage, memory: Restraint) -> P
             ..Lending::default()
         },
         accepts_connections: memory == Restraint::None,
-        programs_may_send: stage < Stage::Membership,
+        programs_may_send: stage < BudgetStage::Membership,
         ring_bytes: if memory == Restraint::Shed {
             ring_bytes / 4
         } else {

@@ -1,13 +1,12 @@
-//! Names: an authoritative DNS responder for services, off unless the configuration names an
-//! address.
+//! An authoritative DNS responder for services. It is off unless `names.listen` is set.
 //!
-//! `NAME.OWNER.opus.`, or `NAME.opus.` where one owner has it, is where the replicas of a service
-//! are: up to three, drawn by weight for each question, so that clients spread as they do by
-//! `route.resolve`. Answers live for 15 seconds, refusals for less. There is no recursion, no
-//! transfer and no ANY; an address block that asks too much gets answers cut short, which a
-//! real client mends over TCP, and then none.
+//! `NAME.OWNER.opus.` resolves to the replicas of a service, as does `NAME.opus.` if the name has
+//! only one owner. Each response has up to three replicas, drawn by weight, so that clients spread
+//! as with `route.resolve`. Records have a TTL of 3 seconds, and negative responses of 5.
+//! Recursion, zone transfers and ANY are not supported. An address block that exceeds its rate
+//! first gets truncated responses, which a real client retries over TCP, and then none.
 //!
-//! `answer.rs` makes an answer from a question, `serve.rs` has the sockets.
+//! `answer.rs` builds responses, and `serve.rs` owns the sockets.
 
 mod answer;
 mod serve;
@@ -28,23 +27,23 @@ use crate::runtime::{Followed, Handle};
 
 pub use self::serve::Server;
 
-/// Replicas of one answer.
+/// Replicas in one response.
 const ANSWERS: usize = 3;
-/// Names that were asked for lately. Overflow: all are looked up anew.
-const KNOWN_MAX: usize = 4_096;
-/// A name that means nothing is looked up again after this.
-const UNKNOWN: Duration = Duration::from_secs(5);
-/// The first client of a service waits for so long until the node knows who serves.
+/// Maximum cached names. Overflow: the cache is cleared.
+const CACHE_MAX: usize = 4_096;
+/// How long an unknown name stays cached.
+const UNKNOWN_TTL: Duration = Duration::from_secs(5);
+/// How long the first query for a service waits for a replica.
 const FIRST_WAIT: Duration = Duration::from_secs(2);
 
-/// What an operator says of names.
+/// Settings of the DNS responder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Where questions are answered, over UDP and TCP.
+    /// Listen address, for UDP and TCP.
     pub listen: SocketAddr,
     /// The zone that this node has authority over, such as `opus.`.
     pub zone: Name,
-    /// Answers a second for one address block; loopback gets all that it wants.
+    /// Responses per second for each address block. Loopback is exempt.
     pub rate: u32,
 }
 
@@ -53,18 +52,18 @@ pub struct Config {
 struct Names {
     handle: Handle,
     zone: Name,
-    known: Mutex<BTreeMap<AppRef, Meaning>>,
+    known: Mutex<BTreeMap<AppRef, Lookup>>,
 }
 
-/// What a name means.
+/// The result of looking up a name.
 #[derive(Clone, Debug)]
-enum Meaning {
+enum Lookup {
     Service(Arc<Followed>),
-    /// As it was then.
-    Nothing(Time),
+    /// The name was unknown at this time.
+    Unknown(Time),
 }
 
-/// Answers questions until it is dropped. Errors: the address cannot be bound.
+/// Starts the responder, which runs until dropped. Errors: the address cannot be bound.
 pub(crate) async fn start(config: Config, handle: Handle) -> io::Result<Server> {
     let names = Names {
         handle,
@@ -75,38 +74,38 @@ pub(crate) async fn start(config: Config, handle: Handle) -> io::Result<Server> 
 }
 
 impl Names {
-    /// What a name means, if it was asked for lately.
-    fn cached(&self, app: &AppRef) -> Option<Meaning> {
+    /// Returns the cached result for a name, unless it has expired.
+    fn cached(&self, app: &AppRef) -> Option<Lookup> {
         let now = self.handle.clock().now();
         let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        let meaning = known.get(app)?;
-        let is_old = matches!(meaning, Meaning::Nothing(at) if now.since(*at) >= UNKNOWN);
-        (!is_old).then(|| meaning.clone())
+        let lookup = known.get(app)?;
+        let is_old = matches!(lookup, Lookup::Unknown(at) if now.since(*at) >= UNKNOWN_TTL);
+        (!is_old).then(|| lookup.clone())
     }
 
-    /// Asks the node, and waits for the first replica of a service that nobody asked for before.
-    async fn look_up(&self, app: &AppRef) -> Meaning {
-        let wanted = app.clone();
-        let service = self.handle.ask(move |core| core.follow(&wanted)).await;
-        let meaning = match service {
+    /// Subscribes to the service, waits for its first replica, and caches the result.
+    async fn look_up(&self, app: &AppRef) -> Lookup {
+        let name = app.clone();
+        let service = self.handle.ask(move |core| core.follow(&name)).await;
+        let lookup = match service {
             Ok(Ok(service)) => {
                 service.wait(FIRST_WAIT).await;
                 let is_served = !service.watch().borrow().replicas.is_empty();
-                // One that this node does not know may still be found; else there is none.
+                // A service can have replicas even if this node lacks its spec.
                 if is_served || self.knows(app).await {
-                    Meaning::Service(service)
+                    Lookup::Service(service)
                 } else {
-                    Meaning::Nothing(self.handle.clock().now())
+                    Lookup::Unknown(self.handle.clock().now())
                 }
             }
-            Ok(Err(_)) | Err(_) => Meaning::Nothing(self.handle.clock().now()),
+            Ok(Err(_)) | Err(_) => Lookup::Unknown(self.handle.clock().now()),
         };
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if known.len() >= KNOWN_MAX {
+        if known.len() >= CACHE_MAX {
             known.clear();
         }
-        known.insert(app.clone(), meaning.clone());
-        meaning
+        known.insert(app.clone(), lookup.clone());
+        lookup
     }
 
     async fn knows(&self, app: &AppRef) -> bool {
@@ -115,10 +114,9 @@ impl Names {
         known.await.unwrap_or_default()
     }
 
-    /// Lets go of services that nobody asks for: the node follows them for as long as they are
-    /// known here.
-    fn forget(&self, idle: impl Fn(&Followed) -> bool) {
+    /// Evicts idle services. The node stays subscribed to a service while it is cached.
+    fn evict(&self, idle: impl Fn(&Followed) -> bool) {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        known.retain(|_, meaning| matches!(meaning, Meaning::Service(service) if !idle(service)));
+        known.retain(|_, lookup| matches!(lookup, Lookup::Service(service) if !idle(service)));
     }
 }

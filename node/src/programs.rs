@@ -1,7 +1,6 @@
-//! WebAssembly programs that users gave this node: kept over restarts, for other nodes to fetch.
+//! Uploaded WebAssembly programs. They persist across restarts, so that other nodes can fetch them.
 //!
-//! Each is a file named by its digest. What the node fetched itself is not kept: it is fetched
-//! again.
+//! Each file is named by its digest. Programs that the node fetched from others are not stored.
 
 use std::{
     fs::{self, File},
@@ -16,18 +15,18 @@ use opus_fetch::{Digest, ITEM_BYTES_MAX};
 
 use crate::state::{self, PROGRAMS_DIR, Priority, StateDir};
 
-/// Programs kept. Overflow: the one that was given longest ago goes.
+/// Maximum stored programs. Overflow: the least recently uploaded one is deleted.
 const PROGRAMS_MAX: usize = 32;
 
-/// What each begins with: the format's name and version.
+/// The header of a WebAssembly module: magic number and version.
 const MAGIC: [u8; 8] = *b"\0asm\x01\0\0\0";
 
-/// Whether these bytes may be a WebAssembly program.
+/// Whether `bytes` begin with the WebAssembly header.
 pub fn begins_as_wasm(bytes: &[u8]) -> bool {
     bytes.starts_with(&MAGIC)
 }
 
-/// Whether a file is one.
+/// Whether `file` begins with the WebAssembly header.
 pub fn is_wasm(file: &mut File) -> io::Result<bool> {
     let mut head = Vec::new();
     file.rewind()?;
@@ -35,7 +34,7 @@ pub fn is_wasm(file: &mut File) -> io::Result<bool> {
     Ok(begins_as_wasm(&head))
 }
 
-/// See the module.
+/// The store of uploaded programs.
 #[derive(Clone, Debug)]
 pub struct Programs(StateDir);
 
@@ -66,14 +65,14 @@ impl Programs {
         self.make_room()
     }
 
-    /// All that are there and are what their names say.
+    /// Reads all programs whose content matches their digest.
     pub fn read(&self) -> Vec<Bytes> {
         let paths = self.paths().unwrap_or_default();
         let read = paths.into_iter().filter_map(|(path, _)| {
             let mut program = Vec::new();
             let file = File::open(&path).ok()?;
-            let most = ITEM_BYTES_MAX as u64 + 1;
-            file.take(most).read_to_end(&mut program).ok()?;
+            let bytes_max = ITEM_BYTES_MAX as u64 + 1;
+            file.take(bytes_max).read_to_end(&mut program).ok()?;
             let named = HEXLOWER.encode(&Digest::of(&program).0);
             let whole = path.file_name().is_some_and(|name| name == named.as_str());
             whole.then(|| Bytes::from(program))
@@ -107,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn programs_are_there_again_and_damaged_ones_are_not() {
+    fn stores_programs_and_skips_corrupt_ones() {
         let dir = tempfile::tempdir().unwrap();
         let programs = Programs::below(&StateDir::open(dir.path()).unwrap());
         assert!(programs.read().is_empty());
@@ -122,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_is_known_by_its_first_bytes() {
+    fn detects_webassembly_by_its_header() {
         let mut file = tempfile::tempfile().unwrap();
         assert!(!is_wasm(&mut file).unwrap());
         io::Write::write_all(&mut file, b"\0asm\x01\0\0\0 and more").unwrap();

@@ -1,35 +1,36 @@
-//! The runner: leases of this node's slots become running components.
+//! Runs components in the leased slots of this node.
 //!
-//! An application that has slots here, and whose spec names a program that the operator approved,
-//! gets one process for all its slots (`life`). Its program is found by its digest, never by what
-//! others say of its place. A program of WebAssembly comes from other nodes instead, and a program
-//! beside this one runs it (`opus-apphost`), if the operator lets its owner. The process gives up
-//! all rights that it does not need ([`confine`]) and speaks to the node by a socket of its own,
-//! where it may name its application alone. When it ends too early, uses too much or does not do
-//! its work, it starts again, ever later. When the lease is over, it ends; and it never outlives
-//! the node.
+//! An application gets one process for all its slots here, if its spec names a program that the
+//! operator approved (`lifecycle`). Native programs are selected by digest, never by a path from
+//! another node. WebAssembly programs of trusted owners are fetched from other nodes and run by
+//! `opus-apphost`.
 //!
-//! What it does not do: bring native programs to the node.
+//! The process drops all rights that it does not need ([`confine`]). It reaches the node through a
+//! private socket that is restricted to its application. If it exits early, exceeds its limits or
+//! fails a health check, it restarts with exponential backoff. It stops when the lease ends, and
+//! never outlives the node.
 //!
-//! Source: Opus 2 (the site manager starts replicas); `docs/components.md`.
+//! The runner does not distribute native programs.
+//!
+//! Source: Opus 2 (the site manager starts replicas); `docs/operations.md`.
 
 #[cfg(target_os = "linux")]
 pub mod confine;
 #[cfg(not(target_os = "linux"))]
 #[path = "runner/confine_elsewhere.rs"]
 pub mod confine;
+mod desired;
+mod directory;
 mod group;
 mod health;
 pub mod launch;
-mod life;
+mod lifecycle;
 mod logs;
-mod paced;
-mod place;
 mod ports;
 mod process;
+mod rate_limit;
 mod supervise;
 mod usage;
-mod wanted;
 
 use std::{
     collections::BTreeMap,
@@ -44,7 +45,7 @@ use opus_ipc::serve::{About, Barred};
 use opus_swarm::Clock;
 use tokio::{sync::watch, task::JoinHandle};
 
-pub use self::logs::{Log, Told};
+pub use self::logs::{Log, LogPage};
 use self::{
     health::{Health, STABLE_AFTER},
     process::Spawner,
@@ -57,22 +58,22 @@ use crate::{
     state::{COMPONENTS_DIR, StateDir},
 };
 
-/// Memory of its own that a component has for each slot, bytes.
+/// Private memory of a component for each slot, bytes.
 pub const MEMORY_PER_SLOT: u64 = 128 << 20;
-/// Its files, bytes.
+/// Disk space for each slot, bytes.
 pub const DISK_PER_SLOT: u64 = 16 << 20;
-/// Its threads, in addition to the main thread.
+/// Threads for each slot, in addition to the main thread.
 pub const THREADS_PER_SLOT: u64 = 64;
 /// The usual size of a stack, bytes. Only the pages that a thread touches count as memory.
 pub const STACK_BYTES: u64 = 8 << 20;
 
-/// A component that failed this many times in a row keeps failing.
+/// Consecutive failures after which a component is reported as failing.
 const FAILURES_REPORTED: u64 = 2;
 
-/// WebAssembly is compiled at each start, for so long at most.
-const COMPILING: Duration = Duration::from_secs(90);
+/// Extra startup time for compiling WebAssembly, which happens at each start.
+const COMPILE_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Applications whose log is kept after their end. Overflow: one that has ended goes.
+/// Maximum logs kept of stopped components. Overflow: the oldest is dropped.
 const ENDED_MAX: usize = 64;
 
 /// A component that has slots and keeps failing.
@@ -86,12 +87,12 @@ pub struct Failing {
     pub last_line: Option<String>,
 }
 
-/// What runs for applications at this node. Cheap to clone.
+/// Handle to the components of this node. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Runner(Arc<Inner>);
+pub struct Runner(Arc<RunnerState>);
 
 #[derive(Debug)]
-struct Inner {
+struct RunnerState {
     handle: Handle,
     settings: Settings,
     dir: StateDir,
@@ -101,15 +102,15 @@ struct Inner {
     spawner: OnceLock<Spawner>,
     /// Parent of the components' control groups, if this node may create them.
     groups: OnceLock<Option<PathBuf>>,
-    apps: Mutex<BTreeMap<OverlayId, App>>,
+    apps: Mutex<BTreeMap<OverlayId, ComponentStatus>>,
     /// Features of the sandbox that this system lacks. `None`: no programs may run.
     missing: Mutex<Option<Vec<String>>>,
     stop: watch::Sender<bool>,
 }
 
-/// What others may know of an application's component.
+/// The observable state of an application's component.
 #[derive(Debug, Default)]
-struct App {
+struct ComponentStatus {
     log: Arc<Log>,
     runs: bool,
     port: Option<u16>,
@@ -128,7 +129,7 @@ impl Runner {
         // A component has another working directory than the node.
         let root = std::path::absolute(dir.path());
         let root = root.unwrap_or_else(|_| dir.path().to_owned());
-        Self(Arc::new(Inner {
+        Self(Arc::new(RunnerState {
             handle,
             settings,
             dir,
@@ -148,22 +149,22 @@ impl Runner {
         tokio::spawn(Supervisor::new(self.clone(), service, about).run())
     }
 
-    /// Ends all components, each with its notice.
+    /// Stops all components gracefully.
     pub fn stop(&self) {
         self.0.stop.send_replace(true);
     }
 
-    /// Processes that have a socket of their own, and no other.
+    /// The component processes, which may use only their private sockets.
     pub fn barred(&self) -> &Barred {
         &self.0.barred
     }
 
-    /// What the component of an application printed; `None`: none ran here.
+    /// The log of an application's component. `None`: none has run here.
     pub fn log(&self, app: OverlayId) -> Option<Arc<Log>> {
         self.apps().get(&app).map(|app| Arc::clone(&app.log))
     }
 
-    /// TCP ports at which an application's component here is asked, for who advertises them.
+    /// The TCP ports of an application's component, to be advertised.
     pub fn ports_of(&self, app: OverlayId) -> Vec<u16> {
         let apps = self.apps();
         apps.get(&app)
@@ -193,8 +194,8 @@ impl Runner {
         })
     }
 
-    /// The component says that it is well, and will again after `period`. One that falls silent
-    /// after that starts again.
+    /// Records a health report, with the next one due after `period`. A component that stops
+    /// reporting is restarted.
     pub fn reported(&self, app: OverlayId, period: Duration) {
         let now = self.now();
         let mut apps = self.apps();
@@ -204,12 +205,12 @@ impl Runner {
         }
     }
 
-    /// Walls between components and this system that it lacks, each in a sentence.
+    /// Describes each sandbox feature that this system lacks. `None`: no programs may run.
     pub fn missing(&self) -> Option<Vec<String>> {
         lock(&self.0.missing).clone()
     }
 
-    /// The log of an application that begins to run, perhaps again.
+    /// Marks an application as running, and returns its log.
     fn enter(&self, overlay: OverlayId) -> Arc<Log> {
         let mut apps = self.apps();
         let ended = apps.iter().filter(|(_, app)| !app.runs);
@@ -223,7 +224,7 @@ impl Runner {
         Arc::clone(&app.log)
     }
 
-    /// The application's component is over for good.
+    /// Marks an application's component as stopped.
     fn leave(&self, overlay: OverlayId) {
         if let Some(app) = self.apps().get_mut(&overlay) {
             (app.runs, app.port, app.health) = (false, None, None);
@@ -247,10 +248,14 @@ impl Runner {
         }
     }
 
-    /// A process begins: it has time to attach.
+    /// Records the start of a process, which begins its deadline for attaching.
     fn begin(&self, overlay: OverlayId, compiles: bool) {
-        // A slot is a slice of a core, and it has to do for that first.
-        let longer = if compiles { COMPILING } else { Duration::ZERO };
+        // Compilation is slow on the fraction of a core that a slot provides.
+        let longer = if compiles {
+            COMPILE_TIMEOUT
+        } else {
+            Duration::ZERO
+        };
         let now = self.now();
         if let Some(app) = self.apps().get_mut(&overlay) {
             if app.is_stable(now) {
@@ -260,11 +265,14 @@ impl Runner {
         }
     }
 
-    /// What is wrong with a component, if something is.
-    fn look(&self, overlay: OverlayId, attached: bool) -> Option<&'static str> {
+    /// Checks a component's health. Returns the cause of a failure.
+    fn check_health(&self, overlay: OverlayId, attached: bool) -> Option<&'static str> {
         let now = self.now();
         let mut apps = self.apps();
-        apps.get_mut(&overlay)?.health.as_mut()?.look(now, attached)
+        apps.get_mut(&overlay)?
+            .health
+            .as_mut()?
+            .check(now, attached)
     }
 
     fn root(&self) -> &Path {
@@ -288,16 +296,16 @@ impl Runner {
         self.clock().now()
     }
 
-    fn tell(&self, msg: String) {
+    fn report_event(&self, msg: String) {
         self.0.handle.tellers().tell(Level::Info, "component", msg);
     }
 
-    fn apps(&self) -> MutexGuard<'_, BTreeMap<OverlayId, App>> {
+    fn apps(&self) -> MutexGuard<'_, BTreeMap<OverlayId, ComponentStatus>> {
         lock(&self.0.apps)
     }
 }
 
-impl App {
+impl ComponentStatus {
     fn is_stable(&self, now: Time) -> bool {
         self.started.is_some_and(|at| now - at >= STABLE_AFTER)
     }
@@ -307,7 +315,7 @@ fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
     of.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// BLAKE3 of what is in a file.
+/// Computes the BLAKE3 digest of a file.
 pub fn digest(file: &std::fs::File) -> io::Result<[u8; 32]> {
     let mut hasher = blake3::Hasher::new();
     hasher.update_reader(file)?;

@@ -35,10 +35,10 @@ static EARLY_HANGUPS: Mutex<Option<Signal>> = Mutex::new(None);
 
 /// The configuration in force. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Settings(Arc<Shared>);
+pub struct Settings(Arc<SettingsState>);
 
 #[derive(Debug)]
-struct Shared {
+struct SettingsState {
     sources: Sources,
     config: watch::Sender<Arc<Config>>,
     /// The values of `config`, with their origins. Locked for the whole of a change.
@@ -61,7 +61,7 @@ impl Settings {
     pub fn load(mut sources: Sources) -> Result<Self, ConfigError> {
         let (config, settled) = Config::load(&sources)?;
         sources.owner_dir = Some(config.data_dir.clone());
-        Ok(Self(Arc::new(Shared {
+        Ok(Self(Arc::new(SettingsState {
             sources,
             config: watch::Sender::new(Arc::new(config)),
             settled: Mutex::new(settled),
@@ -101,21 +101,21 @@ impl Settings {
     /// Errors: [`ConfigError`]; nothing has changed.
     pub fn reload(&self) -> Result<Reloaded, ConfigError> {
         let mut in_force = self.lock();
-        let wanted = self.read_sources()?;
+        let loaded = self.read_sources()?;
         // A mistyped key would silently restore the default of the intended one.
-        wanted.layers.refuse_new_unknown_keys(&in_force.layers)?;
+        loaded.layers.refuse_new_unknown_keys(&in_force.layers)?;
         let is_live = |name: &str| Key::find(name).is_some_and(|key| key.is_live);
-        let layers = in_force.layers.updated(&wanted.layers, is_live);
+        let layers = in_force.layers.updated(&loaded.layers, is_live);
         let (config, settled) = Config::of_layers(layers, &self.0.sources.places)?;
         probe_gateways(&self.current(), &config, &settled)?;
         // Keys that merely follow from another key are left out.
         let restart = keys(|name| {
-            settled.value(name) != wanted.value(name)
-                && settled.layers.value(name) != wanted.layers.value(name)
+            settled.value(name) != loaded.value(name)
+                && settled.layers.value(name) != loaded.layers.value(name)
         });
         let changed = self.publish(&mut in_force, config, settled);
         drop(in_force);
-        for warning in &wanted.warnings {
+        for warning in &loaded.warnings {
             tracing::warn!("{warning}");
         }
         tracing::info!(?changed, "reloaded the configuration");
@@ -125,7 +125,7 @@ impl Settings {
         Ok(Reloaded {
             changed,
             restart,
-            warnings: wanted.warnings,
+            warnings: loaded.warnings,
         })
     }
 

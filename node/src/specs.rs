@@ -1,9 +1,9 @@
 //! The signed specs that a node stores, so that applications survive a restart of all nodes.
 //!
-//! The site manager's directory is the truth. Twice a second, the node compares it with the journal
-//! `specs` and appends the difference. Retired specs stay, or an old version could return. A spec
-//! includes its grant. Root notes are not stored: a root lives only as long as its source, and the
-//! boot count makes its next epoch higher.
+//! The site manager's directory is authoritative. Twice a second, the node compares it with the
+//! journal `specs` and appends the difference. Retired specs stay, or an old version could return.
+//! A spec includes its grant. Root announcements are not stored: a root lives only as long as its
+//! source, and the boot count makes its next epoch higher.
 
 mod file;
 
@@ -16,7 +16,7 @@ use std::{
 use opus_core::OverlayId;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use self::file::{Known, Signed, SpecFile};
+use self::file::{Signed, SpecFile, SpecSummary};
 use crate::{
     runtime::{Core, Handle, Level, Stopped},
     state::StateDir,
@@ -36,10 +36,10 @@ const OWNERS_MAX: usize = 1_024;
 
 /// The stored specs. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Specs(Arc<Inner>);
+pub struct Specs(Arc<SpecStore>);
 
 #[derive(Debug, Default)]
-struct Inner {
+struct SpecStore {
     /// Signed specs from the file that the node has not received yet.
     unrestored: Mutex<Vec<Vec<u8>>>,
     /// `None`: the file is unreadable or of a newer release, and is left alone.
@@ -58,12 +58,12 @@ pub struct Trouble {
 }
 
 impl Specs {
-    /// Reads the journal. A damaged journal is reported as an event, and its intact records stay
-    /// in force. A journal that cannot be read is left alone, see [`Specs::trouble`].
+    /// Reads the journal. A corrupt journal is reported as an event, and its intact records stay in
+    /// force. A journal that cannot be read is left untouched, see [`Specs::trouble`].
     pub async fn open(dir: &StateDir, network: &str, handle: &Handle) -> Self {
         let (dir, network) = (dir.clone(), network.to_owned());
         let opened = tokio::task::spawn_blocking(move || SpecFile::open(&dir, &network)).await;
-        let mut inner = Inner::default();
+        let mut inner = SpecStore::default();
         match opened.expect("reading the journal does not panic") {
             Ok((file, contents)) => {
                 for report in contents.reports {
@@ -135,8 +135,8 @@ impl Specs {
         let plan = file.plan(known, owners);
         let mut trouble = plan.trouble();
         if !plan.is_empty() {
-            let wanted = plan.overlays();
-            let signed = handle.ask(move |core| signed(core, &wanted)).await?;
+            let needed = plan.overlays();
+            let signed = handle.ask(move |core| signed(core, &needed)).await?;
             let written = tokio::task::spawn_blocking(move || file.write(&plan, signed)).await;
             trouble = written.map_err(|_| Stopped)?.err().or(trouble);
         }
@@ -147,7 +147,7 @@ impl Specs {
         Ok(())
     }
 
-    fn bounded_owners(&self, known: &[Known]) -> BTreeSet<[u8; 32]> {
+    fn bounded_owners(&self, known: &[SpecSummary]) -> BTreeSet<[u8; 32]> {
         let mut owners = lock(&self.0.local_owners);
         if owners.len() > OWNERS_MAX {
             let active: BTreeSet<_> = known.iter().map(|spec| spec.owner).collect();
@@ -157,14 +157,17 @@ impl Specs {
     }
 }
 
-fn known(core: &mut Core) -> Vec<Known> {
-    core.site().apps().map(|row| Known::of(row.app)).collect()
+fn known(core: &mut Core) -> Vec<SpecSummary> {
+    core.site()
+        .apps()
+        .map(|row| SpecSummary::of(row.app))
+        .collect()
 }
 
 /// Version and signed bytes of the specs of these overlays.
-fn signed(core: &Core, wanted: &BTreeSet<OverlayId>) -> Signed {
+fn signed(core: &Core, needed: &BTreeSet<OverlayId>) -> Signed {
     let apps = core.site().apps().map(|row| row.app);
-    apps.filter(|app| wanted.contains(&app.overlay))
+    apps.filter(|app| needed.contains(&app.overlay))
         .map(|app| (app.overlay, (app.spec.version, app.signed.encode())))
         .collect()
 }

@@ -1,11 +1,12 @@
-//! State files: written so that a power cut leaves the old or the new content, and read so that a
-//! damaged one is noticed, kept aside and reported.
+//! Crash-safe state files. A power cut leaves the old or the new content, and a corrupt file is
+//! detected, moved aside and reported.
 //!
-//! A file is an envelope around its payload, see [`Kind`]. Writing: temporary file, fsync, the old
-//! file becomes the previous copy, rename, fsync of the directory. Reading: a damaged file moves to
-//! `corrupt/` and the previous copy is taken, if there is one; a newer version is left alone.
+//! A file is an envelope around its payload, see [`FileKind`]. A write syncs a temporary file, renames
+//! the old file to the previous copy, renames the new one into place, and syncs the directory. A
+//! read moves a corrupt file to `corrupt/` and falls back to the previous copy. Files of a newer
+//! version are left untouched.
 //!
-//! A file that is appended to is a [`Journal`]: one envelope after another.
+//! An append-only file is a [`Journal`]: a sequence of envelopes.
 //!
 //! Every write requests space first, see [`StateDir::enforce`]. All methods that touch the disk
 //! block.
@@ -31,7 +32,7 @@ pub(crate) use self::space::size;
 use self::space::{BLOCK_BYTES, Space};
 pub use self::{
     boots::{BOOTS_MAX, Boots, next_boot},
-    envelope::{Damage, Kind},
+    envelope::{Damage, FileKind},
     journal::{Frames, Journal},
     space::Priority,
 };
@@ -42,64 +43,64 @@ pub const PROGRAMS_DIR: &str = "programs";
 /// Directory of running components, below the data directory.
 pub const COMPONENTS_DIR: &str = "apps";
 
-/// Directory of damaged files, below the data directory.
+/// Directory of corrupt files, below the data directory.
 const CORRUPT_DIR: &str = "corrupt";
 
 /// Attempts of one write on a full disk. Another program may take the released blocks first.
 const ATTEMPTS_MAX: u32 = 4;
 
-/// Names tried in `corrupt/` before the oldest damaged file is replaced.
+/// Names tried in `corrupt/` before an earlier file is replaced.
 const CORRUPT_MAX: u32 = 16;
 
 /// A directory of state files, readable by its owner only. Clones share one account of space.
 #[derive(Clone, Debug)]
 pub struct StateDir {
     path: PathBuf,
-    shared: Arc<Shared>,
+    shared: Arc<DirState>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct DirState {
     space: Space,
     probes_running: AtomicU32,
     /// Consecutive probes that succeeded.
     probes_passed: AtomicU32,
 }
 
-/// What was found.
+/// The result of reading a state file.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Loaded {
-    /// There is no such file.
+    /// The file does not exist.
     Absent,
-    /// The payload, whole.
+    /// The intact payload.
     Good(Vec<u8>),
-    /// The file was damaged and put aside; this is the payload of the previous copy, if any.
+    /// The file was corrupt and has been moved aside.
     Recovered {
-        /// Of the previous copy.
+        /// Payload of the previous copy, if any.
         payload: Option<Vec<u8>>,
-        /// What was wrong.
+        /// The defect of the file.
         damage: Damage,
-        /// Where the damaged file lies.
+        /// New path of the corrupt file.
         aside: PathBuf,
     },
-    /// A newer program wrote it; it is left alone and must not be written.
+    /// A newer release wrote the file with this version. It must not be overwritten.
     Newer(u16),
 }
 
-/// A state file could not be read or written. The file on disk is the old one, whole.
+/// A state file could not be read or written. The old file is intact.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {action} {path}: {error}")]
 pub struct StateError {
-    /// What was tried.
+    /// The attempted action.
     pub action: &'static str,
-    /// On which file or directory.
+    /// The file or directory.
     pub path: PathBuf,
-    /// Why it failed.
+    /// The system's error.
     pub error: io::Error,
 }
 
 impl StateDir {
-    /// Opens a directory, making it (mode 0700) with its parents if it is absent.
+    /// Opens a directory, creating it with mode 0700 and its parents if necessary.
     ///
     /// Errors: [`StateError`].
     pub fn open(path: &Path) -> Result<Self, StateError> {
@@ -112,7 +113,7 @@ impl StateDir {
             let why = format!("{error}; choose another one with --data-dir");
             failed("create the data directory", path)(io::Error::new(error.kind(), why))
         })?;
-        let shared = Shared {
+        let shared = DirState {
             space: Space::new(path),
             probes_running: AtomicU32::new(0),
             probes_passed: AtomicU32::new(0),
@@ -123,7 +124,7 @@ impl StateDir {
         })
     }
 
-    /// Where it is.
+    /// Path of the directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -177,8 +178,8 @@ impl StateDir {
 
     /// Reads the file of this kind; see [`Loaded`].
     ///
-    /// Errors: [`StateError`] when the disk fails; damage is not an error.
-    pub fn load(&self, kind: &Kind) -> Result<Loaded, StateError> {
+    /// Errors: [`StateError`] if the disk fails. Corruption is not an error.
+    pub fn load(&self, kind: &FileKind) -> Result<Loaded, StateError> {
         let path = self.path.join(kind.name);
         let Some(bytes) = read(&path, kind.file_bytes_max())? else {
             // A crash between the two renames leaves the previous copy only.
@@ -190,7 +191,7 @@ impl StateDir {
             Err(Damage::Newer(version)) => Ok(Loaded::Newer(version)),
             Err(damage) => {
                 let aside = self.aside(kind)?;
-                fs::rename(&path, &aside).map_err(failed("put aside", &path))?;
+                fs::rename(&path, &aside).map_err(failed("move aside", &path))?;
                 let payload = self.previous(kind)?;
                 Ok(Loaded::Recovered {
                     payload,
@@ -207,8 +208,8 @@ impl StateDir {
     /// Errors: [`StateError`]; the old content is in force.
     ///
     /// # Panics
-    /// If the payload is longer than its kind allows: a defect of the caller.
-    pub fn save(&self, kind: &Kind, payload: &[u8]) -> Result<(), StateError> {
+    /// If the payload is longer than its kind allows.
+    pub fn save(&self, kind: &FileKind, payload: &[u8]) -> Result<(), StateError> {
         let path = self.path.join(kind.name);
         let previous = self.path.join(format!("{}.previous", kind.name));
         let fresh = self.path.join(format!("{}.new", kind.name));
@@ -263,14 +264,14 @@ impl StateDir {
         sync_dir(&self.path).map_err(failed("sync", &self.path))
     }
 
-    fn previous(&self, kind: &Kind) -> Result<Option<Vec<u8>>, StateError> {
+    fn previous(&self, kind: &FileKind) -> Result<Option<Vec<u8>>, StateError> {
         let path = self.path.join(format!("{}.previous", kind.name));
         let bytes = read(&path, kind.file_bytes_max())?;
         Ok(bytes.and_then(|bytes| kind.open(&bytes).ok().map(<[u8]>::to_vec)))
     }
 
-    /// A name in `corrupt/` for a damaged file, beside earlier ones.
-    fn aside(&self, kind: &Kind) -> Result<PathBuf, StateError> {
+    /// Returns a path in `corrupt/` for a corrupt file.
+    fn aside(&self, kind: &FileKind) -> Result<PathBuf, StateError> {
         let corrupt = self.path.join(CORRUPT_DIR);
         let created = self.with_room(0, Priority::Vital, || create_dir(&corrupt));
         created.map_err(failed("create", &corrupt))?;
@@ -312,12 +313,12 @@ fn discard(fresh: &Path) -> impl FnOnce(io::Error) -> StateError {
     }
 }
 
-/// Makes renames in a directory last.
+/// Makes renames in a directory durable.
 pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// The bytes of a file, at most one more than a lawful one has; `None` if it is absent.
+/// Reads at most `bytes_max + 1` bytes of a file. `None`: it does not exist.
 fn read(path: &Path, bytes_max: usize) -> Result<Option<Vec<u8>>, StateError> {
     let file = match File::open(path) {
         Ok(file) => file,

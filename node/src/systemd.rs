@@ -10,7 +10,7 @@ pub use self::{
     unit::{SYSUSERS, Unit, UnitError},
 };
 use crate::{
-    config::{Config, Run},
+    config::{Config, RunPolicy},
     runner::MEMORY_PER_SLOT,
 };
 
@@ -38,8 +38,8 @@ pub struct Ceiling {
 /// Memory that the node and all its components may use, bytes. They share the unit's ceiling.
 pub fn memory_bytes(config: &Config) -> u64 {
     let slots = match config.apps.run {
-        Run::Approved => u64::from(config.market.slots),
-        Run::Relay | Run::Off => 0,
+        RunPolicy::Approved => u64::from(config.market.slots),
+        RunPolicy::Relay | RunPolicy::Off => 0,
     };
     let components = slots * MEMORY_PER_SLOT;
     config.limits.memory_bytes.saturating_add(components)

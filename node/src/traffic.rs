@@ -1,8 +1,8 @@
 //! The traffic of a node: metered on the wire, and attributed to applications.
 //!
 //! Every substream, gateway socket and datagram passes the [`Meter`], which counts wire bytes and
-//! enforces the limits. Senders of payload also note in a [`Tally`] for whom they sent it; the
-//! node's loop folds these notes into the [`Activity`] that `status` reports.
+//! enforces the limits. Senders of payload also record its application in a [`Tally`]. The node's
+//! loop folds these records into the [`Activity`] that `status` reports.
 
 mod activity;
 mod clients;
@@ -37,10 +37,10 @@ const NARROW_BYTES_PER_S: u64 = 125_000;
 
 /// The meter and the accounts of one node. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub struct Traffic(Arc<Shared>);
+pub struct Traffic(Arc<TrafficState>);
 
 #[derive(Debug, Default)]
-struct Shared {
+struct TrafficState {
     meter: Meter,
     zones: Zones,
     /// All payload but frames, which the data plane notes under its own lock.

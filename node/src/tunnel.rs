@@ -1,27 +1,33 @@
-//! Tunnels: a client's connection on its way from a gateway to the program that serves it, over the
-//! connection of their nodes.
+//! Tunnels carry a client's connection from a gateway to a replica, over the connection between
+//! their nodes.
 //!
-//! So it is encrypted and comes out at the node that was meant. A replica is reached wherever its
-//! node is, also behind a router, and may listen for its own machine alone.
+//! The traffic is therefore encrypted, and the remote node is authenticated. A replica is reachable
+//! wherever its node is, including behind NAT, and may listen on loopback only.
 //!
-//! *On the wire.* Whoever brings clients to a node opens one substream to it, with a muxer (yamux)
-//! on top, since a connection carries few substreams. Each stream of the muxer is one client. It
-//! begins with the service's overlay, 8 bytes, big endian; the other end connects to the program
-//! and answers with one byte, [`ACCEPTED`] or any other. After that it is the client's.
+//! # Wire format
 //!
-//! Tunnels reach no other ports than those at which a replica of a service said that it listens,
-//! and for programs that the node started, those that the node itself opened for them.
+//! The gateway's node opens one substream to the replica's node and runs yamux over it, because a
+//! connection allows only a few substreams. Each yamux stream is one client. It begins with the
+//! service's overlay id (8 bytes, big endian). The other end connects to the program and replies
+//! with one byte: [`ACCEPTED`], or any other value to refuse. The client's data follows.
 //!
-//! The program sees the node as its client. The node comes from its own address if the program
-//! listens there, and else from loopback, where some programs trust whoever comes.
+//! # Security
 //!
-//! Weaknesses. Clients share the connection with all that the nodes say to each other, so that over
-//! TCP a lost packet delays both. A peer that brings clients who never read costs 256 KiB for each.
+//! Tunnels reach only the ports that a replica has registered. For programs that the node started,
+//! they reach only the ports that the node opened for them.
+//!
+//! The program sees the node as its client. The node connects from its own address if the program
+//! listens there, and otherwise from loopback, which some programs trust unconditionally.
+//!
+//! # Limitations
+//!
+//! Clients share the connection with all other traffic between the nodes, so over TCP a lost packet
+//! delays both. Each client that never reads costs 256 KiB.
 
 mod muxer;
-mod pass;
-mod seek;
+mod proxy;
 mod serve;
+mod verify;
 
 use std::{
     collections::BTreeMap,
@@ -38,8 +44,8 @@ use tokio::{
 };
 use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt};
 
-use self::{muxer::Order, serve::reach};
-pub(crate) use self::{pass::pass_on, seek::seek, serve::serve};
+use self::{muxer::StreamRequest, serve::reach};
+pub(crate) use self::{proxy::proxy, serve::serve, verify::verify};
 use crate::{
     runtime::Handle,
     traffic::{Counted, Payload, Why},
@@ -48,49 +54,49 @@ use crate::{
 /// The libp2p protocol name.
 pub const PROTOCOL: &str = "/opus/tunnel/1";
 
-/// A program has taken the connection.
+/// Reply: the program accepted the connection.
 pub const ACCEPTED: u8 = 1;
-/// There is none, or it does not answer.
+/// Reply: there is no such program, or it does not respond.
 pub const REFUSED: u8 = 0;
 
-/// Clients of one node at another. Overflow: a further one waits, or goes to another replica.
+/// Maximum clients in one tunnel. Overflow: further clients wait, or go to another replica.
 const CLIENTS_MAX: usize = 512;
 
-/// A place for each of so many files that the system lets the node have; at most `max`.
-pub(crate) fn places_of_files(files: u64, max: u64) -> Arc<Semaphore> {
+/// Creates one permit for every `files` file descriptors that the process may open, up to `max`.
+pub(crate) fn descriptor_permits(files: u64, max: u64) -> Arc<Semaphore> {
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    let places = (limit / files).clamp(1, max);
-    Arc::new(Semaphore::new(usize::try_from(places).unwrap_or(1)))
+    let permits = (limit / files).clamp(1, max);
+    Arc::new(Semaphore::new(usize::try_from(permits).unwrap_or(1)))
 }
 
-/// A program that took a client.
+/// A connection to a replica.
 pub(crate) enum Reached {
-    /// At this node.
-    Here(TcpStream),
-    /// At another one. The permit is to be held as long as the client is there.
-    There(Compat<Counted<yamux::Stream>>, OwnedSemaphorePermit),
+    /// The replica is at this node.
+    Local(TcpStream),
+    /// The replica is at another node. Hold the permit for the lifetime of the client.
+    Remote(Compat<Counted<yamux::Stream>>, OwnedSemaphorePermit),
 }
 
-/// The ways to other nodes. Those that nobody used for a minute are given up.
+/// The tunnels to other nodes. A tunnel closes after a minute without use.
 #[derive(Clone, Debug)]
 pub(crate) struct Tunnels {
     handle: Handle,
-    /// To the replicas of the services of this node's gateways.
-    ways: Arc<Mutex<BTreeMap<NodeId, Way>>>,
+    /// Tunnels to the replicas of this node's gateways, by node.
+    open_tunnels: Arc<Mutex<BTreeMap<NodeId, Tunnel>>>,
 }
 
-/// To one node.
+/// Handle to the tunnel to one node.
 #[derive(Clone, Debug)]
-struct Way {
-    orders: mpsc::Sender<Order>,
-    places: Arc<Semaphore>,
+struct Tunnel {
+    requests: mpsc::Sender<StreamRequest>,
+    permits: Arc<Semaphore>,
 }
 
 impl Tunnels {
     pub(crate) fn new(handle: Handle) -> Self {
         Self {
             handle,
-            ways: Arc::default(),
+            open_tunnels: Arc::default(),
         }
     }
 
@@ -98,44 +104,52 @@ impl Tunnels {
         &self.handle
     }
 
-    /// Connects a client to the replica of `service` at a node; may take long. Errors: the node or
-    /// its program is not reached.
+    /// Connects to the replica of `service` at the node `to`. Has no timeout. Errors: the node or
+    /// its program is unreachable.
     pub(crate) async fn reach(&self, to: &Contact, service: OverlayId) -> io::Result<Reached> {
         if to.id == self.handle.me() {
-            return reach(service, &self.handle).await.map(Reached::Here);
+            return reach(service, &self.handle).await.map(Reached::Local);
         }
-        let (way, place) = loop {
-            let way = self.way(to, service);
-            // Closed: it was given up, and there is another one now.
-            if let Ok(place) = Arc::clone(&way.places).acquire_owned().await {
-                break (way, place);
+        let (link, permit) = loop {
+            let link = self.open(to, service);
+            // A closed semaphore means that the tunnel ended; the next iteration opens a new one.
+            if let Ok(permit) = Arc::clone(&link.permits).acquire_owned().await {
+                break (link, permit);
             }
         };
-        let (order, ordered) = oneshot::channel();
+        let (request, reply) = oneshot::channel();
         let gone = || io::Error::from(io::ErrorKind::NotConnected);
-        way.orders.send(order).await.map_err(|_| gone())?;
-        let mut tunnel = ordered.await.map_err(|_| gone())?.compat();
+        link.requests.send(request).await.map_err(|_| gone())?;
+        let mut tunnel = reply.await.map_err(|_| gone())?.compat();
         tunnel.write_all(&service.0.to_be_bytes()).await?;
         if tunnel.read_u8().await? == ACCEPTED {
             let payload = Payload::own(service, Why::Gateway, Some(to.id));
             let tunnel = Counted::new(tunnel.into_inner(), self.handle.traffic(), Some(payload));
-            Ok(Reached::There(tunnel.compat(), place))
+            Ok(Reached::Remote(tunnel.compat(), permit))
         } else {
             Err(io::ErrorKind::ConnectionRefused.into())
         }
     }
 
-    fn way(&self, to: &Contact, service: OverlayId) -> Way {
-        let mut ways = self.ways.lock().unwrap_or_else(PoisonError::into_inner);
-        ways.retain(|_, way| !way.places.is_closed());
-        let open = || {
-            let (orders, wanted) = mpsc::channel(1);
-            let places = Arc::new(Semaphore::new(CLIENTS_MAX));
-            let way = Way { orders, places };
-            let (handle, places) = (self.handle.clone(), Arc::clone(&way.places));
-            tokio::spawn(muxer::lead(handle, (to.clone(), service), wanted, places));
-            way
+    fn open(&self, to: &Contact, service: OverlayId) -> Tunnel {
+        let mut open_tunnels = self
+            .open_tunnels
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        open_tunnels.retain(|_, link| !link.permits.is_closed());
+        let create = || {
+            let (requests, receiver) = mpsc::channel(1);
+            let permits = Arc::new(Semaphore::new(CLIENTS_MAX));
+            let link = Tunnel { requests, permits };
+            let (handle, permits) = (self.handle.clone(), Arc::clone(&link.permits));
+            tokio::spawn(muxer::dial(
+                handle,
+                (to.clone(), service),
+                receiver,
+                permits,
+            ));
+            link
         };
-        ways.entry(to.id).or_insert_with(open).clone()
+        open_tunnels.entry(to.id).or_insert_with(create).clone()
     }
 }

@@ -1,4 +1,4 @@
-//! The verbs of `opus-node` that need no node, as a person or a script runs them.
+//! Runs the subcommands of `opus-node` that need no node.
 
 #![cfg(test)]
 
@@ -12,7 +12,7 @@ use std::{
 use opus_apps::SignedApp;
 use serde_json::Value;
 
-/// A directory of its own, and the program in it with a clean environment.
+/// A temporary directory, in which the program runs with a clean environment.
 struct Bench(tempfile::TempDir);
 
 impl Bench {
@@ -62,7 +62,7 @@ fn mode(path: &Path) -> u32 {
 }
 
 #[test]
-fn a_key_is_made_once_and_shown() {
+fn creates_a_key_once_and_shows_it() {
     let bench = Bench::new();
     let made = bench.json("id new --out owner.key");
     assert_eq!(mode(&bench.path("owner.key")), 0o600);
@@ -76,7 +76,7 @@ fn a_key_is_made_once_and_shown() {
 }
 
 #[test]
-fn a_node_that_never_ran_has_no_identity_to_show() {
+fn id_show_fails_before_the_first_start() {
     let bench = Bench::new();
     let shown = bench.run("id show");
     assert_eq!(code(&shown), 1);
@@ -85,7 +85,7 @@ fn a_node_that_never_ran_has_no_identity_to_show() {
 }
 
 #[test]
-fn an_application_is_described_and_signed_offline() {
+fn creates_and_signs_a_spec_offline() {
     let bench = Bench::new();
     bench.json("id new --out owner.key");
     let init = bench.run("app init ticker.toml --kind multicast");
@@ -104,7 +104,7 @@ fn an_application_is_described_and_signed_offline() {
 }
 
 #[test]
-fn a_spec_or_key_that_is_wrong_is_told_by_name() {
+fn errors_name_the_invalid_spec_or_key() {
     let bench = Bench::new();
     bench.json("id new --out owner.key");
     fs::write(bench.path("a.toml"), "name = \"a\"\nkind = \"multicast\"").unwrap();
@@ -125,13 +125,13 @@ fn a_spec_or_key_that_is_wrong_is_told_by_name() {
     fs::write(bench.path("x.app"), b"junk").unwrap();
     let refused = bench.run("app deploy x.app");
     assert_eq!(code(&refused), 1);
-    assert!(errors(&refused).contains("x.app is no signed spec"));
+    assert!(errors(&refused).contains("x.app is not a signed spec"));
 }
 
 #[test]
-fn without_a_node_verbs_say_so_and_print_nothing() {
+fn subcommands_exit_with_3_without_a_node() {
     let bench = Bench::new();
-    for verb in [
+    for command in [
         "status --json",
         "peers",
         "events --count 1",
@@ -145,10 +145,10 @@ fn without_a_node_verbs_say_so_and_print_nothing() {
         "subscribe x --patience 0",
         "publish x --file /dev/null",
     ] {
-        let output = bench.run(&format!("--socket nowhere.sock {verb}"));
-        assert_eq!(code(&output), 3, "{verb}: {}", errors(&output));
-        assert!(text(&output).is_empty(), "{verb}");
-        assert!(errors(&output).contains("opus-node run"), "{verb}");
+        let output = bench.run(&format!("--socket nowhere.sock {command}"));
+        assert_eq!(code(&output), 3, "{command}: {}", errors(&output));
+        assert!(text(&output).is_empty(), "{command}");
+        assert!(errors(&output).contains("opus-node run"), "{command}");
     }
 }
 
@@ -177,7 +177,7 @@ fn each_value_is_shown_with_its_origin() {
 }
 
 #[test]
-fn a_configuration_is_checked() {
+fn config_check_reports_warnings_and_errors() {
     let bench = Bench::new();
     fs::write(bench.path("a.toml"), "[limits]\nmemroy = \"1 GiB\"").unwrap();
     let warned = bench.run("config check --config a.toml");
@@ -190,7 +190,7 @@ fn a_configuration_is_checked() {
 }
 
 #[test]
-fn a_wrong_usage_is_told_apart_from_a_failure() {
+fn usage_errors_exit_with_2() {
     let bench = Bench::new();
     for line in [
         "dicast load set t 1",
@@ -210,7 +210,7 @@ fn a_wrong_usage_is_told_apart_from_a_failure() {
 }
 
 #[test]
-fn the_variables_and_the_completions_are_listed() {
+fn lists_variables_and_prints_completions() {
     let bench = Bench::new();
     let variables = bench.json("env");
     let names = variables.as_array().unwrap().iter();
@@ -226,7 +226,7 @@ fn the_variables_and_the_completions_are_listed() {
 }
 
 #[test]
-fn doctor_checks_what_needs_no_node() {
+fn doctor_runs_local_checks_without_a_node() {
     let bench = Bench::new();
     fs::create_dir_all(bench.path("data")).unwrap();
     fs::write(bench.path("data/identity.key"), b"broken").unwrap();

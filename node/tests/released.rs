@@ -102,7 +102,7 @@ async fn mix(bench: &Bench, old: &Node, new: &Node) {
     sends(bench, "new", "old").await;
     sends(bench, "old", "new").await;
     for node in [old, new] {
-        let log = node.said();
+        let log = node.log();
         assert!(
             !log.contains("PEER_ABUSE"),
             "a node banned the other: {log}"

@@ -1,7 +1,7 @@
-//! `publish`, `subscribe` and the verbs that look at a node, against a board that keeps frames.
+//! Tests `publish`, `subscribe` and the inspecting subcommands against a mock node.
 //!
-//! The board stands in for a node: it answers opus-ipc on a real socket, and keeps what a source
-//! sends for whoever receives. What real nodes do with frames is tested elsewhere.
+//! The mock serves opus-ipc on a real socket, and stores a source's frames for all receivers. Other
+//! tests cover forwarding by real nodes.
 
 #![cfg(test)]
 
@@ -35,32 +35,32 @@ use tokio::{
     time::timeout,
 };
 
-/// Sequences of the board's source begin here.
+/// First sequence number of the mock's source.
 const FIRST: u64 = 1 << 40 | 1;
 
 const SOURCE: NodeId = NodeId([1; 32]);
 
-/// What has not happened by then never will.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout that only a hang reaches.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What the board does.
+/// State and scripted faults of the mock node.
 #[derive(Debug, Default)]
-struct Board {
+struct MockNode {
     frames: Mutex<Vec<Frame>>,
-    /// How many frames there are.
+    /// Number of stored frames.
     count: watch::Sender<usize>,
-    /// How many receivers there are.
+    /// Number of receivers.
     joined: watch::Sender<u64>,
     resume: Mutex<Option<Resume>>,
     atts: AtomicU64,
-    /// The first receiver gets so many frames, then nothing: until its connection is cut.
+    /// The first receiver stalls after this many frames, until its connection closes.
     stop_after: Mutex<Option<usize>>,
     stopped: Notify,
-    /// Frames that no receiver gets.
-    holes: Vec<u64>,
+    /// Sequence numbers that are withheld from all receivers.
+    gaps: Vec<u64>,
 }
 
-impl Board {
+impl MockNode {
     fn attach(&self, params: &AppAttach) -> Attached {
         if params.role == As::Sink {
             *self.resume.lock().unwrap() = params.resume;
@@ -97,9 +97,9 @@ impl Board {
 }
 
 #[derive(Clone, Debug)]
-struct Desk(Arc<Board>);
+struct MockService(Arc<MockNode>);
 
-impl Service for Desk {
+impl Service for MockService {
     fn call(&self, _: &Arc<Conn>, request: Request) {
         match request {
             Request::NodeStatus(_, reply) => reply.ok(&degraded()),
@@ -109,17 +109,17 @@ impl Service for Desk {
                 cause: Some("full".to_owned()),
                 fix: Some("rm junk".to_owned()),
             }]),
-            Request::NodeEvents(_, sink) => drop(tokio::spawn(tell_events(sink))),
+            Request::NodeEvents(_, sink) => drop(tokio::spawn(stream_events(sink))),
             Request::AppAttach(params, reply) => reply.ok(&self.0.attach(&params)),
             Request::AppDetach(_, reply) | Request::FramesFlush(_, reply) => reply.ok(&Empty {}),
             Request::FramesSend(params, reply) => {
                 reply.ok(&self.0.keep(params.data, params.last == Some(true)));
             }
             Request::FramesRecv(_, sink) => {
-                drop(tokio::spawn(hand_out(Arc::clone(&self.0), sink)));
+                drop(tokio::spawn(stream_frames(Arc::clone(&self.0), sink)));
             }
             Request::MembershipWatch(_, sink) => {
-                drop(tokio::spawn(tell_members(Arc::clone(&self.0), sink)));
+                drop(tokio::spawn(stream_members(Arc::clone(&self.0), sink)));
             }
             other @ (Request::NodePeers(..)
             | Request::NodeDrain(..)
@@ -154,36 +154,38 @@ impl Service for Desk {
             | Request::AppReport(..)
             | Request::RouteResolve(..)
             | Request::RouteWatch(..)) => {
-                other.refuse(Fault::new(Code::Denied, "not at this desk").help("ask another"));
+                other.refuse(
+                    Fault::new(Code::Denied, "not supported by the mock").help("ask another"),
+                );
             }
         }
     }
 }
 
-async fn hand_out(board: Arc<Board>, sink: Sink<Frame>) {
-    let resume = *board.resume.lock().unwrap();
+async fn stream_frames(mock: Arc<MockNode>, sink: Sink<Frame>) {
+    let resume = *mock.resume.lock().unwrap();
     let mut at = resume.map_or(0, |resume| usize::try_from(resume.seq + 1 - FIRST).unwrap());
-    let stop_after = board.stop_after.lock().unwrap().take();
-    board.joined.send_modify(|joined| *joined += 1);
-    let mut count = board.count.subscribe();
+    let stop_after = mock.stop_after.lock().unwrap().take();
+    mock.joined.send_modify(|joined| *joined += 1);
+    let mut count = mock.count.subscribe();
     loop {
         if count.wait_for(|&count| count > at).await.is_err() {
             return;
         }
-        let frame = board.frames.lock().unwrap()[at].clone();
+        let frame = mock.frames.lock().unwrap()[at].clone();
         if Some(at) == stop_after {
-            board.stopped.notify_one();
+            mock.stopped.notify_one();
             return sink.over().await;
         }
         at += 1;
-        if !board.holes.contains(&frame.seq) && sink.send(&frame).await.is_err() {
+        if !mock.gaps.contains(&frame.seq) && sink.send(&frame).await.is_err() {
             return;
         }
     }
 }
 
-async fn tell_members(board: Arc<Board>, sink: Sink<MemberItem>) {
-    let mut joined = board.joined.subscribe();
+async fn stream_members(mock: Arc<MockNode>, sink: Sink<MemberItem>) {
+    let mut joined = mock.joined.subscribe();
     for index in 1..=u8::MAX {
         if joined
             .wait_for(|&joined| joined >= u64::from(index))
@@ -205,7 +207,7 @@ async fn tell_members(board: Arc<Board>, sink: Sink<MemberItem>) {
     }
 }
 
-async fn tell_events(sink: Sink<EventItem>) {
+async fn stream_events(sink: Sink<EventItem>) {
     for index in 0.. {
         let line = EventLine {
             age_ms: 0,
@@ -247,33 +249,33 @@ fn degraded() -> Status {
     }
 }
 
-/// A directory, a board, and its socket.
+/// A temporary directory, a mock node and its socket.
 struct Bench {
     dir: tempfile::TempDir,
-    board: Arc<Board>,
+    mock: Arc<MockNode>,
     server: Server,
     accepting: JoinHandle<()>,
 }
 
 impl Bench {
-    fn new(board: Board) -> Self {
+    fn new(mock: MockNode) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let board = Arc::new(board);
-        let (server, accepting) = serve(&board, dir.path().join("s"));
+        let mock = Arc::new(mock);
+        let (server, accepting) = serve(&mock, dir.path().join("s"));
         Self {
             dir,
-            board,
+            mock,
             server,
             accepting,
         }
     }
 
-    /// As a node that dies and comes back.
+    /// Simulates a crash and restart of the node.
     fn restart(&mut self) {
         self.accepting.abort();
         self.server.close();
         fs::remove_file(self.path("s")).unwrap();
-        (self.server, self.accepting) = serve(&self.board, self.path("s"));
+        (self.server, self.accepting) = serve(&self.mock, self.path("s"));
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -302,7 +304,7 @@ impl Bench {
     }
 }
 
-fn serve(board: &Arc<Board>, socket: PathBuf) -> (Server, JoinHandle<()>) {
+fn serve(mock: &Arc<MockNode>, socket: PathBuf) -> (Server, JoinHandle<()>) {
     let about = About {
         node: "12D3KooWboard".to_owned(),
         id: SOURCE,
@@ -310,7 +312,7 @@ fn serve(board: &Arc<Board>, socket: PathBuf) -> (Server, JoinHandle<()>) {
         network: "main".to_owned(),
     };
     let listener = UnixListener::bind(socket).unwrap();
-    let server = Server::new(Arc::new(Desk(Arc::clone(board))), about);
+    let server = Server::new(Arc::new(MockService(Arc::clone(mock))), about);
     let accepting = server.clone();
     let task = tokio::spawn(async move {
         accepting.accept(listener, Roles::of_this_machine()).await;
@@ -332,8 +334,8 @@ fn content(bytes: usize) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_arrives_as_it_was_sent() {
-    let bench = Bench::new(Board::default());
+async fn file_arrives_unchanged() {
+    let bench = Bench::new(MockNode::default());
     let file = content(5_000_001);
     fs::write(bench.path("in"), &file).unwrap();
     let receiving = [1, 2].map(|n| bench.start(&format!("subscribe x --out out{n}")));
@@ -360,17 +362,17 @@ async fn a_file_arrives_as_it_was_sent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_subscriber_goes_on_after_its_node_restarted() {
-    let mut bench = Bench::new(Board {
+async fn subscriber_resumes_after_node_restart() {
+    let mut bench = Bench::new(MockNode {
         stop_after: Mutex::new(Some(40)),
-        ..Board::default()
+        ..MockNode::default()
     });
     let file = content(4_000_000);
     fs::write(bench.path("in"), &file).unwrap();
     let receiving = bench.start("subscribe x --out out");
     let sent = bench.run("publish x --file in --sinks 1").await;
     assert_eq!(code(&sent), 0, "{sent:?}");
-    bench.board.stopped.notified().await;
+    bench.mock.stopped.notified().await;
     bench.restart();
     let received = receiving.await.unwrap();
     assert_eq!(code(&received), 0, "{received:?}");
@@ -381,10 +383,10 @@ async fn a_subscriber_goes_on_after_its_node_restarted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_gap_is_told_and_fails_a_file() {
-    let bench = Bench::new(Board {
-        holes: vec![FIRST + 3, FIRST + 4, FIRST + 7],
-        ..Board::default()
+async fn gap_is_reported_and_fails_a_file() {
+    let bench = Bench::new(MockNode {
+        gaps: vec![FIRST + 3, FIRST + 4, FIRST + 7],
+        ..MockNode::default()
     });
     fs::write(bench.path("in"), content(1_000_000)).unwrap();
     let receiving = bench.start("subscribe x --out out");
@@ -401,7 +403,7 @@ async fn a_gap_is_told_and_fails_a_file() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn frames_go_to_standard_output_until_the_count() {
-    let bench = Bench::new(Board::default());
+    let bench = Bench::new(MockNode::default());
     fs::write(bench.path("in"), "one\ntwo\nthree\n").unwrap();
     assert_eq!(code(&bench.run("publish x --file in --lines").await), 0);
     let received = bench.run("subscribe x --count 2 --lines").await;
@@ -411,39 +413,42 @@ async fn frames_go_to_standard_output_until_the_count() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_line_leaves_before_the_next_one_comes() {
-    let bench = Bench::new(Board::default());
+async fn each_line_is_sent_immediately() {
+    let bench = Bench::new(MockNode::default());
     let mut publisher = bench.command("publish x --lines");
     let publisher = publisher.stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut publisher = publisher.spawn().unwrap();
     let mut input = publisher.stdin.take().unwrap();
-    let mut count = bench.board.count.subscribe();
+    let mut count = bench.mock.count.subscribe();
     for (line, frames) in [(&b"one\n"[..], 1), (b"two\n", 2)] {
         input.write_all(line).await.unwrap();
         let arrived = count.wait_for(|&count| count == frames);
-        timeout(PATIENCE, arrived).await.unwrap().unwrap();
+        timeout(TIMEOUT, arrived).await.unwrap().unwrap();
     }
     drop(input);
     let output = publisher.wait_with_output().await.unwrap();
     assert_eq!((code(&output), &json(&output)["frames"]), (0, &2.into()));
     let received = bench.run("subscribe x --lines").await;
-    assert_eq!(received.stdout, b"one\ntwo\n", "the end is no line");
+    assert_eq!(
+        received.stdout, b"one\ntwo\n",
+        "the end marker is not a line"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_publisher_does_not_wait_for_sinks_for_ever() {
-    let bench = Bench::new(Board::default());
+async fn waiting_for_sinks_times_out() {
+    let bench = Bench::new(MockNode::default());
     let output = bench
         .run("publish x --file /dev/null --sinks 1 --wait 0")
         .await;
     assert_eq!(code(&output), 6, "{output:?}");
     assert!(String::from_utf8_lossy(&output.stderr).contains("0 of 1 sinks joined"));
-    assert_eq!(bench.board.frames.lock().unwrap().len(), 0);
+    assert_eq!(bench.mock.frames.lock().unwrap().len(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn exit_codes_tell_what_the_node_says() {
-    let bench = Bench::new(Board::default());
+async fn exit_codes_reflect_the_reply_of_the_node() {
+    let bench = Bench::new(MockNode::default());
     let status = bench.run("status").await;
     assert_eq!(
         (code(&status), &json(&status)["verdict"]),
@@ -459,7 +464,7 @@ async fn exit_codes_tell_what_the_node_says() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn any_method_can_be_called_by_name() {
-    let bench = Bench::new(Board::default());
+    let bench = Bench::new(MockNode::default());
     let status = bench.run("call node.status").await;
     assert_eq!(json(&status)["peer_id"], "12D3KooWboard");
     let events = bench.run("call node.events --count 2").await;

@@ -1,15 +1,17 @@
-//! A program in its memory: how it is read, what it may import, and when it is ended.
+//! The WebAssembly guest: compilation, imports and resource limits.
 //!
-//! It exports its `memory` and a function `run`, which is called once, and imports from `opus`:
+//! A program exports its `memory` and a function `run`, which is called once. It may import these
+//! functions from the module `opus`:
 //!
-//! - `hear(to, room, wait_ms) -> length`: the next frame or request, of which `room` bytes at most
-//!   are put at `to`. -1: nothing within `wait_ms` (below 0: no limit); -2: come to an end.
-//! - `from() -> client`: who said that: 0, a member; else the number of the client.
-//! - `say(client, at, length) -> 0`: a frame to all members (0), or the answer to a client; -1: not
-//!   taken.
-//! - `load(to, room) -> length`: the state that was stored last.
-//! - `store(at, length) -> 0`: stores a state; -1: not taken.
-//! - `log(at, length)`: a line for the log.
+//! - `hear(to, room, wait_ms) -> length`: receives the next frame or request, and copies at most
+//!   `room` bytes to `to`. Returns -1 after `wait_ms` (negative: no timeout), and -2 when the
+//!   program should exit.
+//! - `from() -> client`: the sender of the last message: 0 for a member, else a client's number.
+//! - `say(client, at, length) -> 0`: sends a frame to all members (client 0), or a reply to a
+//!   client. Returns -1 on failure.
+//! - `load(to, room) -> length`: reads the stored state.
+//! - `store(at, length) -> 0`: replaces the stored state. Returns -1 on failure.
+//! - `log(at, length)`: writes a line to the log.
 
 use std::time::Duration;
 
@@ -20,49 +22,49 @@ use wasmtime::{
     bail, format_err,
 };
 
-use crate::world::{Heard, World};
+use crate::world::{Input, World};
 
-/// Processor time that a program may use between two calls of its world.
-pub const THOUGHT_MAX: Duration = Duration::from_secs(1);
+/// Maximum CPU time between two host calls.
+pub const CPU_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// How often it is looked whether it has used that up.
+/// Interval at which the CPU time is checked.
 const TICK: Duration = Duration::from_millis(50);
 
-/// Its tables.
+/// Maximum number of tables.
 const TABLES_MAX: usize = 4;
 
-/// Entries of each, which are memory outside its own.
+/// Maximum entries of a table. Tables do not count towards the memory limit.
 const TABLE_MAX: usize = 100_000;
 
-/// A program that can run.
+/// A compiled program.
 #[derive(Debug)]
 pub struct Program(Module);
 
 impl Program {
-    /// Compiles WebAssembly. Errors: it is none, or imports what there is not.
+    /// Compiles a module. Errors: it is invalid, or imports from another module than `opus`.
     pub fn compile(wasm: &[u8]) -> wasmtime::Result<Self> {
         let mut config = Config::new();
         config.epoch_interruption(true);
-        // Its image is copied, since the walls around this process allow no nameless files.
+        // Copy-on-write images need anonymous files, which the process sandbox forbids.
         config.memory_init_cow(false);
         config.wasm_multi_memory(false);
         let engine = Engine::new(&config)?;
         let module = Module::new(&engine, wasm)?;
         if let Some(other) = module.imports().find(|import| import.module() != "opus") {
             let (module, name) = (other.module(), other.name());
-            bail!("the program imports {module}.{name}; there is only the module \"opus\"");
+            bail!("the program imports {module}.{name}, but only the module \"opus\" is available");
         }
         Ok(Self(module))
     }
 
-    /// Runs it in a world, until it returns. Errors: it did what it may not, or took too long.
+    /// Runs the program until it returns. Errors: it trapped, or exceeded its CPU time.
     pub fn run(&self, world: impl World) -> wasmtime::Result<()> {
         let engine = self.0.engine();
         let mut store = Store::new(engine, Guest::new(world));
         store.limiter(|guest| guest);
         store.epoch_deadline_callback(|context| {
-            if processor_time().saturating_sub(context.data().spoke) > THOUGHT_MAX {
-                bail!("it computed for {THOUGHT_MAX:?} without a word to its world");
+            if cpu_time().saturating_sub(context.data().last_call) > CPU_TIME_MAX {
+                bail!("it used {CPU_TIME_MAX:?} of CPU time without a host call");
             }
             Ok(UpdateDeadline::Continue(1))
         });
@@ -82,15 +84,15 @@ impl Program {
     }
 }
 
-/// A program's side of its world.
+/// Host state of a running program.
 struct Guest<W> {
     world: W,
-    /// Who said what was heard last.
+    /// Sender of the last message.
     from: i64,
-    /// Processor time at its last call.
-    spoke: Duration,
-    /// Whether the log says that it wanted more memory than it may have.
-    told: bool,
+    /// CPU time at the last host call.
+    last_call: Duration,
+    /// Whether a refused memory growth has been logged.
+    limit_logged: bool,
 }
 
 impl<W: World> Guest<W> {
@@ -98,8 +100,8 @@ impl<W: World> Guest<W> {
         Self {
             world,
             from: 0,
-            spoke: processor_time(),
-            told: false,
+            last_call: cpu_time(),
+            limit_logged: false,
         }
     }
 }
@@ -111,12 +113,15 @@ impl<W: World> ResourceLimiter for Guest<W> {
         desired: usize,
         _: Option<usize>,
     ) -> wasmtime::Result<bool> {
-        let most = self.world.memory();
-        if desired > most && !std::mem::replace(&mut self.told, true) {
-            let line = format!("opus: the program may have {most} bytes of memory, not {desired}");
+        let limit = self.world.memory();
+        if desired > limit && !std::mem::replace(&mut self.limit_logged, true) {
+            let line = format!(
+                "opus: the program requested {desired} bytes, but its limit is {limit} bytes of \
+                 memory"
+            );
             self.world.log(&line);
         }
-        Ok(desired <= most)
+        Ok(desired <= limit)
     }
 
     fn table_growing(
@@ -146,9 +151,9 @@ fn linker<W: World>(engine: &Engine) -> wasmtime::Result<Linker<Guest<W>>> {
     Ok(linker)
 }
 
-/// What a call gives that is not a length.
-const NOT_TAKEN: i32 = -1;
-const NOTHING: i32 = -1;
+/// Return codes of host calls other than a length.
+const REJECTED: i32 = -1;
+const TIMED_OUT: i32 = -1;
 const END: i32 = -2;
 
 fn hear<W: World>(
@@ -158,12 +163,12 @@ fn hear<W: World>(
     wait_ms: i32,
 ) -> wasmtime::Result<i32> {
     let wait = u64::try_from(wait_ms).ok().map(Duration::from_millis);
-    let heard = call.data_mut().world.hear(wait);
-    let (from, data) = match heard {
-        Heard::Frame(data) => (0, data),
-        Heard::Request(client, data) => (client, data),
-        Heard::Nothing => return Ok(spoken(&mut call, NOTHING)),
-        Heard::End => return Ok(spoken(&mut call, END)),
+    let input = call.data_mut().world.receive(wait);
+    let (from, data) = match input {
+        Input::Frame(data) => (0, data),
+        Input::Request(client, data) => (client, data),
+        Input::Timeout => return Ok(finish_call(&mut call, TIMED_OUT)),
+        Input::End => return Ok(finish_call(&mut call, END)),
     };
     call.data_mut().from = from;
     write(&mut call, to, room, &data)
@@ -178,11 +183,11 @@ fn say<W: World>(
     let data = read(&mut call, at, length)?;
     let world = &mut call.data_mut().world;
     let taken = if client == 0 {
-        world.say(data)
+        world.send(data)
     } else {
         world.answer(client, data)
     };
-    Ok(spoken(&mut call, if taken { 0 } else { NOT_TAKEN }))
+    Ok(finish_call(&mut call, if taken { 0 } else { REJECTED }))
 }
 
 fn load<W: World>(mut call: Caller<'_, Guest<W>>, to: u32, room: u32) -> wasmtime::Result<i32> {
@@ -193,23 +198,23 @@ fn load<W: World>(mut call: Caller<'_, Guest<W>>, to: u32, room: u32) -> wasmtim
 fn store<W: World>(mut call: Caller<'_, Guest<W>>, at: u32, length: u32) -> wasmtime::Result<i32> {
     let state = read(&mut call, at, length)?;
     let taken = call.data_mut().world.store(&state);
-    Ok(spoken(&mut call, if taken { 0 } else { NOT_TAKEN }))
+    Ok(finish_call(&mut call, if taken { 0 } else { REJECTED }))
 }
 
 fn log<W: World>(mut call: Caller<'_, Guest<W>>, at: u32, length: u32) -> wasmtime::Result<()> {
     let line = read(&mut call, at, length)?;
     call.data_mut().world.log(&String::from_utf8_lossy(&line));
-    spoken(&mut call, 0);
+    finish_call(&mut call, 0);
     Ok(())
 }
 
-/// The program has spoken: it may think again.
-fn spoken<W>(call: &mut Caller<'_, Guest<W>>, answer: i32) -> i32 {
-    call.data_mut().spoke = processor_time();
+/// Restarts the CPU budget at the end of a host call, and returns `answer`.
+fn finish_call<W>(call: &mut Caller<'_, Guest<W>>, answer: i32) -> i32 {
+    call.data_mut().last_call = cpu_time();
     answer
 }
 
-/// Puts as much of `data` into its memory as there is room for. Gives the length of all.
+/// Copies at most `room` bytes of `data` to guest memory. Returns the full length of `data`.
 fn write<W>(
     call: &mut Caller<'_, Guest<W>>,
     to: u32,
@@ -219,14 +224,14 @@ fn write<W>(
     let fits = &data[..data.len().min(room as usize)];
     memory(call)?.write(&mut *call, to as usize, fits)?;
     let length = i32::try_from(data.len())?;
-    Ok(spoken(call, length))
+    Ok(finish_call(call, length))
 }
 
 fn read<W>(call: &mut Caller<'_, Guest<W>>, at: u32, length: u32) -> wasmtime::Result<Bytes> {
     let memory = memory(call)?;
     let bytes = memory.data(&*call).get(at as usize..);
     let bytes = bytes.and_then(|bytes| bytes.get(..length as usize));
-    let bytes = bytes.ok_or_else(|| format_err!("{length} bytes at {at} are not its memory"))?;
+    let bytes = bytes.ok_or_else(|| format_err!("{length} bytes at {at} are out of bounds"))?;
     Ok(Bytes::copy_from_slice(bytes))
 }
 
@@ -236,8 +241,8 @@ fn memory<W>(call: &mut Caller<'_, Guest<W>>) -> wasmtime::Result<Memory> {
         .ok_or_else(|| format_err!("the program does not export its `memory`"))
 }
 
-/// What this thread has used of the processor.
-fn processor_time() -> Duration {
+/// CPU time of the current thread.
+fn cpu_time() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     Duration::try_from(time).unwrap_or_default()
 }

@@ -1,18 +1,18 @@
-//! What runs an application's own program at a node: WebAssembly, and the small world it sees.
+//! Runs an application's WebAssembly program at a node.
 //!
-//! A node starts `opus-apphost` for each application that brought a program, as it starts any
-//! component: as a process of its own, behind all its walls (`docs/components.md`).
-//! In here is a second wall. The program has its own memory and nothing else; whatever it wants it
-//! asks of the module `opus`, six functions ([`guest`]): to hear and say frames and answers, to
-//! keep a state, to write to its log. A program that computes for too long without a word is ended.
+//! A node starts `opus-apphost` for each application that has such a program. Like any component,
+//! it runs as a separate process in the node's sandbox (`docs/operations.md`). WebAssembly adds a
+//! second layer of isolation: the program sees only its own memory and the six functions of the
+//! module `opus` ([`guest`]). These exchange frames and replies, store state, and write to the log.
+//! A program that computes for too long between two host calls is terminated.
 //!
-//! [`member`] is the other side of that world: the attachment to the node, and a service's clients
-//! ([`clients`]).
+//! [`member`] implements the host side: the attachment to the node, and the [`clients`] of a
+//! service.
 //!
-//! Weakness: a program's time is its processor time, and a slow node gives it little of that. There
-//! is no WASI: programs are built for `wasm32-unknown-unknown`.
+//! Limitations: the budget is CPU time, of which a slow node provides little. WASI is not
+//! supported; programs target `wasm32-unknown-unknown`.
 //!
-//! Source: Opus 1 (sites run code of others, as Active Networks do); `docs/wasm.md`.
+//! Source: Opus 1 (sites run third-party code, as in Active Networks).
 
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]

@@ -1,4 +1,4 @@
-//! `opus-apphost PROGRAM`: runs a WebAssembly program as a component. Nodes start it.
+//! `opus-apphost PROGRAM`: runs a WebAssembly program as a component of a node.
 
 use std::path::PathBuf;
 
@@ -11,26 +11,23 @@ use opus_apphost::{
 };
 
 #[derive(Parser)]
-#[command(
-    version,
-    about = "Runs an application's WebAssembly program beside a node"
-)]
+#[command(version, about = "Run an application's WebAssembly program at a node")]
 struct Args {
-    /// The program.
+    /// WebAssembly module to run
     program: PathBuf,
-    /// The socket of the node.
+    /// Unix socket of the node
     #[arg(long, env = "OPUS_SOCKET")]
     socket: PathBuf,
-    /// The application: name or name.owner.
+    /// Application, as name or name.owner
     #[arg(long, env = "OPUS_APP")]
     app: String,
-    /// The slots that it runs in, if a node started it.
+    /// Lease to run under, in hexadecimal; set by the node
     #[arg(long, env = "OPUS_LEASE")]
     lease: Option<String>,
-    /// How many these are.
+    /// Number of slots in the lease
     #[arg(long, env = "OPUS_SLOTS", default_value_t = 1)]
     slots: usize,
-    /// Where the program's state is kept.
+    /// File that stores the program's state
     #[arg(long, default_value = "state")]
     state: PathBuf,
 }
@@ -53,10 +50,10 @@ fn main() -> anyhow::Result<()> {
     let member = runtime.block_on(Member::attach(options))?;
     let (mut ending, clients) = (member.ending(), member.clients());
     let ended = program.run(member);
-    runtime.block_on(clients.part());
-    ended.map_err(|error| anyhow!("the program was ended: {error:#}"))?;
+    runtime.block_on(clients.flush());
+    ended.map_err(|error| anyhow!("the program was terminated: {error:#}"))?;
     if *ending.borrow_and_update() {
         return Ok(());
     }
-    Err(anyhow!("the program returned, though nobody asked it to"))
+    Err(anyhow!("the program exited unexpectedly"))
 }

@@ -1,4 +1,4 @@
-//! The world that a node gives: an attachment to the application, its clients, files.
+//! The [`World`] at a real node: an attachment to the application, its clients and a state file.
 
 use std::{
     fs,
@@ -31,52 +31,53 @@ use tokio::{
 
 use crate::{
     clients::Clients,
-    world::{Heard, STATE_BYTES_MAX, World},
+    world::{Input, STATE_BYTES_MAX, World},
 };
 
-/// What came and was not heard yet. Overflow: the node keeps it, or drops what is late.
-const HEARD_MAX: usize = 64;
+/// Maximum queued inputs. Overflow: the node buffers frames, or drops late ones.
+const INPUTS_MAX: usize = 64;
 
-/// Of the memory that a slot allows, what the program may have. The rest is for this process, and
-/// for the program's code.
+/// Guest memory for each slot, bytes. The rest of a slot's memory is for this process and the
+/// compiled code.
 const MEMORY_PER_SLOT: usize = 96 << 20;
 
-/// Share of a core that a slot is.
+/// Fraction of a core for each slot.
 const CORE_PER_SLOT: f64 = 0.1;
 
-/// Between two words to the node on what clients got.
-const REPORT: Duration = Duration::from_secs(1);
+/// Interval between two `app.report` calls.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How a program is attached.
+/// Options for attaching a program.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The node's socket.
     pub socket: PathBuf,
-    /// name or name.owner.
+    /// The application, as `name` or `name.owner`.
     pub app: String,
-    /// The lease that it runs in.
+    /// The lease that the program runs under.
     pub lease: Option<Vec<u8>>,
-    /// Slots at the start.
+    /// Initial number of slots.
     pub slots: usize,
-    /// Where its state is kept.
+    /// Path of the state file.
     pub state: PathBuf,
 }
 
-/// See the module.
+/// A program's connection to its node.
 #[derive(Debug)]
 pub struct Member {
     runtime: Handle,
     attachment: Arc<Attachment>,
     clients: Clients,
-    heard: mpsc::Receiver<Heard>,
+    inputs: mpsc::Receiver<Input>,
     end: watch::Receiver<bool>,
     slots: Arc<AtomicUsize>,
     state: PathBuf,
 }
 
 impl Member {
-    /// Attaches to the application: as a replica of a service, with the port that came as standard
-    /// input; as a peer where all send; as a sink else.
+    /// Attaches to the application in the role that its kind requires: replica of a service, peer
+    /// of a multi-sender application, or else sink. A service inherits its listener as standard
+    /// input.
     pub async fn attach(options: Options) -> anyhow::Result<Self> {
         let client = Client::connect(&[options.socket], "opus-apphost").await?;
         let app = options.app.clone();
@@ -104,7 +105,7 @@ impl Member {
         let attachment = Arc::new(client.attach(attach).await?);
         let clients = Clients::new(Duration::from_millis(spec.sla.latency_ms.into()));
         let slots = Arc::new(AtomicUsize::new(options.slots.max(1)));
-        let (program, heard) = mpsc::channel(HEARD_MAX);
+        let (program, inputs) = mpsc::channel(INPUTS_MAX);
         if let Some(port) = port {
             port.set_nonblocking(true)?;
             let port = tokio::net::TcpListener::from_std(port)?;
@@ -112,14 +113,14 @@ impl Member {
             let (attachment, clients) = (Arc::clone(&attachment), clients.clone());
             tokio::spawn(report(client, attachment, clients, Arc::clone(&slots)));
         }
-        tokio::spawn(follow(Arc::clone(&attachment), program));
-        tokio::spawn(count(Arc::clone(&attachment), Arc::clone(&slots)));
+        tokio::spawn(forward_frames(Arc::clone(&attachment), program));
+        tokio::spawn(track_slots(Arc::clone(&attachment), Arc::clone(&slots)));
         Ok(Self {
             runtime: Handle::current(),
             attachment,
             clients,
-            heard,
-            end: asked_to_end()?,
+            inputs,
+            end: watch_sigterm()?,
             slots,
             state: options.state,
         })
@@ -130,24 +131,24 @@ impl Member {
         self.clients.clone()
     }
 
-    /// Whether the program has been asked to end.
+    /// Becomes `true` when the program is asked to exit.
     pub fn ending(&self) -> watch::Receiver<bool> {
         self.end.clone()
     }
 }
 
-/// The listening socket that the node put in place of standard input.
+/// The listening socket that the node passed as standard input.
 fn service_port() -> anyhow::Result<TcpListener> {
     let handle = io::stdin().as_fd().try_clone_to_owned()?;
     let listener = TcpListener::from(handle);
     listener
         .local_addr()
-        .context("a service has its listening socket as standard input")?;
+        .context("a service needs a listening socket as standard input")?;
     Ok(listener)
 }
 
-/// Becomes true with SIGTERM.
-fn asked_to_end() -> io::Result<watch::Receiver<bool>> {
+/// Returns a flag that becomes `true` on SIGTERM.
+fn watch_sigterm() -> io::Result<watch::Receiver<bool>> {
     let (asked, end) = watch::channel(false);
     let mut term = signal(SignalKind::terminate())?;
     tokio::spawn(async move {
@@ -158,25 +159,25 @@ fn asked_to_end() -> io::Result<watch::Receiver<bool>> {
     Ok(end)
 }
 
-/// Hands frames on. When the application is over here, nothing comes any more.
-async fn follow(attachment: Arc<Attachment>, program: mpsc::Sender<Heard>) {
-    let credit = u32::try_from(HEARD_MAX).unwrap_or(u32::MAX);
+/// Forwards frames to the program until the stream ends.
+async fn forward_frames(attachment: Arc<Attachment>, program: mpsc::Sender<Input>) {
+    let credit = u32::try_from(INPUTS_MAX).unwrap_or(u32::MAX);
     let mut frames = attachment.frames(None, credit);
     while let Some(frame) = frames.next().await {
         match frame {
             Ok(frame) => {
-                if program.send(Heard::Frame(frame.data)).await.is_err() {
+                if program.send(Input::Frame(frame.data)).await.is_err() {
                     return;
                 }
             }
-            // The next call begins anew; if the node wants us no more, it ends us.
-            Err(_) => sleep(REPORT).await,
+            // The next call reopens the stream. The node terminates us if the lease is over.
+            Err(_) => sleep(REPORT_INTERVAL).await,
         }
     }
 }
 
-/// Follows the slots, which bound the memory.
-async fn count(attachment: Arc<Attachment>, slots: Arc<AtomicUsize>) {
+/// Tracks the leased slots, which determine the memory limit.
+async fn track_slots(attachment: Arc<Attachment>, slots: Arc<AtomicUsize>) {
     let Ok(mut leases) = attachment.leases().await else {
         return;
     };
@@ -186,7 +187,7 @@ async fn count(attachment: Arc<Attachment>, slots: Arc<AtomicUsize>) {
             LeaseState::Active => {
                 held.insert(item.lease.id, item.lease.slots);
             }
-            // Those that stay are said again.
+            // The remaining slots are reported as active again.
             LeaseState::Draining => {}
             LeaseState::Ended => {
                 held.remove(&item.lease.id);
@@ -202,7 +203,7 @@ async fn count(attachment: Arc<Attachment>, slots: Arc<AtomicUsize>) {
     }
 }
 
-/// Tells the node what clients got, and how busy that made us.
+/// Reports served requests and CPU load to the node.
 #[expect(clippy::infinite_loop, reason = "until the process ends")]
 async fn report(
     client: Client,
@@ -214,16 +215,17 @@ async fn report(
         let time = clock_gettime(ClockId::ProcessCPUTime);
         Duration::try_from(time).unwrap_or_default()
     };
-    let (mut before, mut seconds) = (used(), interval(REPORT));
+    let (mut before, mut seconds) = (used(), interval(REPORT_INTERVAL));
     loop {
         seconds.tick().await;
         let [in_time, served] = clients.served();
         let now = used();
-        let able = REPORT.as_secs_f64() * CORE_PER_SLOT * slots.load(Ordering::Relaxed) as f64;
+        let capacity =
+            REPORT_INTERVAL.as_secs_f64() * CORE_PER_SLOT * slots.load(Ordering::Relaxed) as f64;
         let load = now
             .saturating_sub(std::mem::replace(&mut before, now))
             .as_secs_f64()
-            / able;
+            / capacity;
         let report = AppReport {
             att: attachment.attached().att,
             period_ms: 1_000,
@@ -233,16 +235,16 @@ async fn report(
             load: Some(load.min(1.0)),
         };
         if client.call(&report).await.is_err() {
-            sleep(REPORT).await;
+            sleep(REPORT_INTERVAL).await;
         }
     }
 }
 
 impl World for Member {
-    fn hear(&mut self, wait: Option<Duration>) -> Heard {
+    fn receive(&mut self, wait: Option<Duration>) -> Input {
         let Self {
             runtime,
-            heard,
+            inputs,
             end,
             ..
         } = self;
@@ -255,14 +257,14 @@ impl World for Member {
         runtime.block_on(async {
             tokio::select! {
                 biased;
-                _ = end.wait_for(|end| *end) => Heard::End,
-                Some(heard) = heard.recv() => heard,
-                () = time => Heard::Nothing,
+                _ = end.wait_for(|end| *end) => Input::End,
+                Some(inputs) = inputs.recv() => inputs,
+                () = time => Input::Timeout,
             }
         })
     }
 
-    fn say(&mut self, frame: Bytes) -> bool {
+    fn send(&mut self, frame: Bytes) -> bool {
         let sent = self.attachment.send(vec![frame], false);
         self.runtime.block_on(sent).is_ok()
     }
@@ -272,7 +274,7 @@ impl World for Member {
     }
 
     fn load(&mut self) -> Vec<u8> {
-        // There is none before the first was stored.
+        // The file is missing until the first `store`.
         fs::read(&self.state).unwrap_or_default()
     }
 
@@ -283,7 +285,7 @@ impl World for Member {
     }
 
     fn log(&mut self, line: &str) {
-        // Who closed the log does not want it.
+        // A closed log must not stop the program.
         drop(writeln!(io::stdout(), "{line}"));
     }
 

@@ -1,45 +1,46 @@
-//! What a program can hear and do, whoever is behind it.
+//! The host interface of a program.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 
-/// Longest state that is kept, bytes.
+/// Maximum size of the stored state, bytes.
 pub const STATE_BYTES_MAX: usize = 1 << 20;
 
-/// What came for the program.
+/// An input for the program.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Heard {
-    /// A frame of another member of the application.
+pub enum Input {
+    /// A frame from another member of the application.
     Frame(Bytes),
-    /// A request of a client, and the number by which it is answered; above 0.
+    /// A client's request, with the positive number that identifies it in the reply.
     Request(i64, Bytes),
-    /// Nothing within the time.
-    Nothing,
-    /// The program shall come to an end: there are seconds to store its state.
+    /// The timeout expired.
+    Timeout,
+    /// The program should exit. It has a few seconds to store its state.
     End,
 }
 
-/// The surroundings of a program.
+/// The operations that a host offers to a program.
 pub trait World: Send + 'static {
-    /// Waits for what comes next; `None`: as long as it takes.
-    fn hear(&mut self, wait: Option<Duration>) -> Heard;
+    /// Waits for the next input, for at most `wait` if given.
+    fn receive(&mut self, wait: Option<Duration>) -> Input;
 
-    /// Sends a frame to all members. `false`: it may not send, or nothing so large.
-    fn say(&mut self, frame: Bytes) -> bool;
+    /// Sends a frame to all members. Returns `false` if the program may not send, or the frame is
+    /// too large.
+    fn send(&mut self, frame: Bytes) -> bool;
 
-    /// Answers a client. `false`: it is gone, or was answered.
+    /// Replies to a client. Returns `false` if the request is no longer pending.
     fn answer(&mut self, client: i64, answer: Bytes) -> bool;
 
-    /// What was stored last, in this life or an earlier one at this node.
+    /// Returns the last state stored at this node, also by an earlier process.
     fn load(&mut self) -> Vec<u8>;
 
-    /// Stores a state in place of the last one. `false`: it is too large, or the disk is full.
+    /// Replaces the stored state. Returns `false` if it is too large, or the disk is full.
     fn store(&mut self, state: &[u8]) -> bool;
 
     /// Writes a line to the log.
     fn log(&mut self, line: &str);
 
-    /// Bytes of memory that the program may have now.
+    /// Current memory limit of the program, bytes.
     fn memory(&self) -> usize;
 }

@@ -1,9 +1,9 @@
-//! The program as a node starts it, without a node.
+//! Runs the binary without a node.
 
 use std::{fs, process::Command};
 
 #[test]
-fn what_cannot_run_is_refused_with_the_reason() {
+fn reports_why_a_program_cannot_start() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("program.wasm");
     let refusal = || {

@@ -1,4 +1,4 @@
-//! `app`: describe and sign offline, then hand over; list and show.
+//! `app`: creates, signs, deploys and inspects applications.
 
 use std::{
     fs,
@@ -18,39 +18,38 @@ use opus_ipc::{
 use serde_json::json;
 
 use super::{
-    args::{AppArgs, AppKind, AppVerb, Global, SignedArgs},
+    args::{AppArgs, AppCommand, AppKind, Global, SignedArgs},
     blocking, components,
     connect::{connect, network},
     exit::{Exit, Failure},
     market,
+    market_args::GrantArgs,
     output::{Output, table},
-    show,
-    trade::GrantArgs,
-    tune,
+    show, tune,
 };
 use crate::{daemon::since_1970, identity::Identity, service::clock};
 
-/// The verbs of `app`.
+/// Runs a subcommand of `app`.
 pub(super) fn app(global: &Global, args: &AppArgs, output: &mut Output) -> Result<Exit, Failure> {
-    match &args.verb {
-        AppVerb::Init { file, kind, name } => init(file, *kind, name.as_deref(), output),
-        AppVerb::Sign { file, key, out } => sign(global, file, key, out, output),
-        AppVerb::Deploy(args) => blocking(deploy(global, args, output)),
-        AppVerb::Update(args) => blocking(update(global, args, output)),
-        AppVerb::Tune(args) => blocking(tune::tune(global, args, output)),
-        AppVerb::Retire { app, key, dry_run } => {
+    match &args.command {
+        AppCommand::Init { file, kind, name } => init(file, *kind, name.as_deref(), output),
+        AppCommand::Sign { file, key, out } => sign(global, file, key, out, output),
+        AppCommand::Deploy(args) => blocking(deploy(global, args, output)),
+        AppCommand::Update(args) => blocking(update(global, args, output)),
+        AppCommand::Tune(args) => blocking(tune::tune(global, args, output)),
+        AppCommand::Retire { app, key, dry_run } => {
             blocking(retire(global, app, key, *dry_run, output))
         }
-        AppVerb::Logs(args) => blocking(components::logs(global, args, output)),
-        AppVerb::Digest { file } => components::digest(file, output),
-        AppVerb::List => blocking(list(global, output)),
-        AppVerb::Grant(args) => grant(global, args, output),
-        AppVerb::Why { app } => blocking(market::why(global, app, output)),
-        AppVerb::Show { app } => blocking(show(global, app, output)),
+        AppCommand::Logs(args) => blocking(components::logs(global, args, output)),
+        AppCommand::Digest { file } => components::digest(file, output),
+        AppCommand::List => blocking(list(global, output)),
+        AppCommand::Grant(args) => grant(global, args, output),
+        AppCommand::Why { app } => blocking(market::why(global, app, output)),
+        AppCommand::Show { app } => blocking(show(global, app, output)),
     }
 }
 
-/// Writes a spec to begin with; the name is the file's unless given.
+/// Writes a template spec. The name defaults to the file's stem.
 fn init(
     file: &Path,
     kind: AppKind,
@@ -90,18 +89,18 @@ fn template(name: &str, kind: AppKind) -> String {
     format!(
         r#"name = "{name}"  # a-z 0-9 -, up to 32
 kind = "{kind}"  # multicast | multi-sender | unicast | service
-version = 1  # an update is higher
+version = 1  # increase with each update
 
 [sla]
-latency_ms = 250  # slower is not "in time"
-reliability = 0.99  # of frames, per joined sink; 1.0 = complete: none is lost, the source waits
-deadline_ms = 1000  # older frames are dropped (below 1.0)
-# knob = 1.5  # bound on delay over direct delay, 1 to 16; unset: the network turns it
+latency_ms = 250  # latency target; slower frames count as late
+reliability = 0.99  # fraction of frames per sink; at 1.0 none is lost and the source waits
+deadline_ms = 1000  # older frames are dropped, if reliability is below 1.0
+# knob = 1.5  # maximum ratio of delay to direct delay, 1 to 16; automatic if unset
 "#
     )
 }
 
-/// Checks a spec and signs it for the network; needs no node.
+/// Validates a spec and signs it for the network. Works offline.
 fn sign(
     global: &Global,
     file: &Path,
@@ -129,13 +128,13 @@ fn sign(
     Ok(Exit::Done)
 }
 
-/// Signs what an application may claim; needs no node.
+/// Signs a grant for an application. Works offline.
 fn grant(global: &Global, args: &GrantArgs, output: &mut Output) -> Result<Exit, Failure> {
     let app: AppRef = args.app.parse().map_err(|error| {
         Failure::usage(format!("{}: {error}", args.app)).help("opus-node app list")
     })?;
     let Some(owner) = app.owner else {
-        let message = format!("{app} lacks its owner; say name.owner");
+        let message = format!("{app} has no owner; use name.owner");
         return Err(Failure::usage(message).help("opus-node app list"));
     };
     let now = since_1970();
@@ -171,7 +170,7 @@ async fn deploy(global: &Global, args: &SignedArgs, output: &mut Output) -> Resu
         dry_run: args.dry_run.then_some(true),
     };
     let client = connect(global).await?;
-    components::bring(&client, args, &params.signed).await?;
+    components::upload_program(&client, args, &params.signed).await?;
     deployed(&client.call(&params).await?, args.dry_run, output)
 }
 
@@ -181,11 +180,11 @@ async fn update(global: &Global, args: &SignedArgs, output: &mut Output) -> Resu
         dry_run: args.dry_run.then_some(true),
     };
     let client = connect(global).await?;
-    components::bring(&client, args, &params.signed).await?;
+    components::upload_program(&client, args, &params.signed).await?;
     deployed(&client.call(&params).await?, args.dry_run, output)
 }
 
-/// Signs the spec in force with `retired` and the next version.
+/// Deploys the next version of the current spec, marked as retired.
 async fn retire(
     global: &Global,
     app: &str,
@@ -195,17 +194,18 @@ async fn retire(
 ) -> Result<Exit, Failure> {
     let owner = Identity::load(key)?;
     let client = connect(global).await?;
-    let mut spec = in_force(&client, app, &owner, key).await?;
+    let mut spec = current_spec(&client, app, &owner, key).await?;
     spec.retired = true;
     let params = AppRetire {
-        signed: next(&client, spec, &owner)?,
+        signed: sign_next(&client, spec, &owner)?,
         dry_run: dry_run.then_some(true),
     };
     deployed(&client.call(&params).await?, dry_run, output)
 }
 
-/// The spec in force of an application that `owner`, read from the file `key`, owns.
-pub(super) async fn in_force(
+/// Fetches the current spec of an application, and checks that `owner` owns it. `key` is the
+/// owner's key file, for the error message.
+pub(super) async fn current_spec(
     client: &Client,
     app: &str,
     owner: &Identity,
@@ -216,18 +216,18 @@ pub(super) async fn in_force(
     let spec = Spec::from_cbor(&codec::encode(&view.spec)).map_err(unreadable)?;
     let full = AppRef::new(&spec.name, *owner.public()).to_string();
     if full != view.app {
-        let message = format!(
-            "{} belongs to another owner than {}",
-            view.app,
-            key.display()
-        );
+        let message = format!("{} is not owned by the key in {}", view.app, key.display());
         return Err(Failure::new(Exit::Denied, message));
     }
     Ok(spec)
 }
 
-/// `spec` as the next version, signed for the network of the node.
-pub(super) fn next(client: &Client, mut spec: Spec, owner: &Identity) -> Result<Vec<u8>, Failure> {
+/// Signs `spec` as the next version, for the node's network.
+pub(super) fn sign_next(
+    client: &Client,
+    mut spec: Spec,
+    owner: &Identity,
+) -> Result<Vec<u8>, Failure> {
     spec.version = spec.version.saturating_add(1);
     let network = client.welcome().network;
     let signed = SignedApp::sign(&spec, &network, owner.secret()).map_err(unreadable)?;
@@ -289,7 +289,7 @@ pub(super) fn deployed(
 
 fn show_list(to: &mut dyn Write, apps: &[AppLine]) -> io::Result<()> {
     if apps.is_empty() {
-        return writeln!(to, "no application is known here");
+        return writeln!(to, "no applications");
     }
     let head = ["APP", "KIND", "VERSION", "SLOTS HERE", "STATE"]
         .map(str::to_owned)
@@ -319,11 +319,11 @@ fn kind_name(kind: opus_ipc::message::Kind) -> &'static str {
 
 fn signed(file: &Path) -> Result<Vec<u8>, Failure> {
     let bytes = fs::read(file).map_err(|error| failed("read", file, &error))?;
-    // What no node would take is told here, where the file's name is known.
+    // Validate here, where the error can name the file.
     SignedApp::decode(&bytes).map_err(|error| {
         Failure::new(
             Exit::Failed,
-            format!("{} is no signed spec: {error}", file.display()),
+            format!("{} is not a signed spec: {error}", file.display()),
         )
         .help("opus-node app sign SPEC --key owner.key --out FILE")
     })?;
@@ -340,7 +340,7 @@ fn failed(action: &str, path: &Path, error: &io::Error) -> Failure {
 fn unreadable(error: impl std::fmt::Display) -> Failure {
     Failure::new(
         Exit::Failed,
-        format!("the node's spec is not understood: {error}"),
+        format!("cannot decode the spec from the node: {error}"),
     )
 }
 
@@ -349,7 +349,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_template_of_each_kind_is_a_lawful_spec() {
+    fn template_of_each_kind_is_a_valid_spec() {
         for kind in [
             AppKind::Multicast,
             AppKind::MultiSender,

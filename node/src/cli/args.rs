@@ -1,4 +1,4 @@
-//! What may be typed. The spelling is a contract: scripts rely on it (docs/operations.md).
+//! Subcommands and flags. Scripts rely on their spelling (docs/operations.md).
 
 use std::path::PathBuf;
 
@@ -8,59 +8,55 @@ use super::{
     components::{ComponentArgs, LogsArgs},
     invite::{InviteArgs, JoinArgs},
     limit::LimitArgs,
+    market_args::{GrantArgs, MarketArgs},
     prices::PricesArgs,
     publish::PublishArgs,
     resolve::ResolveArgs,
     subscribe::SubscribeArgs,
-    trade::{GrantArgs, MarketArgs},
     tune::TuneArgs,
     usage::UsageArgs,
 };
 
-/// The Opus node: a shared utility that hosts many applications' overlays.
+/// The Opus node: a shared utility that hosts the overlays of many applications.
 #[derive(Debug, Parser)]
 #[command(name = "opus-node", version, about, max_term_width = 100)]
 #[command(
-    after_help = "Exit: 0 ok, 1 failed, 2 usage, 3 no node, 4 denied, 5 unhealthy, \
-                        6 timed out."
+    after_help = "Exit codes: 0 ok, 1 failed, 2 usage, 3 no node, 4 denied, 5 unhealthy, 6 timed out."
 )]
 pub(super) struct Cli {
-    /// Options of all verbs.
+    /// Options of all subcommands.
     #[command(flatten)]
     pub(super) global: Global,
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
-    pub(super) verb: Verb,
+    pub(super) command: Command,
 }
 
-/// Options of all verbs.
+/// Options of all subcommands.
 #[derive(Args, Clone, Debug, Default)]
 pub(super) struct Global {
-    /// The node's Unix socket
     #[arg(
-        help = "The node's Unix socket [env: OPUS_SOCKET]",
+        help = "Unix socket of the node [env: OPUS_SOCKET]",
         long,
         global = true,
         value_name = "PATH"
     )]
     pub(super) socket: Option<String>,
-    /// The network's name
     #[arg(
-        help = "The network's name [env: OPUS_NETWORK] [default: main]",
+        help = "Name of the network [env: OPUS_NETWORK] [default: main]",
         long,
         global = true,
         value_name = "NAME"
     )]
     pub(super) network: Option<String>,
-    /// The node's data directory
     #[arg(
-        help = "The node's data directory: identity and state [env: OPUS_DATA_DIR]",
+        help = "Directory with the node's identity and state [env: OPUS_DATA_DIR]",
         long,
         global = true,
         value_name = "DIR"
     )]
     pub(super) data_dir: Option<PathBuf>,
-    /// Configuration file on top of the usual ones
+    /// Additional configuration file; overrides the default files
     #[arg(long, global = true, value_name = "FILE")]
     pub(super) config: Option<PathBuf>,
     /// Print the result as one JSON document
@@ -68,50 +64,50 @@ pub(super) struct Global {
     pub(super) json: bool,
 }
 
-/// The verbs.
+/// The subcommands of `opus-node`.
 #[derive(Debug, Subcommand)]
-pub(super) enum Verb {
+pub(super) enum Command {
     /// Run a node in the foreground
     Run(RunArgs),
-    /// Store the settings of an invitation code, and run a node
+    /// Join a network with an invitation code, and run a node
     Join(JoinArgs),
-    /// Print a code with which others join this node's network
+    /// Print an invitation code for this node's network
     Invite(InviteArgs),
     /// Show node status
     Status(StatusArgs),
-    /// Show or change what the node may use, and for whom
+    /// Show or change resource limits
     Limit(LimitArgs),
-    /// Read the configuration again, as SIGHUP does
+    /// Reload the configuration, like SIGHUP
     Reload,
     /// List connected peers
     Peers,
-    /// Show the tree of all nodes, and what is known of the whole
+    /// Show the cluster hierarchy and network-wide aggregates
     Dicast(DicastArgs),
-    /// Show what slots cost, who has those of the node, and how far all is from the best
+    /// Show slot prices, leases and the optimality gap
     Market(MarketArgs),
-    /// List the overlays of the node and what they cost, or show one
+    /// List the node's overlays and their costs, or show one
     Overlays(OverlaysArgs),
-    /// Show what links of the node cost, or change it until the node ends
+    /// Show link prices, or override them until the node stops
     Prices(PricesArgs),
-    /// Show what applications used of the node's slots, and what they were charged
+    /// Show slot usage and charges by application
     Usage(UsageArgs),
     /// Print events as they happen
     Events(EventsArgs),
-    /// Show or make identities
+    /// Show or create identities
     Id(IdArgs),
     /// Show or check the configuration
     Config(ConfigArgs),
-    /// Describe, sign, deploy and look at applications
+    /// Create, sign, deploy and inspect applications
     App(AppArgs),
     /// Send a file or standard input to an application
     Publish(PublishArgs),
-    /// Receive from an application
+    /// Receive frames from an application
     Subscribe(SubscribeArgs),
-    /// Say where a client of a service should go
+    /// Find replicas of a service
     Resolve(ResolveArgs),
-    /// Call a method of opus-ipc by name
+    /// Call an opus-ipc method by name
     Call(CallArgs),
-    /// Become a component; for the node itself
+    /// Enter the sandbox and run a component (internal)
     #[command(hide = true)]
     Component(ComponentArgs),
     /// Install or remove the system service
@@ -120,11 +116,11 @@ pub(super) enum Verb {
     Env,
     /// Diagnose problems
     Doctor(NodeArgs),
-    /// Leave all overlays in order, then stop
+    /// Leave all overlays gracefully, then stop
     Drain(DrainArgs),
-    /// Print a completion script
+    /// Print a shell completion script
     Completions {
-        /// For which shell
+        /// Target shell
         shell: clap_complete::Shell,
     },
 }
@@ -132,132 +128,131 @@ pub(super) enum Verb {
 /// Settings on the command line.
 #[derive(Args, Clone, Debug, Default)]
 pub(super) struct NodeArgs {
-    /// Set any key of the configuration, such as limits.memory="1 GiB"
+    /// Set a configuration key, such as limits.memory="1 GiB"
     #[arg(long, value_name = "KEY=VALUE")]
     pub(super) set: Vec<String>,
-    /// Refuse unknown keys instead of warning
+    /// Treat unknown keys as errors
     #[arg(long)]
     pub(super) strict: bool,
 }
 
-/// `run`
+/// Options of `run`.
 #[derive(Args, Clone, Debug, Default)]
 pub(super) struct RunArgs {
     /// Settings on the command line.
     #[command(flatten)]
     pub(super) node: NodeArgs,
-    /// home, server or isolated
+    /// Set of defaults: home, server or isolated
     #[arg(long, value_name = "NAME")]
     pub(super) profile: Option<String>,
-    /// Listen here; may be repeated
+    /// Listen address; may be repeated
     #[arg(long, value_name = "MULTIADDR")]
     pub(super) listen: Vec<String>,
-    /// Dial this first; may be repeated
+    /// Address of a node to connect to first; may be repeated
     #[arg(long, value_name = "MULTIADDR")]
     pub(super) bootstrap: Vec<String>,
-    /// Find nodes in the local network
+    /// Discover nodes in the local network
     #[arg(long, overrides_with = "no_mdns")]
     pub(super) mdns: bool,
-    /// Do not look for nodes in the local network
+    /// Disable discovery in the local network
     #[arg(long)]
     pub(super) no_mdns: bool,
-    /// Do not ask the router for a port
+    /// Do not ask the router to forward a port
     #[arg(long)]
     pub(super) no_upnp: bool,
     /// Key file of a private network
     #[arg(long, value_name = "FILE")]
     pub(super) psk_file: Option<PathBuf>,
-    /// What is logged
     #[arg(
-        help = "What is logged, such as info,opus_overlay=debug",
+        help = "Log filter, such as info,opus_overlay=debug",
         long,
         value_name = "FILTER"
     )]
     pub(super) log: Option<String>,
-    /// text or json
+    /// Log format: text or json
     #[arg(long, value_name = "FORMAT")]
     pub(super) log_format: Option<String>,
 }
 
-/// `status`
+/// Options of `status`.
 #[derive(Args, Clone, Debug, Default)]
 pub(super) struct StatusArgs {
-    /// Exit with 5 unless all is well
+    /// Exit with 5 unless the node is healthy
     #[arg(long)]
     pub(super) check: bool,
-    /// Again each second, until interrupted
+    /// Refresh every second until interrupted
     #[arg(short, long)]
     pub(super) watch: bool,
 }
 
-/// `dicast`
+/// Options of `dicast`.
 #[derive(Args, Clone, Debug, Default)]
 pub(super) struct DicastArgs {
-    /// What to do, if not to look.
+    /// Without a subcommand, shows the hierarchy.
     #[command(subcommand)]
-    pub(super) verb: Option<DicastVerb>,
-    /// This key alone: its name or number
+    pub(super) command: Option<DicastCommand>,
+    /// Show only this key, by name or number
     pub(super) key: Option<String>,
-    /// Of which part of the tree [default: root]
+    /// Part of the hierarchy to aggregate over [default: root]
     #[arg(long)]
     pub(super) scope: Option<TreeScope>,
-    /// Of the cluster of this level that the node is in
+    /// Aggregate over the node's cluster at this level
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=6))]
     pub(super) level: Option<u8>,
-    /// Each neighbour too: the members of the node's cluster, and the clusters beside it and above
+    /// Also list the values of cluster members and of neighbouring clusters at each level
     #[arg(long)]
     pub(super) parts: bool,
 }
 
-/// The verbs of `dicast`.
+/// The subcommands of `dicast`.
 #[derive(Clone, Debug, Subcommand)]
-pub(super) enum DicastVerb {
-    /// Say what a key of your own is, for the whole network
+pub(super) enum DicastCommand {
+    /// Define a custom key for the whole network
     Define(DefineArgs),
-    /// Set this node's value of a key, until the command ends
+    /// Set this node's value of a key while the command runs
     Set(SetArgs),
 }
 
-/// `dicast define`
+/// Options of `dicast define`.
 #[derive(Args, Clone, Debug)]
 pub(super) struct DefineArgs {
-    /// a-z, then a-z 0-9 . _ -, such as my-app.queue
+    /// Key name, such as my-app.queue: a-z, then a-z 0-9 . _ -
     pub(super) name: String,
-    /// count, sum, mean, weighted-mean, variance, min, max, quantiles, top-1 to top-16
+    /// Aggregate: count, sum, mean, weighted-mean, variance, min, max, quantiles, top-1 to top-16
     #[arg(long, value_name = "WORD")]
     pub(super) function: String,
-    /// Least value of a node
+    /// Minimum value at a node
     #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = finite)]
     pub(super) min: f64,
-    /// Greatest value of a node
+    /// Maximum value at a node
     #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = finite)]
     pub(super) max: f64,
-    /// By how much an answer may be wrong [default: 0]
+    /// Allowed error of the aggregate [default: 0]
     #[arg(long, value_name = "N", value_parser = finite)]
     pub(super) eps: Option<f64>,
-    /// Changes travel at once
+    /// Propagate changes immediately
     #[arg(long)]
     pub(super) eager: bool,
-    /// Nodes need not know their own cluster exactly
+    /// Allow approximate values within a node's own cluster
     #[arg(long)]
     pub(super) inexact: bool,
-    /// --eps is for three standard deviations, not for the worst
+    /// Treat --eps as three standard deviations, not as a hard bound
     #[arg(long)]
     pub(super) statistical: bool,
-    /// Tell a change within --eps after so long, milliseconds [default: 60000]
+    /// Maximum delay of a change within --eps, in milliseconds [default: 60000]
     #[arg(long, value_name = "MS")]
     pub(super) age: Option<u64>,
 }
 
-/// `dicast set`
+/// Options of `dicast set`.
 #[derive(Args, Clone, Debug)]
 pub(super) struct SetArgs {
-    /// The key's name
+    /// Key name
     pub(super) name: String,
-    /// The value
+    /// Value of this node
     #[arg(allow_negative_numbers = true, value_parser = finite)]
     pub(super) value: f64,
-    /// Of a weighted mean: how much the value counts, 0 to 1
+    /// Weight in a weighted mean, 0 to 1
     #[arg(long, value_name = "N", value_parser = finite)]
     pub(super) weight: Option<f64>,
     /// Keep the value until interrupted
@@ -265,23 +260,23 @@ pub(super) struct SetArgs {
     pub(super) hold: bool,
 }
 
-/// A number that is one.
+/// Parses a finite number.
 pub(super) fn finite(text: &str) -> Result<f64, String> {
     let number: f64 = text.parse().map_err(|_| "not a number".to_owned())?;
     let finite = number.is_finite().then_some(number);
     finite.ok_or_else(|| "not a finite number".to_owned())
 }
 
-/// The parts of the tree.
+/// The part of the hierarchy that an aggregate covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum TreeScope {
-    /// This node alone.
+    /// This node only
     Own,
-    /// Its cluster.
+    /// The node's cluster
     Cluster,
-    /// The cluster of a level above, named by --level.
+    /// The node's cluster at the level given by --level
     Above,
-    /// All nodes.
+    /// All nodes
     Root,
 }
 
@@ -296,179 +291,179 @@ impl From<TreeScope> for opus_ipc::message::Scope {
     }
 }
 
-/// `overlays`
+/// Options of `overlays`.
 #[derive(Args, Clone, Debug, Default)]
 pub(super) struct OverlaysArgs {
-    /// This one alone: name or name.owner of its application
+    /// Show only the overlay of this application, as name or name.owner
     pub(super) app: Option<String>,
 }
 
-/// `events`
+/// Options of `events`.
 #[derive(Args, Clone, Debug, Default)]
 pub(super) struct EventsArgs {
-    /// Go on until interrupted; the default
+    /// Run until interrupted (default)
     #[arg(short, long, conflicts_with = "count")]
     pub(super) follow: bool,
-    /// Stop after so many
+    /// Exit after N events
     #[arg(long, value_name = "N")]
     pub(super) count: Option<u64>,
-    /// This level and graver ones: error, warn, info, debug, trace
+    /// Minimum level: error, warn, info, debug, trace
     #[arg(long)]
     pub(super) level: Option<String>,
-    /// This kind only
+    /// Show only events of this kind
     #[arg(long)]
     pub(super) kind: Option<String>,
 }
 
-/// `drain`
+/// Options of `drain`.
 #[derive(Args, Clone, Debug, Default)]
 pub(super) struct DrainArgs {
-    /// How long it may take, milliseconds
+    /// Time limit, in milliseconds
     #[arg(long, value_name = "MS")]
     pub(super) ms: Option<u64>,
 }
 
-/// `id`
+/// Options of `id`.
 #[derive(Args, Debug)]
 pub(super) struct IdArgs {
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
-    pub(super) verb: IdVerb,
+    pub(super) command: IdCommand,
 }
 
-/// The verbs of `id`.
+/// The subcommands of `id`.
 #[derive(Debug, Subcommand)]
-pub(super) enum IdVerb {
+pub(super) enum IdCommand {
     /// Show the identity of the node, or of a key file
     Show {
-        /// This key file instead of the node's
+        /// Read this key file instead of the node's
         #[arg(long, value_name = "FILE")]
         key: Option<PathBuf>,
         /// Settings on the command line.
         #[command(flatten)]
         node: NodeArgs,
     },
-    /// Create a key file; never overwrites one
+    /// Create a key file; an existing file is never overwritten
     New {
         /// Create the key of a private network instead of an identity
         #[arg(long)]
         psk: bool,
-        /// The key file
+        /// File to create
         #[arg(long, value_name = "FILE")]
         out: PathBuf,
     },
 }
 
-/// `config`
+/// Options of `config`.
 #[derive(Args, Debug)]
 pub(super) struct ConfigArgs {
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
-    pub(super) verb: ConfigVerb,
+    pub(super) command: ConfigCommand,
 }
 
-/// The verbs of `config`.
+/// The subcommands of `config`.
 #[derive(Debug, Subcommand)]
-pub(super) enum ConfigVerb {
-    /// Print the values in force
+pub(super) enum ConfigCommand {
+    /// Print the effective configuration
     Show {
-        /// Say where each value is from
+        /// Show the source of each value
         #[arg(long)]
         origin: bool,
-        /// What `run` would be given.
+        /// The options of `run` to take into account.
         #[command(flatten)]
         run: RunArgs,
     },
-    /// Check all sources; fails if a value does not fit
+    /// Validate the configuration from all sources
     Check {
-        /// What `run` would be given.
+        /// The options of `run` to take into account.
         #[command(flatten)]
         run: RunArgs,
     },
 }
 
-/// `app`
+/// Options of `app`.
 #[derive(Args, Debug)]
 pub(super) struct AppArgs {
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
-    pub(super) verb: AppVerb,
+    pub(super) command: AppCommand,
 }
 
-/// The verbs of `app`.
+/// The subcommands of `app`.
 #[derive(Debug, Subcommand)]
-pub(super) enum AppVerb {
-    /// Write a commented spec to begin with
+pub(super) enum AppCommand {
+    /// Create a commented template spec
     Init {
-        /// The spec
+        /// Spec file to create
         file: PathBuf,
-        /// Who sends to whom
+        /// Communication pattern
         #[arg(long, default_value = "multicast")]
         kind: AppKind,
-        /// The application's name [default: the file's]
+        /// Application name [default: the file name]
         #[arg(long)]
         name: Option<String>,
     },
-    /// Sign a spec with its owner's key; needs no node
+    /// Sign a spec with its owner's key; works offline
     Sign {
-        /// The spec
+        /// Spec file
         file: PathBuf,
-        /// The owner's key
+        /// Key file of the owner
         #[arg(long, value_name = "FILE")]
         key: PathBuf,
-        /// The signed spec
+        /// Output file for the signed spec
         #[arg(long, value_name = "FILE")]
         out: PathBuf,
     },
-    /// Hand a signed spec to the node
+    /// Deploy a signed spec
     Deploy(SignedArgs),
-    /// Hand a higher version of a signed spec to the node
+    /// Deploy a newer version of a signed spec
     Update(SignedArgs),
-    /// Turn the knob of a running application
+    /// Change the knob of a running application
     Tune(TuneArgs),
-    /// End an application
+    /// Retire an application
     Retire {
-        /// name or name.owner
+        /// Application, as name or name.owner
         app: String,
-        /// The owner's key
+        /// Key file of the owner
         #[arg(long, value_name = "FILE")]
         key: PathBuf,
-        /// Only say what would happen
+        /// Show the result without applying it
         #[arg(long)]
         dry_run: bool,
     },
-    /// Print what the application's component printed at the node
+    /// Print the output of an application's component at this node
     Logs(LogsArgs),
-    /// Print the digest of a program, for specs and for nodes that may run it
+    /// Print the digest of a program, for specs and for apps.approved
     Digest {
-        /// The program
+        /// Program file
         file: PathBuf,
     },
-    /// List the applications that the node knows
+    /// List known applications
     List,
-    /// Grant weight to an application, as the authority of a network
+    /// Grant weight to an application, as the network's authority
     Grant(GrantArgs),
-    /// Explain why an application has the slots that it has, and what more would take
+    /// Explain an application's slots, and the price of more
     Why {
-        /// name, or name.owner
+        /// Application, as name or name.owner
         app: String,
     },
-    /// Show one application and its overlay as the node sees it
+    /// Show an application and its overlay
     Show {
-        /// name or name.owner
+        /// Application, as name or name.owner
         app: String,
     },
 }
 
-/// A signed spec to hand over.
+/// Options of `app deploy` and `app update`.
 #[derive(Args, Clone, Debug)]
 pub(super) struct SignedArgs {
-    /// The signed spec
+    /// Signed spec file
     pub(super) file: PathBuf,
-    /// Its WebAssembly program, which the node gives to those that run it
+    /// WebAssembly program to upload; other nodes fetch it from this one
     #[arg(long)]
     pub(super) program: Option<PathBuf>,
-    /// Only say what would happen
+    /// Show the result without applying it
     #[arg(long)]
     pub(super) dry_run: bool,
 }
@@ -476,28 +471,28 @@ pub(super) struct SignedArgs {
 /// The kinds of applications.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum AppKind {
-    /// One source, many sinks.
+    /// One source, many sinks
     Multicast,
-    /// Every member sends to every other.
+    /// Every member sends to all others
     MultiSender,
-    /// One source, one sink.
+    /// One source, one sink
     Unicast,
-    /// Replicas answer requests.
+    /// Replicas answer requests
     Service,
 }
 
-/// `call`
+/// Options of `call`.
 #[derive(Args, Clone, Debug)]
 pub(super) struct CallArgs {
-    /// Such as node.status
+    /// Method name, such as node.status
     pub(super) method: String,
-    /// Parameters; byte strings as {"hex": "00ff"}
+    /// Parameters as a JSON object; write byte strings as {"hex": "00ff"}
     #[arg(default_value = "{}")]
     pub(super) params: String,
-    /// Of a stream: stop after so many items
+    /// Exit after N items of a stream
     #[arg(long, value_name = "N")]
     pub(super) count: Option<u64>,
-    /// Give up after so many milliseconds
+    /// Timeout, in milliseconds
     #[arg(long, value_name = "MS")]
     pub(super) timeout: Option<u64>,
 }

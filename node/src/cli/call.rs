@@ -1,4 +1,4 @@
-//! `call`: any method of opus-ipc by name, for tools and for trying things out.
+//! `call`: calls any opus-ipc method by name, for tools and experiments.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::{
     output::Output,
 };
 
-/// Prints the result of a method, or the items of a stream, a line each.
+/// Prints the result of a method, or one line for each item of a stream.
 pub(super) async fn call(
     global: &Global,
     args: &CallArgs,
@@ -20,18 +20,18 @@ pub(super) async fn call(
 ) -> Result<Exit, Failure> {
     let params = parse(&args.params)?;
     let client = connect(global).await?;
-    let verb = ask(&client, args, params, output);
+    let command = request(&client, args, params, output);
     match args.timeout {
-        None => verb.await,
+        None => command.await,
         Some(ms) => {
             let limit = Duration::from_millis(ms);
-            let late = |_| Failure::new(Exit::TimedOut, format!("no answer within {ms} ms"));
-            tokio::time::timeout(limit, verb).await.map_err(late)?
+            let late = |_| Failure::new(Exit::TimedOut, format!("no reply within {ms} ms"));
+            tokio::time::timeout(limit, command).await.map_err(late)?
         }
     }
 }
 
-async fn ask(
+async fn request(
     client: &Client,
     args: &CallArgs,
     params: Raw,
@@ -56,20 +56,20 @@ async fn ask(
     Ok(Exit::Done)
 }
 
-/// The parameters: a JSON object.
+/// Parses the parameters, which must be a JSON object.
 fn parse(text: &str) -> Result<Raw, Failure> {
     let value: Value = serde_json::from_str(text)
-        .map_err(|error| Failure::usage(format!("the parameters are no JSON: {error}")))?;
+        .map_err(|error| Failure::usage(format!("the parameters are not valid JSON: {error}")))?;
     if !value.is_object() {
         return Err(Failure::usage("the parameters must be a JSON object"));
     }
-    let unlawful = |error| Failure::usage(format!("the parameters cannot be sent: {error}"));
-    json::to_raw(&value).map_err(unlawful)
+    let invalid = |error| Failure::usage(format!("cannot encode the parameters: {error}"));
+    json::to_raw(&value).map_err(invalid)
 }
 
 fn read(raw: &Raw) -> Result<Value, Failure> {
     json::from_raw(raw).map_err(|error| {
-        let message = format!("the node's answer is not understood: {error}");
+        let message = format!("cannot decode the node's reply: {error}");
         Failure::new(Exit::Failed, message)
     })
 }
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_object_or_no_hex_is_a_wrong_usage() {
+    fn invalid_parameters_are_a_usage_error() {
         for text in ["{", "[1]", "7", "{\"a\": {\"hex\": \"0\"}}"] {
             assert_eq!(parse(text).unwrap_err().exit, Exit::Usage, "{text}");
         }

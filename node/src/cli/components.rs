@@ -1,5 +1,4 @@
-//! Programs of applications: their digests, what they print, and the hidden verb by which the node
-//! starts them.
+//! `app digest`, `app logs`, and the hidden subcommand `component`, which starts a component.
 
 use std::{
     fs::File,
@@ -28,52 +27,52 @@ use crate::{
     runner::{self, confine, launch::Launch},
 };
 
-/// `app logs`
+/// Options of `app logs`.
 #[derive(Args, Clone, Debug)]
 pub(super) struct LogsArgs {
-    /// name or name.owner
+    /// Application, as name or name.owner
     pub(super) app: String,
-    /// Go on until interrupted
+    /// Keep printing new lines until interrupted
     #[arg(short, long)]
     pub(super) follow: bool,
 }
 
-/// `component`: what the node tells the process that becomes a component.
+/// Options of `component`, which the node passes to a new component process.
 #[derive(Args, Clone, Debug)]
 pub(super) struct ComponentArgs {
-    /// Only tell what this system cannot do
+    /// List the sandbox features that this system lacks, and exit
     #[arg(long)]
     probe: bool,
-    /// The program
+    /// Program to run
     #[arg(long, required_unless_present = "probe")]
     program: Option<PathBuf>,
-    /// Its digest
+    /// Expected digest of the program
     #[arg(long, default_value = "")]
     digest: String,
-    /// Slots that it has
+    /// Current number of slots
     #[arg(long, default_value_t = 1)]
     slots: u32,
-    /// Slots that it may get
+    /// Maximum number of slots
     #[arg(long, default_value_t = 1)]
     slots_max: u32,
-    /// Limit on its files, bytes
+    /// Disk limit, in bytes
     #[arg(long, default_value_t = runner::DISK_PER_SLOT)]
     disk_bytes: u64,
-    /// The directory of its group
+    /// Directory of the control group
     #[arg(long)]
     group: Option<PathBuf>,
-    /// A file besides that it may read
+    /// Additional file that the program may read
     #[arg(long)]
     read: Option<PathBuf>,
-    /// The node's process
+    /// Process id of the node
     #[arg(long, default_value_t = 0)]
     parent: i32,
-    /// What it is started with
+    /// Arguments of the program
     #[arg(last = true)]
     args: Vec<String>,
 }
 
-/// Becomes a component. Returns only if it cannot.
+/// Replaces this process with the sandboxed program. Returns only on failure or for `--probe`.
 pub(super) fn component(args: &ComponentArgs, output: &mut Output) -> Result<Exit, Failure> {
     let failed = |why: String| Failure::new(Exit::Failed, why);
     if args.probe {
@@ -86,7 +85,7 @@ pub(super) fn component(args: &ComponentArgs, output: &mut Output) -> Result<Exi
     let digest = approved::digest(&args.digest);
     let launch = Launch {
         program: args.program.clone().unwrap_or_default(),
-        digest: digest.ok_or_else(|| Failure::usage("--digest must be one"))?,
+        digest: digest.ok_or_else(|| Failure::usage("--digest must be 64 hexadecimal digits"))?,
         read: args.read.clone(),
         args: args.args.clone(),
         slots: args.slots,
@@ -109,7 +108,7 @@ pub(super) fn digest(file: &Path, output: &mut Output) -> Result<Exit, Failure> 
     let wasm = programs::is_wasm(&mut opened).map_err(unread)?;
     let start = if wasm { "wasm" } else { "native" };
     let document = json!({"file": path, "digest": digest, "start": start});
-    // A text of TOML is written as one of JSON.
+    // A JSON string is also a valid TOML string.
     let shown = document["file"].to_string();
     let approve = if wasm {
         "wasm = [\"any\"]".to_owned()
@@ -127,8 +126,8 @@ pub(super) fn digest(file: &Path, output: &mut Output) -> Result<Exit, Failure> 
     Ok(Exit::Done)
 }
 
-/// Gives the node the program of `--program`, if that is one which the signed spec names.
-pub(super) async fn bring(
+/// Uploads the file of `--program` to the node. Errors: the signed spec does not name it.
+pub(super) async fn upload_program(
     client: &Client,
     args: &SignedArgs,
     signed: &[u8],
@@ -142,7 +141,7 @@ pub(super) async fn bring(
     let digest = Digest::of(&program).0;
     let signed = SignedApp::decode(signed).ok();
     let spec = signed.and_then(|signed| Spec::from_cbor(signed.spec_bytes()).ok());
-    // What is no spec the node itself refuses.
+    // An invalid spec is left for the node to reject.
     let components = spec.map(|spec| spec.components);
     if components.is_some_and(|components| !components.contains(&Component::Wasm(digest))) {
         let message = format!("the spec does not name {shown} as a component");
@@ -154,7 +153,7 @@ pub(super) async fn bring(
     Ok(())
 }
 
-/// Prints what the components of an application printed at the node.
+/// Prints the output of an application's components at the node.
 pub(super) async fn logs(
     global: &Global,
     args: &LogsArgs,
@@ -170,7 +169,7 @@ pub(super) async fn logs(
         let item = item?;
         output.item(&item, |to| match &item {
             LogItem::Line(line) => writeln!(to, "{}", line.line),
-            LogItem::Lost(n) => writeln!(to, "..     {n} lines were left out"),
+            LogItem::Lost(n) => writeln!(to, "..     {n} lines skipped"),
         })?;
     }
     Ok(Exit::Done)

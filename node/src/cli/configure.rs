@@ -1,4 +1,4 @@
-//! `config`, `env`, `completions`: what may be set, what is set, and where it is from.
+//! `config`, `env` and `completions`.
 
 use clap::CommandFactory;
 use opus_ipc::{
@@ -9,9 +9,9 @@ use opus_ipc::{
 use serde_json::{Map, Value, json};
 
 use super::{
-    args::{Cli, ConfigArgs, ConfigVerb, Global, RunArgs},
+    args::{Cli, ConfigArgs, ConfigCommand, Global, RunArgs},
     blocking,
-    connect::{connect, is_for_next_start, names_node, run_flags, settle},
+    connect::{connect, is_for_next_start, load_config, names_node, run_flags},
     exit::{Exit, Failure},
     output::{Output, table},
 };
@@ -23,13 +23,13 @@ pub(super) fn config(
     args: &ConfigArgs,
     output: &mut Output,
 ) -> Result<Exit, Failure> {
-    match &args.verb {
-        ConfigVerb::Show { origin, run } => show(global, run, *origin, output),
-        ConfigVerb::Check { run } => check(global, run, output),
+    match &args.command {
+        ConfigCommand::Show { origin, run } => show(global, run, *origin, output),
+        ConfigCommand::Check { run } => check(global, run, output),
     }
 }
 
-/// The values in force, in the syntax of a configuration file.
+/// Prints the effective values in the syntax of a configuration file.
 fn show(
     global: &Global,
     run: &RunArgs,
@@ -39,7 +39,7 @@ fn show(
     let settings = if let Some(settings) = of_running_node(global, run)? {
         settings
     } else {
-        let (_, settled) = settle(global, &run.node, run_flags(run))?;
+        let (_, settled) = load_config(global, &run.node, run_flags(run))?;
         warn(&settled);
         settled.settings()
     };
@@ -98,9 +98,9 @@ fn settings_of(answer: Result<ConfigView, CallError>) -> Result<Option<Vec<Setti
     }
 }
 
-/// Says "ok", or fails; warnings go to standard error.
+/// Validates the configuration. Warnings go to standard error.
 fn check(global: &Global, run: &RunArgs, output: &mut Output) -> Result<Exit, Failure> {
-    let (_, settled) = settle(global, &run.node, run_flags(run))?;
+    let (_, settled) = load_config(global, &run.node, run_flags(run))?;
     warn(&settled);
     let document = json!({"ok": true, "warnings": settled.warnings});
     output.result(&document, |to| {
@@ -115,7 +115,7 @@ fn warn(settled: &Settled) {
     }
 }
 
-/// Every variable, its key, and its value if it is set.
+/// Lists each environment variable with its description and current value.
 pub(super) fn env(output: &mut Output) -> Result<Exit, Failure> {
     let value = |name: &str| std::env::var(name).ok();
     let variables: Vec<Value> = KEYS
@@ -137,7 +137,7 @@ pub(super) fn env(output: &mut Output) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// A completion script.
+/// Prints a completion script.
 pub(super) fn completions(
     shell: clap_complete::Shell,
     output: &mut Output,

@@ -1,4 +1,4 @@
-//! Which socket a verb speaks to, and what the configuration says.
+//! Connects subcommands to their node, and turns flags into configuration sources.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -7,7 +7,7 @@ use opus_ipc::client::Client;
 use super::{
     args::{Global, NodeArgs, RunArgs},
     exit::{Exit, Failure},
-    find::{self, Search},
+    find::{self, SocketSearch},
 };
 use crate::config::{
     Config, Settled, Sources,
@@ -15,20 +15,20 @@ use crate::config::{
     layers::Values,
 };
 
-/// Connects to the node that the options mean; does not wait for one that is not there.
+/// Connects to the node that the options select. Fails at once if it is not running.
 pub(super) async fn connect(global: &Global) -> Result<Client, Failure> {
-    connect_patiently(global, Duration::ZERO).await
+    connect_with_retry(global, Duration::ZERO).await
 }
 
-/// The same, with so much patience for a node that goes away later.
-pub(super) async fn connect_patiently(
+/// Like [`connect`], but the client retries for `patience` if the node goes away later.
+pub(super) async fn connect_with_retry(
     global: &Global,
     patience: Duration,
 ) -> Result<Client, Failure> {
-    Search::new(global)?.connect(patience).await
+    SocketSearch::new(global)?.connect(patience).await
 }
 
-/// The lease of a component: where the node started this process, its attachments have it.
+/// The lease of this process, if a node started it as a component.
 pub(super) fn lease() -> Option<Vec<u8>> {
     let lease = std::env::var("OPUS_LEASE").ok()?;
     data_encoding::HEXLOWER.decode(lease.as_bytes()).ok()
@@ -78,8 +78,8 @@ pub(super) fn network(global: &Global) -> Result<String, Failure> {
     }
 }
 
-/// The configuration that the options mean.
-pub(super) fn settle(
+/// Loads the configuration that the options select.
+pub(super) fn load_config(
     global: &Global,
     node: &NodeArgs,
     flags: Values,
@@ -87,7 +87,7 @@ pub(super) fn settle(
     Ok(Config::load(&sources(global, node, flags)?)?)
 }
 
-/// The sources of settings that the options mean. Errors: `--set` names no key.
+/// The configuration sources that the options select. Errors: `--set` names an unknown key.
 pub(super) fn sources(
     global: &Global,
     node: &NodeArgs,
@@ -102,18 +102,18 @@ pub(super) fn sources(
             let help = near.map_or("opus-node env".to_owned(), |key| {
                 format!("--set {key}={text}")
             });
-            Failure::usage(format!("--set {name}: there is no such key")).help(help)
+            Failure::usage(format!("--set {name}: unknown key")).help(help)
         })?;
         flags.insert(key.name, key.read(text));
     }
     let text = |text: &Option<String>| text.clone().map(toml::Value::from);
     let path = |path: &Option<PathBuf>| text(&path.as_ref().map(|p| p.display().to_string()));
-    let said = [
+    let given = [
         ("socket", text(&global.socket)),
         ("network", text(&global.network)),
         ("data_dir", path(&global.data_dir)),
     ];
-    for (name, value) in said {
+    for (name, value) in given {
         flags.extend(value.map(|value| (name, value)));
     }
     Ok(Sources::of_process(
@@ -123,7 +123,7 @@ pub(super) fn sources(
     ))
 }
 
-/// What the flags of `run` say.
+/// Converts the flags of `run` to configuration values.
 pub(super) fn run_flags(run: &RunArgs) -> Values {
     let text = |text: &Option<String>| text.clone().map(toml::Value::from);
     let list = |list: &[String]| {
@@ -132,7 +132,7 @@ pub(super) fn run_flags(run: &RunArgs) -> Values {
     };
     let psk_file = run.psk_file.as_ref().map(|path| path.display().to_string());
     let mdns = (run.mdns || run.no_mdns).then(|| (!run.no_mdns).into());
-    let said = [
+    let given = [
         ("profile", text(&run.profile)),
         ("listen", list(&run.listen)),
         ("bootstrap", list(&run.bootstrap)),
@@ -142,7 +142,7 @@ pub(super) fn run_flags(run: &RunArgs) -> Values {
         ("log.filter", text(&run.log)),
         ("log.format", text(&run.log_format)),
     ];
-    let present = said
+    let present = given
         .into_iter()
         .filter_map(|(name, value)| Some((name, value?)));
     present.collect()
@@ -174,7 +174,7 @@ mod tests {
             ..Global::default()
         };
         let set = node(&["limits.memory=1 GiB", "relay_server=yes"]);
-        let (config, settled) = settle(&global, &set, run_flags(&run)).unwrap();
+        let (config, settled) = load_config(&global, &set, run_flags(&run)).unwrap();
         assert_eq!(config.socket, PathBuf::from("/nowhere/s"));
         assert_eq!(config.limits.memory_bytes, 1 << 30);
         assert_eq!(config.log.filter, "debug");
@@ -183,9 +183,10 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_cannot_be_set_is_a_wrong_usage() {
+    fn invalid_set_is_a_usage_error() {
         for bad in ["limits.memory", "limits.memroy=1", "mdns=maybe"] {
-            let refused = settle(&Global::default(), &node(&[bad]), Values::new()).unwrap_err();
+            let refused =
+                load_config(&Global::default(), &node(&[bad]), Values::new()).unwrap_err();
             assert_eq!(refused.exit, Exit::Usage, "{bad}");
         }
     }

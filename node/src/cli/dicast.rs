@@ -1,4 +1,4 @@
-//! `dicast`: the tree as the node knows it, and what is known of the whole.
+//! `dicast`: the node's view of the cluster hierarchy and of the aggregates.
 
 use std::io::{self, Write};
 
@@ -8,27 +8,27 @@ use opus_ipc::message::{
 };
 
 use super::{
-    args::{DicastArgs, DicastVerb, Global},
+    args::{DicastArgs, DicastCommand, Global},
     connect::connect,
     exit::{Exit, Failure},
     keys,
     output::{Output, duration, table},
 };
 
-/// The tree and all keys; or one key, if it is named. Or a verb about keys of one's own.
+/// Shows the hierarchy with all keys, shows one key, or runs `define` or `set`.
 pub(super) async fn dicast(
     global: &Global,
     args: &DicastArgs,
     output: &mut Output,
 ) -> Result<Exit, Failure> {
     let one = args.key.is_some() || args.scope.is_some() || args.level.is_some() || args.parts;
-    if one && args.verb.is_some() {
-        let message = "dicast: KEY, --scope, --level and --parts do not go with define or set";
+    if one && args.command.is_some() {
+        let message = "dicast: KEY, --scope, --level and --parts cannot be used with define or set";
         return Err(Failure::usage(message).help("opus-node dicast --help"));
     }
-    match &args.verb {
-        Some(DicastVerb::Define(args)) => return keys::define(global, args, output).await,
-        Some(DicastVerb::Set(args)) => return keys::set(global, args, output).await,
+    match &args.command {
+        Some(DicastCommand::Define(args)) => return keys::define(global, args, output).await,
+        Some(DicastCommand::Set(args)) => return keys::set(global, args, output).await,
         None => {}
     }
     let client = connect(global).await?;
@@ -50,21 +50,21 @@ pub(super) async fn dicast(
     Ok(Exit::Done)
 }
 
-/// Digits are a key's number, all else is a name.
+/// Parses a key as a number if possible, and else as a name.
 fn key_name(text: &str) -> KeyName {
     text.parse()
         .map_or_else(|_| KeyName::Name(text.to_owned()), KeyName::Number)
 }
 
-/// How many nodes there are, in words.
-pub(super) fn counted(nodes: &Answer) -> String {
+/// Formats the node count with its bounds and age.
+pub(super) fn node_count(nodes: &Answer) -> String {
     let bounds = if nodes.lo < nodes.hi {
         format!(" (from {} to {})", nodes.lo, nodes.hi)
     } else {
         String::new()
     };
     let missing = if nodes.missing > 0 {
-        format!(", {} more not heard of", nodes.missing)
+        format!(", {} more not reporting", nodes.missing)
     } else {
         String::new()
     };
@@ -74,11 +74,11 @@ pub(super) fn counted(nodes: &Answer) -> String {
 
 fn show_tree(to: &mut dyn Write, tree: &Tree) -> io::Result<()> {
     let Some(cluster) = &tree.cluster else {
-        return writeln!(to, "no seat in a tree yet");
+        return writeln!(to, "not a member of any cluster yet");
     };
     let nodes = tree.keys.iter().find(|line| line.key == 0);
     if let Some(nodes) = nodes.and_then(|line| line.root.as_ref()) {
-        writeln!(to, "nodes    {}", counted(nodes))?;
+        writeln!(to, "nodes    {}", node_count(nodes))?;
     }
     writeln!(
         to,
@@ -88,16 +88,16 @@ fn show_tree(to: &mut dyn Write, tree: &Tree) -> io::Result<()> {
         cluster.level,
         tree.path.last().map_or(cluster.level, |root| root.level)
     )?;
-    for post in &tree.posts {
-        let seats = post.seats.unwrap_or_default();
+    for role in &tree.posts {
+        let members = role.seats.unwrap_or_default();
         writeln!(
             to,
-            "agent    of {} level {}: {seats} seats",
-            post.id, post.level
+            "agent    of {} level {}: {members} members",
+            role.id, role.level
         )?;
     }
     writeln!(to)?;
-    show_seats(to, &tree.members)?;
+    show_members(to, &tree.members)?;
     if !tree.path.is_empty() {
         writeln!(to)?;
         show_path(to, &tree.path)?;
@@ -106,18 +106,18 @@ fn show_tree(to: &mut dyn Write, tree: &Tree) -> io::Result<()> {
     show_keys(to, &tree.keys)
 }
 
-fn show_seats(to: &mut dyn Write, seats: &[SeatLine]) -> io::Result<()> {
-    let head = ["SEAT", "ROLE", "DIALLED", "SITE", "PEER"].map(str::to_owned);
-    let rows = seats.iter().map(|seat| {
-        let dialled = if seat.fit { "yes" } else { "no" };
-        // Enough of the label to see who belongs together.
-        let site = seat.label.as_deref().and_then(|label| label.get(..8));
+fn show_members(to: &mut dyn Write, members: &[SeatLine]) -> io::Result<()> {
+    let head = ["INDEX", "ROLE", "DIALLED", "SITE", "PEER"].map(str::to_owned);
+    let rows = members.iter().map(|member| {
+        let dialled = if member.fit { "yes" } else { "no" };
+        // A prefix of the label is enough to tell sites apart.
+        let site = member.label.as_deref().and_then(|label| label.get(..8));
         vec![
-            seat.slot.to_string(),
-            seat.role.clone(),
+            member.slot.to_string(),
+            member.role.clone(),
             dialled.to_owned(),
             site.unwrap_or("-").to_owned(),
-            seat.peer.clone(),
+            member.peer.clone(),
         ]
     });
     let rows: Vec<Vec<String>> = std::iter::once(head.to_vec()).chain(rows).collect();
@@ -140,7 +140,7 @@ fn show_path(to: &mut dyn Write, path: &[ClusterLine]) -> io::Result<()> {
 
 fn show_keys(to: &mut dyn Write, keys: &[KeyLine]) -> io::Result<()> {
     let head = [
-        "KEY", "OF ALL", "VALUE", "AT LEAST", "AT MOST", "NODES", "MISSING", "AGE", "CLUSTER",
+        "KEY", "FUNCTION", "VALUE", "AT LEAST", "AT MOST", "NODES", "MISSING", "AGE", "CLUSTER",
         "OWN",
     ];
     let rows = keys.iter().map(|line| {
@@ -176,14 +176,14 @@ fn show_view(to: &mut dyn Write, view: &View) -> io::Result<()> {
         (Scope::Own, _) => "this node".to_owned(),
         (Scope::Cluster, _) => "its cluster".to_owned(),
         (Scope::Above, level) => format!("its cluster of level {}", level.unwrap_or(1)),
-        (Scope::Root, _) => "the whole".to_owned(),
+        (Scope::Root, _) => "the network".to_owned(),
     };
     writeln!(to, "{name} of {scope}: {}", number(v))?;
     let kind = if view.answer.hard { "" } else { ", estimated" };
     writeln!(to, "  between  {} and {}{kind}", number(lo), number(hi))?;
     writeln!(
         to,
-        "  for      {} nodes; {} known ones left out, {} perhaps twice",
+        "  for      {} nodes; {} missing, {} possibly counted twice",
         view.answer.count, view.answer.missing, view.answer.double
     )?;
     writeln!(to, "  age      {} at most", duration(view.answer.age_ms))?;
@@ -196,7 +196,7 @@ fn show_view(to: &mut dyn Write, view: &View) -> io::Result<()> {
     }
     match view.parts.as_deref() {
         None => Ok(()),
-        Some([]) => writeln!(to, "\nnothing is known of any neighbour yet"),
+        Some([]) => writeln!(to, "\nno values from neighbours yet"),
         Some(parts) => {
             writeln!(to)?;
             show_parts(to, parts)
@@ -204,10 +204,10 @@ fn show_view(to: &mut dyn Write, view: &View) -> io::Result<()> {
     }
 }
 
-/// The neighbours, as they came: the nearest level first.
+/// Lists the neighbours in the order of the reply: nearest level first.
 fn show_parts(to: &mut dyn Write, parts: &[PartLine]) -> io::Result<()> {
     let head = [
-        "LEVEL", "SEAT", "VALUE", "AT LEAST", "AT MOST", "NODES", "MISSING", "AGE", "PEER",
+        "LEVEL", "INDEX", "VALUE", "AT LEAST", "AT MOST", "NODES", "MISSING", "AGE", "PEER",
     ];
     let rows = parts.iter().map(|part| {
         let answer = &part.answer;
@@ -232,7 +232,7 @@ fn name_of(key: u16, name: Option<&str>) -> String {
     name.map_or_else(|| key.to_string(), str::to_owned)
 }
 
-/// At most four decimals, and none that say nothing.
+/// Formats a number with at most four decimals and no trailing zeros.
 fn number(value: f64) -> String {
     let text = format!("{value:.4}");
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
@@ -254,14 +254,14 @@ mod tests {
     };
 
     #[test]
-    fn digits_are_a_number_and_all_else_is_a_name() {
+    fn parses_key_as_number_or_name() {
         assert_eq!(key_name("40"), KeyName::Number(40));
         assert_eq!(key_name("load"), KeyName::Name("load".to_owned()));
         assert_eq!(key_name("70000"), KeyName::Name("70000".to_owned()));
     }
 
     #[test]
-    fn a_count_that_is_not_sure_says_so() {
+    fn inexact_count_shows_its_bounds() {
         let sure = Answer {
             v: 12.0,
             lo: 12.0,
@@ -269,20 +269,20 @@ mod tests {
             missing: 0,
             ..ANSWER
         };
-        assert_eq!(counted(&sure), "12, as of 1.5 s ago");
+        assert_eq!(node_count(&sure), "12, as of 1.5 s ago");
         let unsure = Answer {
             lo: 10.0,
             missing: 2,
             ..sure
         };
         assert_eq!(
-            counted(&unsure),
-            "12 (from 10 to 12), 2 more not heard of, as of 1.5 s ago"
+            node_count(&unsure),
+            "12 (from 10 to 12), 2 more not reporting, as of 1.5 s ago"
         );
     }
 
     #[test]
-    fn an_answer_stands_with_its_bounds() {
+    fn aggregate_shows_its_bounds() {
         let view = View {
             key: 3,
             name: Some("load".to_owned()),
@@ -297,7 +297,7 @@ mod tests {
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines[0], "load of its cluster of level 2: 0.25");
         assert_eq!(lines[1], "  between  0.24 and 0.26");
-        assert!(lines[2].contains("12 nodes; 1 known ones left out"));
+        assert!(lines[2].contains("12 nodes; 1 missing"));
     }
 
     fn shown(view: &View) -> String {
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_stand_in_a_table_below_the_answer_the_nearest_first() {
+    fn lists_neighbours_nearest_first() {
         let part = |level, seat, peer: Option<&str>| PartLine {
             level,
             seat,
@@ -327,7 +327,7 @@ mod tests {
         };
         let text = shown(&view);
         let (answer, table) = text.split_once("\n\n").unwrap();
-        assert!(answer.starts_with("load of the whole: 0.25\n"));
+        assert!(answer.starts_with("load of the network: 0.25\n"));
         let words =
             |line: &str| -> Vec<String> { line.split_whitespace().map(str::to_owned).collect() };
         let rows: Vec<Vec<String>> = table.lines().map(words).collect();
@@ -336,11 +336,11 @@ mod tests {
         assert_eq!(rows[2][..2], ["1", "2"]);
         assert_eq!(rows[2].last().unwrap(), "-");
         view.parts = Some(Vec::new());
-        assert!(shown(&view).ends_with("\nnothing is known of any neighbour yet\n"));
+        assert!(shown(&view).ends_with("\nno values from neighbours yet\n"));
     }
 
     #[test]
-    fn a_node_without_a_seat_says_so() {
+    fn reports_missing_cluster_membership() {
         let tree = Tree {
             cluster: None,
             members: Vec::new(),
@@ -350,6 +350,9 @@ mod tests {
         };
         let mut text = Vec::new();
         show_tree(&mut text, &tree).unwrap();
-        assert_eq!(String::from_utf8(text).unwrap(), "no seat in a tree yet\n");
+        assert_eq!(
+            String::from_utf8(text).unwrap(),
+            "not a member of any cluster yet\n"
+        );
     }
 }

@@ -27,7 +27,7 @@ use crate::{
     service::clock,
 };
 
-/// A line for each check. Fails with 5 if one is not ok, with 3 if no node answers.
+/// Prints one line for each check. Exits with 5 if a check fails, and with 3 if no node answers.
 pub(super) async fn doctor(
     global: &Global,
     args: &NodeArgs,
@@ -119,7 +119,7 @@ fn show(to: &mut dyn Write, checks: &[Check]) -> io::Result<()> {
             writeln!(to, "ok    {name}")?;
             continue;
         }
-        let cause = cause.as_deref().unwrap_or("not well");
+        let cause = cause.as_deref().unwrap_or("check failed");
         writeln!(to, "FAIL  {name}: {cause}")?;
         if let Some(fix) = fix.as_deref().filter(|fix| !fix.is_empty()) {
             writeln!(to, "        try: {fix}")?;

@@ -1,4 +1,4 @@
-//! How a verb ends: an exit code, and for people what happened and the command that mends it.
+//! Exit codes, and errors with a suggested remedy.
 
 use std::{fmt, io, process::ExitCode};
 
@@ -16,19 +16,19 @@ use crate::{
 /// The exit codes of docs/operations.md.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Exit {
-    /// It was done.
+    /// Success.
     Done = 0,
-    /// It failed.
+    /// The operation failed.
     Failed = 1,
-    /// It was asked for wrongly.
+    /// Invalid command line.
     Usage = 2,
     /// No node answers.
     NoNode = 3,
-    /// The node does not allow it.
+    /// Permission denied.
     Denied = 4,
-    /// The node is not well.
+    /// The node is unhealthy.
     Unhealthy = 5,
-    /// It took too long.
+    /// The operation timed out.
     TimedOut = 6,
 }
 
@@ -38,19 +38,19 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// Why a verb could not be done.
+/// The error of a subcommand.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Failure {
-    /// For programs.
+    /// The exit code.
     pub(super) exit: Exit,
-    /// What happened, and why.
+    /// The problem and its cause.
     pub(super) message: String,
-    /// The command that mends it.
+    /// A suggested remedy, usually a command.
     pub(super) help: Option<String>,
 }
 
 impl Failure {
-    /// A failure without help.
+    /// Creates a failure without a remedy.
     pub(super) fn new(exit: Exit, message: impl Into<String>) -> Self {
         Self {
             exit,
@@ -59,12 +59,12 @@ impl Failure {
         }
     }
 
-    /// A wrong usage.
+    /// Creates a usage error.
     pub(super) fn usage(message: impl Into<String>) -> Self {
         Self::new(Exit::Usage, message)
     }
 
-    /// Adds the command that mends it.
+    /// Adds a suggested remedy.
     #[must_use]
     pub(super) fn help(mut self, help: impl Into<String>) -> Self {
         self.help = Some(help.into());
@@ -128,7 +128,7 @@ impl From<ConnectError> for Failure {
             ConnectError::Refused(fault) => fault.into(),
             ConnectError::Protocol(error) => Self::new(
                 Exit::Failed,
-                format!("what answers is no Opus node: {error}"),
+                format!("the socket does not belong to an Opus node: {error}"),
             ),
         }
     }
@@ -187,7 +187,7 @@ impl From<IdentityError> for Failure {
 }
 
 impl From<io::Error> for Failure {
-    /// Of standard output: whoever reads it may stop, which is no failure worth a word.
+    /// Converts an error from writing standard output.
     fn from(error: io::Error) -> Self {
         Self::new(Exit::Failed, format!("cannot write the result: {error}"))
     }
@@ -198,14 +198,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn without_a_key_it_is_said_how_to_make_one() {
+    fn missing_key_suggests_creating_one() {
         let missing = crate::identity::Identity::load("no/owner.key".as_ref()).unwrap_err();
         let help = Failure::from(missing).help.unwrap();
         assert_eq!(help, "opus-node id new --out no/owner.key");
     }
 
     #[test]
-    fn a_fault_of_the_node_keeps_its_help() {
+    fn node_fault_keeps_its_help() {
         let fault = Fault::new(Code::Denied, "not yours").help("sudo");
         let failure = Failure::from(fault);
         assert_eq!(failure.exit, Exit::Denied);
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_flag_is_a_wrong_usage_and_a_wrong_file_a_failure() {
+    fn exit_code_depends_on_the_origin_of_a_bad_value() {
         let value = |origin| ConfigError::Value {
             key: "mdns".to_owned(),
             origin,

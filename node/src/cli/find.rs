@@ -1,4 +1,4 @@
-//! Finds the node that a command means.
+//! Finds the socket of the node that the options select.
 //!
 //! `--socket` names it, and no configuration is read. `--data-dir` means the node that runs in that
 //! directory, wherever its socket is. Otherwise, the valid part of the configuration decides, and
@@ -28,7 +28,7 @@ use crate::{
 
 /// The sockets to try, in order.
 #[derive(Debug)]
-pub(super) struct Search {
+pub(super) struct SocketSearch {
     candidates: Vec<Candidate>,
     /// An error in the configuration, which may hide the node's socket.
     problem: Option<ConfigError>,
@@ -41,7 +41,7 @@ struct Candidate {
     data_dir: Option<PathBuf>,
 }
 
-impl Search {
+impl SocketSearch {
     /// Errors: a setting that locates the node is invalid.
     pub(super) fn new(global: &Global) -> Result<Self, Failure> {
         let (settled, problem) = locate(global)?;

@@ -8,9 +8,9 @@ use opus_ipc::message::NodeConfig;
 use serde_json::json;
 
 use super::{
-    args::{Global, IdArgs, IdVerb},
+    args::{Global, IdArgs, IdCommand},
     blocking,
-    connect::{connect, is_for_next_start, names_node, settle},
+    connect::{connect, is_for_next_start, load_config, names_node},
     exit::{Exit, Failure},
     output::Output,
 };
@@ -21,11 +21,11 @@ use crate::{
 
 /// `id show` and `id new`.
 pub(super) fn id(global: &Global, args: &IdArgs, output: &mut Output) -> Result<Exit, Failure> {
-    let (path, identity) = match &args.verb {
-        IdVerb::New { psk: true, out } => return new_psk(out, output),
-        IdVerb::New { psk: false, out } => (out.clone(), Identity::create(out)?),
-        IdVerb::Show { key: Some(key), .. } => (key.clone(), Identity::load(key)?),
-        IdVerb::Show { key: None, node } => {
+    let (path, identity) = match &args.command {
+        IdCommand::New { psk: true, out } => return new_psk(out, output),
+        IdCommand::New { psk: false, out } => (out.clone(), Identity::create(out)?),
+        IdCommand::Show { key: Some(key), .. } => (key.clone(), Identity::load(key)?),
+        IdCommand::Show { key: None, node } => {
             // The files of a named data directory answer even while its node does not.
             if names_node(global) && global.data_dir.is_none() && node.set.is_empty() {
                 match blocking(of_running_node(global)) {
@@ -34,14 +34,14 @@ pub(super) fn id(global: &Global, args: &IdArgs, output: &mut Output) -> Result<
                     Err(failure) => return Err(failure),
                 }
             }
-            let (config, _) = settle(global, node, Values::new())?;
+            let (config, _) = load_config(global, node, Values::new())?;
             let path = config.data_dir.join(identity::FILE);
             let identity = Identity::load(&path).map_err(Failure::from);
             let identity = identity.map_err(|failure| {
                 if path.exists() {
                     failure
                 } else {
-                    failure.help("opus-node run makes it on its first start; or name --data-dir")
+                    failure.help("opus-node run creates it on the first start; or pass --data-dir")
                 }
             })?;
             (path, identity)
@@ -73,7 +73,7 @@ fn new_psk(path: &Path, output: &mut Output) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// A peer id for the network, an owner for `name.owner`.
+/// Prints the key as a peer id, and as an owner for `name.owner`.
 fn show(path: &Path, node: NodeId, output: &mut Output) -> Result<Exit, Failure> {
     let peer = opus_swarm::peer_id(&node).to_string();
     let owner = BASE32_NOPAD.encode(&node.0).to_lowercase();

@@ -31,7 +31,7 @@ use crate::{
 const LISTEN_ATTEMPTS: u32 = 30;
 const LISTEN_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Most bytes that `join -` reads; the longest code has under 1,000.
+/// Maximum bytes that `join -` reads; the longest code has under 1,000.
 const INPUT_BYTES_MAX: u64 = 4_096;
 
 /// Options of `invite`.
@@ -292,7 +292,7 @@ fn confirm(invite: &mut Invite, yes: bool, sources: Sources) {
     }
 }
 
-/// Anything but a yes is a no.
+/// Asks for confirmation. The default is no.
 fn ask(question: &str) -> bool {
     let mut answer = String::new();
     write!(io::stderr(), "{question} [y/N] ").is_ok()

@@ -17,8 +17,8 @@ use crate::{
     state::StateDir,
 };
 
-/// Where a node keeps its files.
-struct Place {
+/// The data directory and the socket of a node.
+struct NodePaths {
     data_dir: PathBuf,
     socket: PathBuf,
 }
@@ -27,8 +27,11 @@ struct Place {
 ///
 /// Errors: that node runs already, and nothing has changed; or a file cannot be written.
 pub(super) fn store(invite: &Invite, dir: &Path, sources: &Sources) -> Result<PathBuf, Failure> {
-    let (old, new) = (Place::of(sources, None), Place::of(sources, Some(invite)));
-    // A pipe may name another place, but it can be read only once.
+    let (old, new) = (
+        NodePaths::of(sources, None),
+        NodePaths::of(sources, Some(invite)),
+    );
+    // A piped configuration may set other paths, but it can be read only once.
     if !sources.has_pipe() && new.is_in_use() {
         let message = format!(
             "cannot join: a node already runs in {} or at {}; nothing has changed",
@@ -85,13 +88,13 @@ pub(super) fn keep_limits(old_dir: &Path, new_dir: &Path) -> Result<(), Failure>
     Ok(())
 }
 
-impl Place {
-    /// The place of the node of `sources`: now, or once `invite` has replaced the stored one.
+impl NodePaths {
+    /// The paths of the node of `sources`: now, or once `invite` has replaced the stored one.
     fn of(sources: &Sources, invite: Option<&Invite>) -> Self {
         let mut sources = sources.clone().without_pipe();
         if let Some(invite) = invite {
             sources = super::invite::without_invitations(sources);
-            // Only the network's name affects the place, and the owner's sources override it.
+            // Only the network's name affects the paths, and the owner's sources override it.
             let (own, _) = config::load_leniently(&sources);
             if own.layers.value("network").is_none() {
                 let network = invite.network.as_str();

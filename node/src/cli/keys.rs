@@ -1,8 +1,8 @@
-//! `dicast define`, `dicast set`: keys of one's own, and this node's value of one.
+//! `dicast define` and `dicast set`: custom keys and this node's values.
 //!
-//! A value belongs to the connection that set it. So `set` alone only shows that the node takes the
-//! value, which ends with the verb; `set --hold` stays connected until it is interrupted, and sets
-//! the value again if the node was gone meanwhile.
+//! A value lives as long as the connection that set it. Plain `set` therefore only shows that the
+//! node accepts the value. `set --hold` stays connected until interrupted, and sets the value again
+//! after a restart of the node.
 
 use std::time::Duration;
 
@@ -16,17 +16,17 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     args::{DefineArgs, Global, SetArgs},
-    connect::{connect, connect_patiently},
+    connect::{connect, connect_with_retry},
     exit::{Exit, Failure},
     output::Output,
 };
 
-/// How long a node that is gone, or a definition that has not arrived, is waited for.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// Time between two looks whether the value is still held.
-const RENEWAL: Duration = Duration::from_secs(2);
+/// How long to retry while the node is down or the definition has not arrived.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Interval at which `--hold` sets the value again.
+const RENEW_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Says what a key is, for the whole network.
+/// Defines a key for the whole network.
 pub(super) async fn define(
     global: &Global,
     args: &DefineArgs,
@@ -38,7 +38,7 @@ pub(super) async fn define(
         let known = if defined.new {
             ""
         } else {
-            ", as it was already"
+            " (already defined)"
         };
         writeln!(to, "{} is key {}{known}", defined.name, defined.key)
     })?;
@@ -58,7 +58,7 @@ fn definition(args: &DefineArgs) -> DicastDefine {
     }
 }
 
-/// Sets this node's value of a key, for as long as the verb runs.
+/// Sets this node's value of a key while the command runs.
 pub(super) async fn set(
     global: &Global,
     args: &SetArgs,
@@ -70,55 +70,56 @@ pub(super) async fn set(
         weight: args.weight,
     };
     if args.hold {
-        let client = connect_patiently(global, PATIENCE).await?;
+        let client = connect_with_retry(global, RETRY_TIMEOUT).await?;
         return hold(&client, &params, output).await;
     }
     let client = connect(global).await?;
     client.call(&params).await?;
-    told(&params, false, output)?;
+    print_value(&params, false, output)?;
     Ok(Exit::Done)
 }
 
-/// Never ends well: it is interrupted, or cannot hold the value any longer.
+/// Keeps the value set until interrupted. Returns only on failure.
 async fn hold(client: &Client, params: &DicastSet, output: &mut Output) -> Result<Exit, Failure> {
-    let mut is_told = false;
+    let mut is_printed = false;
     let mut held_at = Instant::now();
     loop {
         match client.call(params).await {
             Ok(_) => {
                 held_at = Instant::now();
-                if !std::mem::replace(&mut is_told, true) {
-                    told(params, true, output)?;
+                if !std::mem::replace(&mut is_printed, true) {
+                    print_value(params, true, output)?;
                 }
             }
-            Err(error) if may_pass(&error) && held_at.elapsed() < PATIENCE => {}
+            Err(error) if is_transient(&error) && held_at.elapsed() < RETRY_TIMEOUT => {}
             Err(error) => return Err(error.into()),
         }
-        sleep(RENEWAL).await;
+        sleep(RENEW_INTERVAL).await;
     }
 }
 
 /// Whether the same call may succeed a little later.
-fn may_pass(error: &CallError) -> bool {
+fn is_transient(error: &CallError) -> bool {
     match error {
         CallError::Lost(_) => true,
         CallError::Fault(fault) => fault.retry_ms.is_some() && fault.code != Code::BadRequest,
-        // The client has been patient itself.
+        // The client has already retried.
         CallError::Connect(_) | CallError::Malformed(_) => false,
     }
 }
 
-fn told(params: &DicastSet, held: bool, output: &mut Output) -> Result<(), Failure> {
+fn print_value(params: &DicastSet, held: bool, output: &mut Output) -> Result<(), Failure> {
     let DicastSet { key, value, weight } = params;
     let document = json!({"key": key, "value": value, "weight": weight, "held": held});
     output.result(&document, |to| {
-        let weight = weight.map_or_else(String::new, |weight| format!(" of weight {weight}"));
+        let weight = weight.map_or_else(String::new, |weight| format!(" with weight {weight}"));
         if held {
             writeln!(to, "{key}: {value}{weight}, until interrupted")
         } else {
             writeln!(
                 to,
-                "{key}: {value}{weight} was taken, and ends with this; --hold keeps it"
+                "{key}: {value}{weight} accepted; it expires when this command exits, unless you \
+                 use --hold"
             )
         }
     })?;
@@ -132,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_said_is_left_to_the_node() {
+    fn omitted_options_use_the_defaults_of_the_node() {
         let mut args = DefineArgs {
             name: "t".to_owned(),
             function: "mean".to_owned(),
@@ -145,14 +146,14 @@ mod tests {
             age: None,
         };
         let plain = definition(&args);
-        let said = (
+        let options = (
             plain.eps,
             plain.eager,
             plain.exact,
             plain.statistical,
             plain.age_ms,
         );
-        assert_eq!(said, (None, None, None, None, None));
+        assert_eq!(options, (None, None, None, None, None));
         args.inexact = true;
         args.eager = true;
         let full = definition(&args);
@@ -161,11 +162,11 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_tried_again_only_where_that_may_help() {
+    fn retries_only_transient_errors() {
         let fault = |code| Fault::new(code, "x");
-        assert!(may_pass(&CallError::Lost(None)));
+        assert!(is_transient(&CallError::Lost(None)));
         let soon = fault(Code::NotFound).retry_ms(1_000);
-        assert!(may_pass(&CallError::Fault(soon)));
-        assert!(!may_pass(&CallError::Fault(fault(Code::Busy))));
+        assert!(is_transient(&CallError::Fault(soon)));
+        assert!(!is_transient(&CallError::Fault(fault(Code::Busy))));
     }
 }

@@ -37,7 +37,7 @@ pub(super) struct LimitArgs {
     /// All files below the data directory
     #[arg(long, value_name = "SIZE", num_args = 1..=2)]
     disk: Vec<String>,
-    /// Applications that the node works for: all, attached, own or nothing
+    /// Applications to forward traffic for: all, attached, own or nothing
     #[arg(long, value_name = "WHAT")]
     carry: Option<String>,
 }

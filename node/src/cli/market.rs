@@ -1,4 +1,4 @@
-//! `market` and `app why`: what slots cost, who has them, and why.
+//! `market` and `app why`: slot prices, leases and the reasons for an allocation.
 
 use std::io::{self, Write};
 
@@ -15,25 +15,25 @@ use super::{
     args::Global,
     connect::connect,
     exit::{Exit, Failure},
+    market_args::{MarketArgs, MarketCommand},
     output::{Output, table},
-    trade::{MarketArgs, MarketVerb},
 };
 
-/// The market as the node sees it, or a verb.
+/// Shows the node's view of the market, or runs a subcommand.
 pub(super) async fn market(
     global: &Global,
     args: &MarketArgs,
     output: &mut Output,
 ) -> Result<Exit, Failure> {
     let client = connect(global).await?;
-    match &args.verb {
+    match &args.command {
         None => {
             let view = client.call(&MarketShow {}).await?;
             output.result(&view, |to| show(to, &view))?;
             Ok(Exit::Done)
         }
-        Some(MarketVerb::Watch { count }) => watch(&client, *count, output).await,
-        Some(MarketVerb::Want { app, slots }) => want(&client, app, *slots, output).await,
+        Some(MarketCommand::Watch { count }) => watch(&client, *count, output).await,
+        Some(MarketCommand::Want { app, slots }) => want(&client, app, *slots, output).await,
     }
 }
 
@@ -52,7 +52,7 @@ async fn watch(client: &Client, count: Option<u64>, output: &mut Output) -> Resu
     Ok(Exit::Done)
 }
 
-/// The demand ends with the connection, so the verb stays.
+/// Registers demand and keeps running, because the demand ends with the connection.
 async fn want(
     client: &Client,
     app: &str,
@@ -69,20 +69,20 @@ async fn want(
     output.result(&json!({"app": app, "slots": slots}), |to| {
         writeln!(
             to,
-            "{app}: {slots} slots are wanted here, until interrupted"
+            "{app}: requesting {slots} slots at this node until interrupted"
         )
     })?;
     output.flush()?;
-    // The watch ends with the connection; nothing else would tell.
+    // The watch only serves to detect the end of the connection.
     let mut items = client.watch(&MarketWatch {}).await?;
     while items.next().await.is_some() {}
     Err(Failure::new(
         Exit::Failed,
-        "the connection to the node is gone, and the demand with it",
+        "lost the connection to the node; the demand is withdrawn",
     ))
 }
 
-/// Why an application has the slots that it has.
+/// Explains the slots of an application.
 pub(super) async fn why(global: &Global, app: &str, output: &mut Output) -> Result<Exit, Failure> {
     let client = connect(global).await?;
     let app = app.to_owned();
@@ -95,16 +95,16 @@ fn show(to: &mut dyn Write, view: &MarketView) -> io::Result<()> {
     let Some(cell) = &view.cell else {
         return writeln!(
             to,
-            "no market yet: this node's cell has no agent, or has not heard from it"
+            "no market yet: waiting for an agent of this node's cell"
         );
     };
     let agent = if view.agent {
-        ", whose agent is this node"
+        " (this node is the agent)"
     } else {
         ""
     };
     writeln!(to, "cell     {cell}{agent}")?;
-    writeln!(to, "price    {} a slot and second", view.price)?;
+    writeln!(to, "price    {} per slot-second", view.price)?;
     writeln!(to, "slots    {} of {} are leased", view.used, view.slots)?;
     if let Some(certified) = &view.certified {
         writeln!(to, "utility  {}", distance(certified))?;
@@ -154,11 +154,11 @@ fn distance(certified: &Certified) -> String {
     } = certified;
     match gap {
         Some(gap) => format!(
-            "{utility:.3} a second over {of} cells, at most {:.3} % below the best",
+            "{utility:.3} per second over {of} cells, at most {:.3} % below the optimum",
             gap * 100.0
         ),
         None => {
-            format!("{utility:.3} a second over {cells} of {of} cells; the others were not heard")
+            format!("{utility:.3} per second over {cells} of {of} cells; the others did not report")
         }
     }
 }
@@ -169,18 +169,18 @@ fn changed(to: &mut dyn Write, item: &MarketItem) -> io::Result<()> {
             price, free, gap, ..
         } => {
             let gap = gap.map_or_else(String::new, |gap| {
-                format!("  at most {:.3} % below the best", gap * 100.0)
+                format!("  at most {:.3} % below the optimum", gap * 100.0)
             });
             writeln!(to, "price {}  free {}{gap}", price.v, free.v)
         }
-        MarketItem::Lost { lost } => writeln!(to, "{lost} changes were left out"),
+        MarketItem::Lost { lost } => writeln!(to, "{lost} changes skipped"),
     }
 }
 
 fn explain(to: &mut dyn Write, view: &WhyView) -> io::Result<()> {
     writeln!(
         to,
-        "{} slots for users here, who could use {:.1}",
+        "{} slots for users here; their demand is {:.1}",
         view.slots, view.demand
     )?;
     if let Some(failing) = &view.failing {
@@ -197,7 +197,7 @@ fn explain(to: &mut dyn Write, view: &WhyView) -> io::Result<()> {
         writeln!(to, "  {}", sentence(line))?;
     }
     if !view.not_placed.is_empty() {
-        writeln!(to, "elsewhere, the cheapest first:")?;
+        writeln!(to, "other cells, cheapest first:")?;
     }
     for line in &view.not_placed {
         writeln!(to, "  {}", sentence(line))?;
@@ -206,7 +206,7 @@ fn explain(to: &mut dyn Write, view: &WhyView) -> io::Result<()> {
     for line in chosen {
         writeln!(
             to,
-            "  {} pays: it is worth {:.3} a second, and its links cost {:.3}",
+            "  {} pays off: it is worth {:.3} per second, and its links cost {:.3}",
             line.at,
             line.value.unwrap_or_default(),
             line.price.unwrap_or_default()
@@ -237,14 +237,16 @@ fn sentence(line: &WhyLine) -> String {
     match line.why.as_str() {
         "held" => format!("{} in cell {at}; {next}", line.slots.unwrap_or_default()),
         "below-price" => format!("none in cell {at}: {next}"),
-        "no-demand" => format!("none in cell {at}: users have all that they could use"),
-        "ceiling" => format!("none in cell {at}: {next}, and its own ceiling forbids it"),
-        "budget" => format!("none in cell {at}: {next}, and its budget is not enough"),
+        "no-demand" => format!("none in cell {at}: the demand is met"),
+        "ceiling" => format!("none in cell {at}: {next}, but the application is at its ceiling"),
+        "budget" => format!("none in cell {at}: {next}, but the application's budget is too low"),
         "consistency" => {
-            format!("none in cell {at}: its replicas have to agree, and better do so elsewhere")
+            format!("none in cell {at}: keeping replicas consistent is cheaper elsewhere")
         }
-        "no-cell" => format!("none in cell {at}: it is too far, or nothing is for sale"),
-        _ => format!("none in cell {at} yet: {next}, and it is worth it"),
+        "no-cell" => {
+            format!("none in cell {at}: the cell is too far away, or has no slots for sale")
+        }
+        _ => format!("none in cell {at} yet: {next}, which is worth paying"),
     }
 }
 
@@ -253,7 +255,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reason_says_by_how_much_and_at_whose_cost() {
+    fn reason_names_the_shortfall_and_the_displaced_app() {
         let line = WhyLine {
             at: "eu".to_owned(),
             why: "below-price".to_owned(),

@@ -1,10 +1,10 @@
-//! Standard output: text for people, or one JSON document.
+//! Standard output, as text or as one JSON document.
 
 use std::io::{self, Write};
 
 use serde::Serialize;
 
-/// Where results go, and in which form.
+/// Destination and format of results.
 pub(super) struct Output {
     json: bool,
     to: Box<dyn Write>,
@@ -24,12 +24,12 @@ impl Output {
         Self { json, to }
     }
 
-    /// Whether documents are wanted.
+    /// Whether the format is JSON.
     pub(super) fn is_json(&self) -> bool {
         self.json
     }
 
-    /// A result: `value` as one document, or what `text` writes.
+    /// Writes a result: `value` as a JSON document, or the output of `text`.
     pub(super) fn result<T: Serialize + ?Sized>(
         &mut self,
         value: &T,
@@ -42,7 +42,7 @@ impl Output {
         self.to.write_all(b"\n")
     }
 
-    /// One of many results: a line each.
+    /// Writes one item of a stream as a line, and flushes.
     pub(super) fn item<T: Serialize + ?Sized>(
         &mut self,
         value: &T,
@@ -57,18 +57,18 @@ impl Output {
         self.to.flush()
     }
 
-    /// Bytes as they are.
+    /// Writes raw bytes.
     pub(super) fn bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.to.write_all(bytes)
     }
 
-    /// Hands on what is buffered.
+    /// Flushes buffered output.
     pub(super) fn flush(&mut self) -> io::Result<()> {
         self.to.flush()
     }
 }
 
-/// Rows with their columns aligned, two spaces apart; the first row is the head.
+/// Writes aligned columns, two spaces apart. The first row is the header.
 pub(super) fn table(to: &mut dyn Write, rows: &[Vec<String>]) -> io::Result<()> {
     let columns = rows.first().map_or(0, Vec::len);
     let width = |column: usize| {
@@ -86,7 +86,7 @@ pub(super) fn table(to: &mut dyn Write, rows: &[Vec<String>]) -> io::Result<()> 
     Ok(())
 }
 
-/// Milliseconds as people say them.
+/// Formats milliseconds with at most two units.
 pub(super) fn duration(ms: u64) -> String {
     let seconds = ms / 1_000;
     match seconds {
@@ -112,9 +112,9 @@ mod tests {
 
     #[test]
     fn durations_have_two_units_at_most() {
-        let said = [999, 1_500, 61_000, 3_660_000, 90_000_000].map(duration);
+        let shown = [999, 1_500, 61_000, 3_660_000, 90_000_000].map(duration);
         assert_eq!(
-            said,
+            shown,
             ["999 ms", "1.5 s", "1 min 1 s", "1 h 1 min", "1 d 1 h"]
         );
     }

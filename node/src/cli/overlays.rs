@@ -1,4 +1,4 @@
-//! `overlays`: what the overlays of the node tell about themselves, with coverage and age.
+//! `overlays`: statistics of the node's overlays, with their coverage and age.
 
 use std::io::{self, Write};
 
@@ -13,7 +13,7 @@ use super::{
     output::{Output, duration, table},
 };
 
-/// All overlays in a table, or one in full.
+/// Lists all overlays, or shows one in detail.
 pub(super) async fn overlays(
     global: &Global,
     args: &OverlaysArgs,
@@ -32,7 +32,7 @@ pub(super) async fn overlays(
 
 fn list(to: &mut dyn Write, lines: &[OverlayLine]) -> io::Result<()> {
     if lines.is_empty() {
-        return writeln!(to, "this node is a member of no overlay");
+        return writeln!(to, "this node is not a member of any overlay");
     }
     let head = [
         "APP",
@@ -52,7 +52,7 @@ fn list(to: &mut dyn Write, lines: &[OverlayLine]) -> io::Result<()> {
     ];
     let row = |line: &OverlayLine| {
         let sums = &line.sums;
-        // Of a spanner, what frames of many senders will take, not the tree beneath it.
+        // Frames in a spanner use the mesh, so show its figures instead of the tree's.
         let (cost, times, mean, max, over) = match &sums.mesh {
             Some(mesh) => (mesh.cost, None, None, mesh.stretch_max, mesh.late),
             None => (
@@ -104,8 +104,8 @@ fn show(to: &mut dyn Write, view: &OverlayView) -> io::Result<()> {
         show_mesh(to, mesh)?;
     }
     let times = sums.times.map_or_else(
-        || "how far from the best is not known while members move".to_owned(),
-        |times| format!("at most {times:.3} times the best within the bound"),
+        || "no bound on the optimum while members switch parents".to_owned(),
+        |times| format!("at most {times:.3} times the optimum within the bound"),
     );
     let (cost, floor) = (sums.cost, sums.floor);
     writeln!(
@@ -158,25 +158,25 @@ fn show_mesh(to: &mut dyn Write, mesh: &MeshSums) -> io::Result<()> {
     } = mesh;
     writeln!(
         to,
-        "  mesh       {edges} edges, {cost:.1} ms; at most {degree_max} of one member"
+        "  mesh       {edges} edges, {cost:.1} ms; maximum degree {degree_max}"
     )?;
     writeln!(
         to,
         "  stretch    max {}; {late} of {pairs} measured pairs over the bound",
         maybe(*stretch_max, |max| format!("{max:.3}"))
     )?;
-    writeln!(to, "  and the tree beneath, which carries the knob:")
+    writeln!(to, "  underlying tree, which distributes the knob:")
 }
 
 fn part(sums: &OverlaySums) -> &'static str {
     if sums.whole { "whole" } else { "branch" }
 }
 
-fn maybe<T>(value: Option<T>, said: impl FnOnce(T) -> String) -> String {
-    value.map_or_else(|| "-".to_owned(), said)
+fn maybe<T>(value: Option<T>, show: impl FnOnce(T) -> String) -> String {
+    value.map_or_else(|| "-".to_owned(), show)
 }
 
-/// The name, and enough of the owner to tell two apart.
+/// Abbreviates the owner in `name.owner` to six characters.
 pub(super) fn short(app: &str) -> String {
     match app.split_once('.') {
         Some((name, owner)) => format!("{name}.{}", owner.get(..6).unwrap_or(owner)),
@@ -238,13 +238,13 @@ mod tests {
     }
 
     #[test]
-    fn coverage_and_age_stand_beside_each_figure() {
+    fn shows_coverage_and_age() {
         let shown = text(|to| show(to, &view()));
         assert!(
             shown.contains("of the whole: 200 members, at most 9.2 s old; 1 unattached\n"),
             "{shown}"
         );
-        assert!(shown.contains("at most 1.250 times the best"), "{shown}");
+        assert!(shown.contains("at most 1.250 times the optimum"), "{shown}");
         assert!(
             shown.contains("12D3child  12.5 ms, 199 in its branch"),
             "{shown}"
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_says_that_it_speaks_of_its_branch_and_of_nobody_unattached() {
+    fn member_reports_only_its_branch() {
         let mut branch = view();
         branch.line.sums.whole = false;
         branch.line.sums.unattached = None;
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_spanner_its_own_edges_come_first() {
+    fn spanner_shows_mesh_figures() {
         let mut spanner = view();
         spanner.line.sums.mesh = Some(MeshSums {
             edges: 211,
@@ -285,11 +285,11 @@ mod tests {
             stretch_max: Some(2.125),
         });
         let shown = text(|to| show(to, &spanner));
-        for wanted in [
-            "211 edges, 580.2 ms; at most 16 of one member\n",
+        for expected in [
+            "211 edges, 580.2 ms; maximum degree 16\n",
             "max 2.125; 1 of 9120 measured pairs over the bound\n",
         ] {
-            assert!(shown.contains(wanted), "{wanted}: {shown}");
+            assert!(shown.contains(expected), "{expected}: {shown}");
         }
         let listed = text(|to| list(to, &[spanner.line]));
         let row = listed.lines().nth(1).unwrap();
@@ -297,10 +297,10 @@ mod tests {
     }
 
     #[test]
-    fn a_node_without_overlays_says_so() {
+    fn reports_empty_overlay_list() {
         assert_eq!(
             text(|to| list(to, &[])),
-            "this node is a member of no overlay\n"
+            "this node is not a member of any overlay\n"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! `prices`: what links of the node cost, and changes of it that last until the node ends.
+//! `prices`: shows link prices, and overrides them until the node stops.
 
 use std::io::{self, Write};
 
@@ -12,28 +12,28 @@ use super::{
     output::{Output, table},
 };
 
-/// `prices`
+/// Options of `prices`.
 #[derive(Args, Clone, Debug, Default)]
 pub(super) struct PricesArgs {
-    /// What to do, if not to look.
+    /// Without a subcommand, shows the prices.
     #[command(subcommand)]
-    verb: Option<PricesVerb>,
+    command: Option<PricesCommand>,
 }
 
-/// The verbs of `prices`.
+/// The subcommands of `prices`.
 #[derive(Clone, Debug, Subcommand)]
-enum PricesVerb {
-    /// Change some of them, until the node ends
+enum PricesCommand {
+    /// Override prices until the node stops
     Set(PriceSetArgs),
-    /// Take back all changes since the node started
+    /// Remove all overrides
     Reset,
 }
 
-/// `prices set`
+/// Options of `prices set`.
 #[derive(Args, Clone, Debug)]
 #[command(group(clap::ArgGroup::new("price").required(true).multiple(true)))]
 struct PriceSetArgs {
-    /// What one more link at this node costs beside its round trip, milliseconds
+    /// Cost of each link at this node, added to its round trip, in milliseconds
     #[arg(
         long,
         value_name = "MS",
@@ -42,20 +42,19 @@ struct PriceSetArgs {
     )]
     #[arg(value_parser = finite)]
     link_price: Option<f64>,
-    /// Whose lines the node hangs on; an empty text for nobody's
+    /// Internet provider of this node; empty for none
     #[arg(long, value_name = "NAME", group = "price")]
     provider: Option<String>,
-    /// What a link inside the provider costs by its round trip
+    /// Factor on the round trip of links within the provider
     #[arg(long, value_name = "N", group = "price", allow_negative_numbers = true)]
     #[arg(value_parser = finite)]
     inside: Option<f64>,
-    /// What links to a peer cost, milliseconds, or none for what the other prices say; may be
-    /// repeated
+    /// Cost of links to a peer in milliseconds, or none to remove it; may be repeated
     #[arg(long, value_name = "PEER=MS", group = "price", value_parser = link_cost)]
     link: Vec<LinkCost>,
 }
 
-/// A peer and what links to it cost: `12D3KooW..=400`, or `12D3KooW..=none`.
+/// Parses `12D3KooW..=400` or `12D3KooW..=none`.
 fn link_cost(text: &str) -> Result<LinkCost, String> {
     let (peer, cost) = text
         .split_once('=')
@@ -66,17 +65,17 @@ fn link_cost(text: &str) -> Result<LinkCost, String> {
     })
 }
 
-/// Shows the prices in force, after a change if one is asked for.
+/// Applies any requested change, and shows the current prices.
 pub(super) async fn prices(
     global: &Global,
     args: &PricesArgs,
     output: &mut Output,
 ) -> Result<Exit, Failure> {
     let client = connect(global).await?;
-    let view = match &args.verb {
+    let view = match &args.command {
         None => client.call(&OverlayPrices {}).await?,
-        Some(PricesVerb::Set(args)) => client.call(&change(args)).await?,
-        Some(PricesVerb::Reset) => {
+        Some(PricesCommand::Set(args)) => client.call(&change(args)).await?,
+        Some(PricesCommand::Reset) => {
             let reset = OverlayPriceSet {
                 reset: Some(true),
                 ..OverlayPriceSet::default()
@@ -98,8 +97,7 @@ fn change(args: &PriceSetArgs) -> OverlayPriceSet {
     }
 }
 
-/// A line for each price, by its key in the configuration; beside it what it was at the start, if
-/// that is another.
+/// Prints each price by its configuration key, with its initial value if that differs.
 fn show(to: &mut dyn Write, view: &PricesView) -> io::Result<()> {
     let (now, start) = (lines(&view.now), lines(&view.start));
     let mut rows = Vec::new();
@@ -123,7 +121,7 @@ fn show(to: &mut dyn Write, view: &PricesView) -> io::Result<()> {
     if view.now != view.start {
         writeln!(
             to,
-            "changed until the node ends; what is to stay belongs into [overlay] of its \
+            "changed until the node stops; to persist a price, set it under [overlay] in the \
              configuration"
         )?;
     }
@@ -155,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_price_stands_beside_that_of_the_start_and_with_a_word_on_how_long() {
+    fn changed_price_shows_its_initial_value() {
         let link = |peer: &str, cost_ms| LinkCost {
             peer: peer.to_owned(),
             cost_ms: Some(cost_ms),
@@ -181,7 +179,7 @@ mod tests {
             "link_price_ms  20      (2.5 at the start)\n",
             "link 12D3new   400 ms  (none at the start)\n",
             "link 12D3old   none    (40 ms at the start)\n",
-            "changed until the node ends;",
+            "changed until the node stops;",
         ] {
             assert!(shown.contains(line), "{shown}");
         }

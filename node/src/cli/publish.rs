@@ -1,9 +1,9 @@
-//! `publish`: a file or standard input as frames of one source.
+//! `publish`: sends a file or standard input as frames of one source.
 //!
-//! Payloads of 48 KiB go in batches; the last one is marked, so that a subscriber knows the end.
-//! Lines leave as they come: nobody knows then which is the last, so an empty frame follows it.
-//! Then the node is asked to flush: in a complete application every joined sink has it all when
-//! this verb ends.
+//! Payloads of 48 KiB are sent in batches, and the last one is marked as the end of the stream.
+//! With `--lines`, each line is sent immediately, so the last one cannot be marked; an empty frame
+//! marks the end instead. The command then flushes. In a complete application, every joined sink
+//! has all frames when it exits.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -26,52 +26,53 @@ use tokio::time::{Instant, timeout};
 
 use super::{
     args::Global,
-    complain,
-    connect::{connect_patiently, lease},
+    connect::{connect_with_retry, lease},
     exit::{Exit, Failure},
     output::{Output, duration},
+    print_error,
 };
 use crate::{config::units, runtime::SLOWED_EVENT};
 
-/// Bytes of a payload: below `limits.payload`, and 16 of them with their heads fit a frame.
+/// Payload size, bytes. It is below `limits.payload`, and 16 payloads with headers fit an IPC
+/// frame.
 const PAYLOAD: usize = 48 << 10;
 
-/// Payloads of one call.
+/// Payloads per call.
 const BATCH: usize = 16;
 
-/// Batches on their way to the node beside the one that is being handed over.
+/// Batches in flight in addition to the current one.
 const BATCHES_AHEAD: usize = 1;
 
-/// How long a spec that the node has not seen yet is waited for.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// How long to wait for the spec to reach the node.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// `publish`
+/// Options of `publish`.
 #[derive(Args, Clone, Debug)]
 pub(super) struct PublishArgs {
-    /// name or name.owner
+    /// Application, as name or name.owner
     pub(super) app: String,
     /// Send this file instead of standard input
     #[arg(long, value_name = "FILE")]
     pub(super) file: Option<PathBuf>,
-    /// Wait until so many sinks have joined
+    /// Wait until N sinks have joined
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub(super) sinks: u64,
-    /// How long to wait for them, seconds
+    /// Timeout for --sinks, in seconds
     #[arg(long, value_name = "S", default_value_t = 60)]
     pub(super) wait: u64,
-    /// Send each line as a frame, as it comes
+    /// Send each line immediately as one frame
     #[arg(long)]
     pub(super) lines: bool,
 }
 
-/// Sends everything, marks the end, waits until it has arrived, and sums up.
+/// Sends the input, waits until it has arrived, and prints a summary.
 pub(super) async fn publish(
     global: &Global,
     args: &PublishArgs,
     output: &mut Output,
 ) -> Result<Exit, Failure> {
     let input = Input::open(args)?;
-    let client = connect_patiently(global, PATIENCE).await?;
+    let client = connect_with_retry(global, RETRY_TIMEOUT).await?;
     let params = AppAttach {
         app: args.app.clone(),
         role: As::Source,
@@ -121,7 +122,7 @@ async fn report_limits(client: &Client, limited_by: &mut Option<String>) -> Infa
                 && kind == SLOWED_EVENT
                 && limited_by.as_ref() != Some(&key)
             {
-                complain(&format!(
+                print_error(&format!(
                     "{key} of this node slows down the stream; see: opus-node limit"
                 ));
                 *limited_by = Some(key);
@@ -131,7 +132,7 @@ async fn report_limits(client: &Client, limited_by: &mut Option<String>) -> Infa
     std::future::pending().await
 }
 
-/// Waits until as many sinks have joined as were asked for; tells how many have.
+/// Waits for the requested number of sinks. Returns how many have joined.
 async fn wait_for_sinks(attachment: &Attachment, args: &PublishArgs) -> Result<u64, Failure> {
     if args.sinks == 0 {
         return Ok(0);
@@ -158,7 +159,7 @@ async fn wait_for_sinks(attachment: &Attachment, args: &PublishArgs) -> Result<u
         }
         Err(Failure::new(
             Exit::Failed,
-            "the node ended the list of members",
+            "the node ended the membership stream",
         ))
     };
     let Ok(done) = timeout(limit, watch).await else {
@@ -170,7 +171,7 @@ async fn wait_for_sinks(attachment: &Attachment, args: &PublishArgs) -> Result<u
     Ok(joined.len() as u64)
 }
 
-/// What was sent.
+/// Totals of the sent frames.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Summary {
     frames: u64,
@@ -180,12 +181,12 @@ struct Summary {
 }
 
 impl Summary {
-    /// Adds a batch of `frames` with `bytes`, as soon as the node has answered for it.
+    /// Waits for the node to accept `batch`, and adds it to the totals.
     async fn add(&mut self, batch: Batch) -> Result<(), Failure> {
         let sent = batch.answer.wait().await?;
         if sent.n != batch.frames {
             let (count, taken) = (batch.frames, sent.n);
-            let why = format!("the node took {taken} of {count} frames of a batch");
+            let why = format!("the node accepted only {taken} of {count} frames in a batch");
             return Err(Failure::new(Exit::Failed, why));
         }
         if batch.is_end {
@@ -199,16 +200,16 @@ impl Summary {
     }
 }
 
-/// A batch on its way to the node.
+/// A batch in flight to the node.
 struct Batch {
     answer: Answer<Sent>,
     frames: u64,
     bytes: u64,
-    /// It only tells that nothing follows.
+    /// Whether the batch only marks the end of the stream.
     is_end: bool,
 }
 
-/// Sends batch after batch, a few of them ahead of the node's answers.
+/// Sends all batches, with up to [`BATCHES_AHEAD`] unacknowledged.
 async fn send_all(attachment: &Attachment, input: Input) -> Result<Summary, Failure> {
     let mut summary = Summary::default();
     let mut ahead = VecDeque::new();
@@ -242,7 +243,7 @@ async fn send_all(attachment: &Attachment, input: Input) -> Result<Summary, Fail
 
 type Reading = tokio::task::JoinHandle<Result<(Input, Vec<Bytes>, bool), Failure>>;
 
-/// Reads one batch on a thread of its own: standard input may keep it waiting for ever.
+/// Reads one batch on a blocking thread, since standard input may block indefinitely.
 fn read_ahead(mut input: Input) -> Reading {
     tokio::task::spawn_blocking(move || {
         let (batch, is_last) = input.batch()?;
@@ -250,7 +251,7 @@ fn read_ahead(mut input: Input) -> Reading {
     })
 }
 
-/// Waits until every joined sink has everything; timed applications have nothing to wait for.
+/// Waits until every joined sink has all frames. Timed applications return at once.
 async fn flush(attachment: &Attachment) -> Result<(), Failure> {
     match attachment.flush().await {
         Err(CallError::Fault(fault)) if fault.code == Code::Unsupported => Ok(()),
@@ -258,7 +259,7 @@ async fn flush(attachment: &Attachment) -> Result<(), Failure> {
     }
 }
 
-/// Payloads out of a stream of bytes. But for lines, one is read ahead to know the last.
+/// Splits a byte stream into payloads. Except for lines, it reads one ahead to detect the last.
 struct Input {
     from: Box<dyn BufRead + Send>,
     lines: bool,
@@ -292,9 +293,10 @@ impl Input {
         Self::new(Box::new(io::empty()), false)
     }
 
-    /// The next payloads, at least one, and whether nothing follows. An empty input is one empty
-    /// payload: its end must be told too. Lines go one by one, so that each leaves when it comes,
-    /// and then the end as of an empty input.
+    /// Returns at least one payload, and whether the input has ended.
+    ///
+    /// An empty input yields one empty payload, which marks the end. Lines are returned one at a
+    /// time, followed by such an empty payload.
     fn batch(&mut self) -> Result<(Vec<Bytes>, bool), Failure> {
         if self.lines {
             let line = self.payload()?;
@@ -356,12 +358,12 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_input_is_one_empty_last_payload() {
+    fn empty_input_yields_one_empty_payload() {
         assert_eq!(batches(b"", false), [(vec![Bytes::new()], true)]);
     }
 
     #[test]
-    fn an_input_of_whole_batches_ends_with_its_last_full_one() {
+    fn last_full_batch_is_marked_as_the_end() {
         let bytes = vec![7; 2 * BATCH * PAYLOAD];
         let batches = batches(&bytes, false);
         let counts: Vec<(usize, bool)> = batches.iter().map(|(b, last)| (b.len(), *last)).collect();
@@ -369,10 +371,14 @@ mod tests {
     }
 
     #[test]
-    fn each_line_is_a_frame_of_its_own() {
+    fn each_line_becomes_one_frame() {
         let batches = batches(b"one\n\ntwo", true);
         let lines: Vec<&[u8]> = batches.iter().map(|(batch, _)| &batch[0][..]).collect();
-        assert_eq!(lines, [&b"one"[..], b"", b"two", b""], "and the end");
+        assert_eq!(
+            lines,
+            [&b"one"[..], b"", b"two", b""],
+            "three lines and the end marker"
+        );
         assert!(batches.iter().all(|(batch, _)| batch.len() == 1));
     }
 

@@ -1,4 +1,4 @@
-//! `resolve`: where a client of a service should go, and why there.
+//! `resolve`: the replicas that a client of a service should use, with the reason for each.
 
 use std::io::{self, Write};
 
@@ -12,23 +12,23 @@ use super::{
     output::{Output, table},
 };
 
-/// `resolve`
+/// Options of `resolve`.
 #[derive(Args, Clone, Debug)]
 pub(super) struct ResolveArgs {
-    /// name or name.owner
+    /// Application, as name or name.owner
     app: String,
-    /// At most so many replicas
+    /// Maximum number of replicas
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=8))]
     count: Option<u64>,
-    /// For a client near this node instead
+    /// Resolve for a client near this peer
     #[arg(long, value_name = "PEER")]
     near: Option<String>,
-    /// Again whenever it changes, until interrupted
+    /// Print again on each change, until interrupted
     #[arg(short, long)]
     watch: bool,
 }
 
-/// One line a replica, in the order in which they should be tried.
+/// Prints one line for each replica, in the order in which to try them.
 pub(super) async fn resolve(
     global: &Global,
     args: &ResolveArgs,
@@ -52,7 +52,7 @@ pub(super) async fn resolve(
 
 fn show(to: &mut dyn Write, routes: &Routes) -> io::Result<()> {
     if routes.nodes.is_empty() {
-        return writeln!(to, "nobody serves it now");
+        return writeln!(to, "no replicas available");
     }
     let rows = routes.nodes.iter().map(|node| {
         let at = match node.at.as_slice() {

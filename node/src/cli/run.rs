@@ -14,7 +14,7 @@ use crate::{
     settings::{Settings, catch_hangups},
 };
 
-/// Runs a node until it is told to stop.
+/// Runs a node until a signal or a client stops it.
 pub(super) fn run(global: &Global, args: &RunArgs) -> Result<Exit, Failure> {
     catch_hangups();
     let settings = Settings::load(prepare(global, args)?)?;
@@ -29,7 +29,7 @@ pub(super) fn run(global: &Global, args: &RunArgs) -> Result<Exit, Failure> {
         .map_err(|error| unstarted(&error))?;
     runtime.spawn(log.clone().follow(settings.watch()));
     let ended = runtime.block_on(daemon::run(settings, Some(Arc::new(log))));
-    // Whatever still blocks a thread must not keep a node that has left.
+    // A blocked thread must not delay the exit.
     runtime.shutdown_background();
     ended.map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
     Ok(Exit::Done)

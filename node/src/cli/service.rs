@@ -22,12 +22,13 @@ use serde_json::json;
 use self::manager::{Manager, failed};
 use super::{
     args::Global,
-    blocking, complain,
+    blocking,
     exit::{Exit, Failure},
     output::Output,
+    print_error,
 };
 use crate::{
-    config::{Config, JOINED_FILE, Places, SYSTEM_CONFIG_DIR, Sources},
+    config::{BaseDirectories, Config, JOINED_FILE, SYSTEM_CONFIG_DIR, Sources},
     invite::{Access, Invite},
     systemd::{self, Scope, Unit, UnitError},
 };
@@ -146,18 +147,18 @@ fn install(args: &InstallArgs, output: &mut Output) -> Result<Exit, Failure> {
         }
         if let Some(key) = stored.removed_key {
             let key = key.display();
-            complain(&format!("removed {key}, the key of the previous network"));
+            print_error(&format!("removed {key}, the key of the previous network"));
         }
     }
     let file = manager.write_unit(&unit)?;
     print(output, Some(&file))?;
-    complain(&format!("the unit is {}", file.display()));
+    print_error(&format!("the unit is {}", file.display()));
     manager.start()?;
     blocking(async {
         report(&config).await;
         Ok(Exit::Done)
     })?;
-    manager.advice().iter().for_each(|line| complain(line));
+    manager.advice().iter().for_each(|line| print_error(line));
     Ok(Exit::Done)
 }
 
@@ -199,25 +200,25 @@ const fn scope(user: bool) -> Scope {
 }
 
 /// The directories that the service will have.
-fn places(scope: Scope) -> Places {
+fn places(scope: Scope) -> BaseDirectories {
     match scope {
-        Scope::System => Places {
+        Scope::System => BaseDirectories {
             home: Some(STATE_DIR.into()),
             service_state: Some(STATE_DIR.into()),
             service_runtime: Some(SYSTEM_DIR.into()),
-            ..Places::default()
+            ..BaseDirectories::default()
         },
-        Scope::User => Places {
+        Scope::User => BaseDirectories {
             service_state: None,
             service_runtime: None,
-            ..Places::of_process()
+            ..BaseDirectories::of_process()
         },
     }
 }
 
 /// The configuration that the service will have, once `invite` is stored in `dir`. The variables
 /// of this process do not count: the service does not inherit them.
-fn config(places: Places, invite: Option<&Invite>, dir: &Path) -> Result<Config, Failure> {
+fn config(places: BaseDirectories, invite: Option<&Invite>, dir: &Path) -> Result<Config, Failure> {
     let mut files = places.config_files();
     let mut joined = None;
     if let Some(invite) = invite {
@@ -259,13 +260,13 @@ async fn report(config: &Config) {
     }
     let Some(status) = last else {
         let socket = config.socket.display();
-        return complain(&format!(
+        return print_error(&format!(
             "the service runs, but does not answer at {socket}"
         ));
     };
     let (network, peers) = (&status.network, status.peers);
     let page = status.page.map(|url| format!("; its page is {url}"));
-    complain(&match status.cause {
+    print_error(&match status.cause {
         Some(cause) => format!("the service runs, but: {cause}\n  try: opus-node doctor"),
         None => format!(
             "the service is ok: network {network}, connected peers: {peers}{}",

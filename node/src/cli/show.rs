@@ -1,4 +1,4 @@
-//! `app show`: one application for people to read.
+//! The text output of `app show`.
 
 use std::io::{self, Write};
 
@@ -25,11 +25,11 @@ fn show_plan(to: &mut dyn Write, plan: &PlanView) -> io::Result<()> {
     let state = if plan.followed {
         "followed"
     } else {
-        "being told to its nodes, frames go over the tree"
+        "being installed, frames use the tree meanwhile"
     };
     writeln!(
         to,
-        "  plan     {state}: {} nodes, {} hot links, {} on standby, for {} in time",
+        "  plan     {state}: {} nodes, {} active links, {} on standby, for {} in time",
         plan.carriers,
         plan.hot.len(),
         plan.standby,
@@ -49,7 +49,7 @@ fn show_sink(to: &mut dyn Write, target: f64, sink: &PlanSink) -> io::Result<()>
         let (target, most) = (percent(target), percent(sink.attainable));
         write!(
             to,
-            "    {node} cannot be sure of {target} in time: the plan brings {predicted}, \
+            "    {node} may miss the target of {target} in time: the plan predicts {predicted}, \
              all links together at most {most}"
         )?;
     } else {
@@ -57,7 +57,7 @@ fn show_sink(to: &mut dyn Write, target: f64, sink: &PlanSink) -> io::Result<()>
         write!(to, "    {node} {predicted} in time, {} {ways}", sink.paths)?;
     }
     match sink.measured {
-        Some(share) => writeln!(to, "; lately it had {}", percent(share)),
+        Some(fraction) => writeln!(to, "; measured {}", percent(fraction)),
         None => writeln!(to),
     }
 }
@@ -85,18 +85,19 @@ fn show_flow(to: &mut dyn Write, flow: &FlowLine) -> io::Result<()> {
 }
 
 fn available(of: &Availability) -> String {
-    let said = |share: Option<f64>, span: &str| share.map(|at| format!("{} {span}", percent(at)));
+    let render =
+        |fraction: Option<f64>, span: &str| fraction.map(|at| format!("{} {span}", percent(at)));
     let spans = [
-        said(of.last_10s, "in the last 10 s"),
-        said(of.last_1h, "in the last hour"),
-        said(of.all, "in all"),
+        render(of.last_10s, "in the last 10 s"),
+        render(of.last_1h, "in the last hour"),
+        render(of.all, "overall"),
     ];
     spans.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }
 
-/// A share to a thousandth of a percent, rounded down: 100 % is said only of all.
-fn percent(share: f64) -> String {
-    let thousandths = (share * 1e5 + 1e-6).floor() / 1e3;
+/// Formats a fraction as a percentage with three decimals. Rounds down, so that 100 % means all.
+fn percent(fraction: f64) -> String {
+    let thousandths = (fraction * 1e5 + 1e-6).floor() / 1e3;
     format!("{thousandths} %")
 }
 
@@ -106,14 +107,14 @@ mod tests {
 
     use super::*;
 
-    fn said(show: impl FnOnce(&mut Vec<u8>) -> io::Result<()>) -> String {
+    fn render(show: impl FnOnce(&mut Vec<u8>) -> io::Result<()>) -> String {
         let mut text = Vec::new();
         show(&mut text).unwrap();
         String::from_utf8(text).unwrap()
     }
 
     #[test]
-    fn a_target_out_of_reach_is_told_in_words_with_what_can_be_had() {
+    fn unreachable_target_shows_the_attainable_fraction() {
         let sink = |node: &str, predicted, attainable, measured| PlanSink {
             node: node.to_owned(),
             predicted,
@@ -143,15 +144,15 @@ mod tests {
             flows: Vec::new(),
             plan: Some(plan),
         };
-        let text = said(|to| super::view(to, &view));
+        let text = render(|to| super::view(to, &view));
         assert!(text.contains("a 99.95 % in time, 2 paths\n"), "{text}");
-        let short = "b cannot be sure of 99.9 % in time: the plan brings 98.5 %, \
-                     all links together at most 98.75 %; lately it had 99.2 %\n";
+        let short = "b may miss the target of 99.9 % in time: the plan predicts 98.5 %, all links \
+             together at most 98.75 %; measured 99.2 %\n";
         assert!(text.contains(short), "{text}");
     }
 
     #[test]
-    fn shares_are_never_rounded_up_to_all() {
+    fn percentages_never_round_up_to_100() {
         assert_eq!(percent(0.999_999_9), "99.999 %");
         assert_eq!(
             (percent(1.0), percent(0.999)),
@@ -162,6 +163,6 @@ mod tests {
             last_1h: Some(0.5),
             all: Some(0.25),
         };
-        assert_eq!(available(&of), "50 % in the last hour, 25 % in all");
+        assert_eq!(available(&of), "50 % in the last hour, 25 % overall");
     }
 }

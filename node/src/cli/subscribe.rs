@@ -1,10 +1,10 @@
-//! `subscribe`: the frames of one source, in order, into a file or to standard output; or those of
-//! many sources as they come.
+//! `subscribe`: writes received frames to a file or to standard output. The frames of each source
+//! are in order.
 //!
-//! Ends well at a frame marked as the last, unless others may send too, or after `--count`. If it
-//! is empty it is the end alone, and no payload: who sends lines knows no last one. When the node
-//! restarts, the client attaches again and asks for what follows the last frame that came; what is
-//! missing then is told as a gap. A file with a gap in it is a failure.
+//! The command exits after `--count` frames, or at a frame marked as the last if the application
+//! has a single source. An empty last frame only marks the end. After a restart of the node, the
+//! client attaches again and resumes after the last frame. Missing frames are reported as a gap,
+//! which is a failure when writing to a file.
 
 use std::{
     collections::BTreeMap,
@@ -27,56 +27,56 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     args::Global,
-    complain,
-    connect::{connect_patiently, lease},
+    connect::{connect_with_retry, lease},
     exit::{Exit, Failure},
     output::{Output, duration},
+    print_error,
 };
 use crate::config::units;
 
-/// Frames on their way from the node: 64 of 48 KiB are 3 MiB, within a client's 4 MiB.
+/// Frames in flight from the node: 64 of 48 KiB are 3 MiB, within a client's 4 MiB.
 const CREDIT: u32 = 64;
 
-/// Sources that are told apart: many more than send at once.
+/// Maximum sources tracked; far more than can send at once.
 const SOURCES_MAX: usize = 1_024;
 
-/// Pause before a node that cannot serve at present is asked again.
-const PAUSE: Duration = Duration::from_millis(500);
+/// Delay before retrying after a transient error.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Boots of the source are the sequence without its low 40 bits.
+/// The bits of a sequence number above these hold the boot count of the source.
 const BOOT_BITS: u32 = 40;
 
-/// `subscribe`
+/// Options of `subscribe`.
 #[derive(Args, Clone, Debug)]
 pub(super) struct SubscribeArgs {
-    /// name or name.owner
+    /// Application, as name or name.owner
     pub(super) app: String,
     /// Write to this file instead of standard output
     #[arg(long, value_name = "FILE")]
     pub(super) out: Option<PathBuf>,
-    /// Stop after so many frames
+    /// Exit after N frames
     #[arg(long, value_name = "N")]
     pub(super) count: Option<u64>,
-    /// Flow 0 to 15
+    /// Flow to receive, 0 to 15
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..=15))]
     pub(super) flow: u8,
-    /// End each frame with a line feed
+    /// Append a newline to each frame
     #[arg(long)]
     pub(super) lines: bool,
-    /// How long to wait for a node that is gone, seconds
+    /// How long to wait for the node to come back, in seconds
     #[arg(long, value_name = "S", default_value_t = 120)]
     pub(super) patience: u64,
 }
 
-/// Receives until the end, and sums up.
+/// Receives until the end of the stream, and prints a summary.
 pub(super) async fn subscribe(
     global: &Global,
     args: &SubscribeArgs,
     output: &mut Output,
 ) -> Result<Exit, Failure> {
-    let mut sink = Sink::open(args.out.as_deref(), args.lines)?;
+    let mut sink = PayloadWriter::open(args.out.as_deref(), args.lines)?;
     let patience = Duration::from_secs(args.patience);
-    let client = connect_patiently(global, patience).await?;
+    let client = connect_with_retry(global, patience).await?;
     let params = AppAttach {
         app: args.app.clone(),
         role: As::Sink,
@@ -86,81 +86,81 @@ pub(super) async fn subscribe(
     };
     let attachment = client.attach(params).await?;
     let started = Instant::now();
-    let mut tally = Tally {
+    let mut stats = ReceiveStats {
         has_many: has_many(&client, attachment.attached().app).await,
-        ..Tally::default()
+        ..ReceiveStats::default()
     };
     let mut frames = attachment.frames(Some(args.flow), CREDIT);
-    let most = args.count.unwrap_or(u64::MAX);
-    while tally.frames < most && !tally.ended {
+    let frames_max = args.count.unwrap_or(u64::MAX);
+    while stats.frames < frames_max && !stats.ended {
         let Some(frame) = next(&mut frames, patience).await? else {
             sink.finish(output)?;
             return Err(Failure::new(Exit::Failed, "the node ended the stream"));
         };
-        let before = tally.frames;
-        for word in tally.take(&frame) {
-            complain(&word);
+        let before = stats.frames;
+        for warning in stats.take(&frame) {
+            print_error(&warning);
         }
-        if tally.frames > before {
+        if stats.frames > before {
             sink.write(&frame, output)?;
         }
     }
     sink.finish(output)?;
     let ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
-    sum_up(&attachment.attached().app, &tally, ms, args, output)?;
-    // A file is one stream from its start: a source that began anew sent it, or part of it, twice.
-    let damaged = args.out.is_some() && (tally.missing > 0 || tally.restarts > 0);
-    Ok(if damaged { Exit::Failed } else { Exit::Done })
+    print_summary(&attachment.attached().app, &stats, ms, args, output)?;
+    // After a restart of the source, the file may contain data twice.
+    let corrupt = args.out.is_some() && (stats.missing > 0 || stats.restarts > 0);
+    Ok(if corrupt { Exit::Failed } else { Exit::Done })
 }
 
-/// Whether several sources may send at once. Who may not see the spec takes it for one.
+/// Whether several sources may send at once. Assumes one if the spec is not readable.
 async fn has_many(client: &Client, app: String) -> bool {
     let view = client.call(&AppShow { app }).await.ok();
     let spec = view.and_then(|view| Spec::from_cbor(&codec::encode(&view.spec)).ok());
     spec.is_some_and(|spec| spec.has_many())
 }
 
-/// The next frame, asking again while the node cannot serve; `None` when it ended the stream.
+/// Returns the next frame, retrying transient errors. `None`: the node ended the stream.
 async fn next(frames: &mut Frames<'_>, patience: Duration) -> Result<Option<Frame>, Failure> {
     let asked = Instant::now();
     loop {
         match frames.next().await {
             None => return Ok(None),
             Some(Ok(frame)) => return Ok(Some(frame)),
-            Some(Err(error)) if is_passing(&error) && asked.elapsed() < patience => {
-                sleep(PAUSE).await;
+            Some(Err(error)) if is_transient(&error) && asked.elapsed() < patience => {
+                sleep(RETRY_DELAY).await;
             }
             Some(Err(error)) => return Err(error.into()),
         }
     }
 }
 
-/// Whether a restarted node may well serve a moment later.
-fn is_passing(error: &CallError) -> bool {
+/// Whether the error may be due to a restart of the node.
+fn is_transient(error: &CallError) -> bool {
     let code = error.fault().map(|fault| fault.code);
     matches!(error, CallError::Lost(_)) || matches!(code, Some(Code::Unavailable | Code::NotFound))
 }
 
-/// The sum goes where the payloads do not.
-fn sum_up(
+/// Prints the summary; on standard error if the payloads use standard output.
+fn print_summary(
     app: &str,
-    tally: &Tally,
+    stats: &ReceiveStats,
     ms: u64,
     args: &SubscribeArgs,
     output: &mut Output,
 ) -> Result<(), Failure> {
-    let Tally {
+    let ReceiveStats {
         frames,
         bytes,
         gaps,
         missing,
         restarts,
         ..
-    } = *tally;
+    } = *stats;
     let document = json!({
         "app": app, "frames": frames, "bytes": bytes, "gaps": gaps, "missing": missing,
         "restarts": restarts,
-        "seq": tally.first, "last_seq": tally.latest, "ended": tally.ended,
+        "seq": stats.first, "last_seq": stats.latest, "ended": stats.ended,
         "ms": ms,
     });
     let (size, time) = (units::about(bytes), duration(ms));
@@ -173,16 +173,16 @@ fn sum_up(
     if args.out.is_some() {
         output.result(&document, |to| writeln!(to, "{text}"))?;
     } else if output.is_json() {
-        complain(&document.to_string());
+        print_error(&document.to_string());
     } else {
-        complain(&text);
+        print_error(&text);
     }
     Ok(())
 }
 
-/// What came, and what did not.
+/// Counters of received and missing frames.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Tally {
+struct ReceiveStats {
     frames: u64,
     bytes: u64,
     gaps: u64,
@@ -192,15 +192,15 @@ struct Tally {
     latest: Option<u64>,
     /// Whether several sources send at once.
     has_many: bool,
-    /// The last sequence of each source. Overflow: all are forgotten, and begin without a gap.
+    /// Last sequence number of each source. Overflow: cleared, without reporting gaps.
     last: BTreeMap<NodeId, u64>,
     ended: bool,
 }
 
-impl Tally {
-    /// Counts a frame; gives what is to be told of it.
+impl ReceiveStats {
+    /// Counts a frame. Returns warnings about gaps and restarts.
     fn take(&mut self, frame: &Frame) -> Vec<String> {
-        let mut words = Vec::new();
+        let mut warnings = Vec::new();
         let is_last = frame.flags & Frame::LAST != 0;
         let is_end = is_last && frame.data.is_empty();
         match self.last.get(&frame.src) {
@@ -209,7 +209,7 @@ impl Tally {
                 if skipped > 0 {
                     self.gaps += 1;
                     self.missing += skipped;
-                    words.push(format!("gap: {skipped} frames before {}", frame.seq));
+                    warnings.push(format!("gap: {skipped} frames before {}", frame.seq));
                 }
             }
             None if self.has_many || self.latest.is_none() => {
@@ -217,7 +217,7 @@ impl Tally {
             }
             Some(_) | None => {
                 self.restarts += 1;
-                words.push(format!("the source began anew at {}", frame.seq));
+                warnings.push(format!("the source restarted at {}", frame.seq));
             }
         }
         if !self.has_many || self.last.len() >= SOURCES_MAX {
@@ -230,7 +230,7 @@ impl Tally {
             self.frames += 1;
             self.bytes += frame.data.len() as u64;
         }
-        words
+        warnings
     }
 }
 
@@ -238,8 +238,8 @@ fn boots(seq: u64) -> u64 {
     seq >> BOOT_BITS
 }
 
-/// Where payloads go.
-enum Sink {
+/// Destination of the payloads.
+enum PayloadWriter {
     File {
         file: BufWriter<File>,
         path: PathBuf,
@@ -250,7 +250,7 @@ enum Sink {
     },
 }
 
-impl Sink {
+impl PayloadWriter {
     fn open(path: Option<&Path>, lines: bool) -> Result<Self, Failure> {
         let Some(path) = path else {
             return Ok(Self::Output { lines });
@@ -279,7 +279,7 @@ impl Sink {
         }
     }
 
-    /// Everything is on the disk when this returns; a pipe or terminal has none.
+    /// Flushes the output, and syncs it if it is a regular file.
     fn finish(&mut self, output: &mut Output) -> Result<(), Failure> {
         match self {
             Self::File { file, path, .. } => {
@@ -319,67 +319,67 @@ mod tests {
     }
 
     #[test]
-    fn frames_in_order_leave_no_gap_and_the_last_one_ends() {
-        let mut tally = Tally::default();
+    fn consecutive_frames_have_no_gaps() {
+        let mut stats = ReceiveStats::default();
         for seq in 5..9 {
-            assert_eq!(tally.take(&frame(1, seq, 0)), [""; 0]);
+            assert_eq!(stats.take(&frame(1, seq, 0)), [""; 0]);
         }
-        assert!(!tally.ended);
+        assert!(!stats.ended);
         assert_eq!(
-            tally.take(&frame(1, 9, Frame::LAST | Frame::REPAIRED)),
+            stats.take(&frame(1, 9, Frame::LAST | Frame::REPAIRED)),
             [""; 0]
         );
-        assert!(tally.ended);
-        assert_eq!((tally.frames, tally.bytes, tally.missing), (5, 20, 0));
-        assert_eq!((tally.first, tally.latest), (Some(5), Some(9)));
+        assert!(stats.ended);
+        assert_eq!((stats.frames, stats.bytes, stats.missing), (5, 20, 0));
+        assert_eq!((stats.first, stats.latest), (Some(5), Some(9)));
     }
 
     #[test]
-    fn an_empty_last_frame_is_the_end_alone() {
-        let mut tally = Tally::default();
-        tally.take(&frame(1, 5, 0));
-        tally.take(&Frame {
+    fn empty_last_frame_only_marks_the_end() {
+        let mut stats = ReceiveStats::default();
+        stats.take(&frame(1, 5, 0));
+        stats.take(&Frame {
             data: bytes::Bytes::new(),
             ..frame(1, 6, Frame::LAST)
         });
         assert_eq!(
-            (tally.frames, tally.latest, tally.ended),
+            (stats.frames, stats.latest, stats.ended),
             (1, Some(5), true)
         );
     }
 
     #[test]
-    fn a_jump_is_a_gap_of_what_lies_between() {
-        let mut tally = Tally::default();
-        tally.take(&frame(1, 5, 0));
-        assert_eq!(tally.take(&frame(1, 9, 0)), ["gap: 3 frames before 9"]);
-        assert_eq!((tally.gaps, tally.missing), (1, 3));
+    fn skipped_sequence_numbers_are_a_gap() {
+        let mut stats = ReceiveStats::default();
+        stats.take(&frame(1, 5, 0));
+        assert_eq!(stats.take(&frame(1, 9, 0)), ["gap: 3 frames before 9"]);
+        assert_eq!((stats.gaps, stats.missing), (1, 3));
     }
 
     #[test]
-    fn a_source_that_restarted_or_moved_leaves_no_countable_gap() {
-        let mut tally = Tally::default();
-        tally.take(&frame(1, 1 << 40 | 7, 0));
-        let restarted = tally.take(&frame(1, 2 << 40 | 1, 0));
-        assert!(restarted[0].starts_with("the source began anew"));
-        tally.take(&frame(2, 1 << 40 | 1, 0));
-        assert_eq!((tally.gaps, tally.missing, tally.restarts), (0, 0, 2));
+    fn restarted_or_moved_source_is_not_a_gap() {
+        let mut stats = ReceiveStats::default();
+        stats.take(&frame(1, 1 << 40 | 7, 0));
+        let restarted = stats.take(&frame(1, 2 << 40 | 1, 0));
+        assert!(restarted[0].starts_with("the source restarted"));
+        stats.take(&frame(2, 1 << 40 | 1, 0));
+        assert_eq!((stats.gaps, stats.missing, stats.restarts), (0, 0, 2));
     }
 
     #[test]
-    fn of_many_sources_each_has_its_own_gaps_and_none_ends_the_others() {
-        let mut tally = Tally {
+    fn tracks_multiple_sources_independently() {
+        let mut stats = ReceiveStats {
             has_many: true,
-            ..Tally::default()
+            ..ReceiveStats::default()
         };
         for seq in 1..4 {
             for src in [1, 2] {
-                assert_eq!(tally.take(&frame(src, seq, 0)), [""; 0]);
+                assert_eq!(stats.take(&frame(src, seq, 0)), [""; 0]);
             }
         }
-        tally.take(&frame(1, 4, Frame::LAST));
-        assert!(!tally.ended);
-        assert_eq!(tally.take(&frame(2, 6, 0)), ["gap: 2 frames before 6"]);
-        assert!(tally.take(&frame(2, 1 << 40 | 1, 0))[0].starts_with("the source began anew"));
+        stats.take(&frame(1, 4, Frame::LAST));
+        assert!(!stats.ended);
+        assert_eq!(stats.take(&frame(2, 6, 0)), ["gap: 2 frames before 6"]);
+        assert!(stats.take(&frame(2, 1 << 40 | 1, 0))[0].starts_with("the source restarted"));
     }
 }

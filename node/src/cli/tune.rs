@@ -1,4 +1,4 @@
-//! `app tune`: another knob for a running application, as a new version of its spec.
+//! `app tune`: changes the knob of a running application by deploying a new version of its spec.
 
 use std::path::PathBuf;
 
@@ -7,7 +7,7 @@ use opus_apps::{Kind, SpecError};
 use opus_ipc::message::AppUpdate;
 
 use super::{
-    apps::{deployed, in_force, next},
+    apps::{current_spec, deployed, sign_next},
     args::Global,
     connect::connect,
     exit::{Exit, Failure},
@@ -15,33 +15,33 @@ use super::{
 };
 use crate::identity::Identity;
 
-/// The knobs that there are.
+/// Valid range of the knob.
 const KNOB: std::ops::RangeInclusive<f64> = 1.0..=16.0;
 
-/// `app tune`
+/// Options of `app tune`.
 #[derive(Args, Clone, Debug)]
 #[command(group(clap::ArgGroup::new("knob").required(true)))]
 pub(super) struct TuneArgs {
-    /// name or name.owner
+    /// Application, as name or name.owner
     pub(super) app: String,
-    /// Of a tree: no member hears later than so many times its direct delay, 1 to 16
+    /// For a tree: maximum ratio of a member's delay to its direct delay, 1 to 16
     #[arg(long, value_name = "A", group = "knob", allow_negative_numbers = true)]
     pub(super) alpha: Option<f64>,
-    /// Of a mesh: no pair is further apart than so many times its direct delay, 1 to 16
+    /// For a mesh: maximum ratio of any pair's delay to its direct delay, 1 to 16
     #[arg(long, value_name = "K", group = "knob", allow_negative_numbers = true)]
     pub(super) k: Option<f64>,
-    /// Leave the knob to the network
+    /// Let the network choose the knob
     #[arg(long, group = "knob")]
     pub(super) auto: bool,
-    /// The owner's key
+    /// Key file of the owner
     #[arg(long, value_name = "FILE")]
     pub(super) key: PathBuf,
-    /// Only say what would happen
+    /// Show the result without applying it
     #[arg(long)]
     pub(super) dry_run: bool,
 }
 
-/// Signs the spec in force with another knob and the next version, and hands it over.
+/// Signs and deploys the next version of the current spec, with the new knob.
 pub(super) async fn tune(
     global: &Global,
     args: &TuneArgs,
@@ -50,33 +50,33 @@ pub(super) async fn tune(
     let knob_milli = knob(args)?;
     let owner = Identity::load(&args.key)?;
     let client = connect(global).await?;
-    let mut spec = in_force(&client, &args.app, &owner, &args.key).await?;
-    fits(args, spec.kind)?;
+    let mut spec = current_spec(&client, &args.app, &owner, &args.key).await?;
+    check_flag(args, spec.kind)?;
     if spec.retired {
         let message = format!("application {} is retired by its owner", spec.name);
         return Err(Failure::new(Exit::Failed, message));
     }
     if spec.sla.knob_milli == knob_milli {
         let message = format!(
-            "the knob of {} is {} already, by version {} of its spec",
+            "the knob of {} is already {} in version {} of its spec",
             spec.name,
-            said(knob_milli),
+            show_knob(knob_milli),
             spec.version
         );
         return Err(Failure::new(Exit::Failed, message).help("opus-node overlays"));
     }
     spec.sla.knob_milli = knob_milli;
     spec.check().map_err(|error: SpecError| {
-        Failure::new(Exit::Failed, format!("the new spec is not lawful: {error}"))
+        Failure::new(Exit::Failed, format!("the new spec is invalid: {error}"))
     })?;
     let params = AppUpdate {
-        signed: next(&client, spec, &owner)?,
+        signed: sign_next(&client, spec, &owner)?,
         dry_run: args.dry_run.then_some(true),
     };
     deployed(&client.call(&params).await?, args.dry_run, output)
 }
 
-/// Thousandths; none for `--auto`. Errors: out of range, in words of the flag.
+/// The knob in thousandths, or `None` for `--auto`. Errors: it is out of range.
 fn knob(args: &TuneArgs) -> Result<Option<u32>, Failure> {
     let (name, value) = match (args.alpha, args.k) {
         (Some(alpha), _) => ("--alpha", alpha),
@@ -96,8 +96,8 @@ fn knob(args: &TuneArgs) -> Result<Option<u32>, Failure> {
     Ok(Some(milli))
 }
 
-/// Trees have an alpha, meshes a k. Errors: the flag is the other kind's.
-fn fits(args: &TuneArgs, kind: Kind) -> Result<(), Failure> {
+/// Checks that the flag matches the kind: `--alpha` for trees, `--k` for meshes.
+fn check_flag(args: &TuneArgs, kind: Kind) -> Result<(), Failure> {
     let mesh = match kind {
         Kind::Multicast | Kind::Unicast => false,
         Kind::MultiSender | Kind::Service => true,
@@ -117,9 +117,9 @@ fn fits(args: &TuneArgs, kind: Kind) -> Result<(), Failure> {
     }
 }
 
-fn said(knob_milli: Option<u32>) -> String {
+fn show_knob(knob_milli: Option<u32>) -> String {
     knob_milli.map_or_else(
-        || "left to the network".to_owned(),
+        || "automatic".to_owned(),
         |milli| (f64::from(milli) / 1e3).to_string(),
     )
 }
@@ -140,14 +140,14 @@ mod tests {
     }
 
     #[test]
-    fn a_knob_is_whole_thousandths_and_auto_is_none() {
+    fn converts_knob_to_thousandths() {
         assert_eq!(knob(&args(Some(1.1), None)), Ok(Some(1_100)));
         assert_eq!(knob(&args(None, Some(16.0))), Ok(Some(16_000)));
         assert_eq!(knob(&args(None, None)), Ok(None));
     }
 
     #[test]
-    fn a_knob_out_of_range_is_refused_with_the_lawful_range() {
+    fn rejects_knob_out_of_range() {
         for wrong in [0.999, 16.1, -2.0, f64::NAN, f64::INFINITY] {
             let failure = knob(&args(Some(wrong), None)).unwrap_err();
             assert_eq!(failure.exit, Exit::Usage);
@@ -157,11 +157,11 @@ mod tests {
     }
 
     #[test]
-    fn the_flag_is_that_of_the_kind() {
-        assert!(fits(&args(Some(2.0), None), Kind::Multicast).is_ok());
-        assert!(fits(&args(None, Some(2.0)), Kind::MultiSender).is_ok());
-        let failure = fits(&args(None, Some(2.0)), Kind::Multicast).unwrap_err();
+    fn flag_must_match_the_application_kind() {
+        assert!(check_flag(&args(Some(2.0), None), Kind::Multicast).is_ok());
+        assert!(check_flag(&args(None, Some(2.0)), Kind::MultiSender).is_ok());
+        let failure = check_flag(&args(None, Some(2.0)), Kind::Multicast).unwrap_err();
         assert!(failure.message.contains("its knob is --alpha"), "{failure}");
-        assert!(fits(&args(Some(2.0), None), Kind::MultiSender).is_err());
+        assert!(check_flag(&args(Some(2.0), None), Kind::MultiSender).is_err());
     }
 }

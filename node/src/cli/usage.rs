@@ -14,30 +14,30 @@ use super::{
 };
 use crate::config::units;
 
-/// `usage`
+/// Options of `usage`.
 #[derive(Args, Clone, Debug, Default)]
 pub(super) struct UsageArgs {
-    /// This one alone: name or name.owner of an application
+    /// Show only this application, as name or name.owner
     app: Option<String>,
-    /// A line for each of these too
+    /// Break the usage down further
     #[arg(long, value_name = "WHAT")]
-    by: Option<Part>,
-    /// This epoch and later ones, as far back as the node has single ones
+    by: Option<Grouping>,
+    /// Start at this epoch, or at the oldest one that is still recorded
     #[arg(long, value_name = "EPOCH")]
     since: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Part {
-    /// Ten seconds.
+enum Grouping {
+    /// By epoch of ten seconds
     Epoch,
-    /// Where users are.
+    /// By region of the users
     Region,
-    /// Calendar months: bytes sent for each application, and why.
+    /// Bytes sent for each application, by calendar month
     Month,
 }
 
-/// A line for each application, and each epoch or region if that is asked for.
+/// Prints one line for each application, or for each of its epochs, regions or months.
 pub(super) async fn usage(
     global: &Global,
     args: &UsageArgs,
@@ -47,14 +47,12 @@ pub(super) async fn usage(
     let app = args.app.clone();
     let by = match args.by {
         None => None,
-        Some(Part::Epoch) => Some(UsageBy::Epoch),
-        Some(Part::Region) => Some(UsageBy::Region),
-        Some(Part::Month) if args.since.is_some() => {
-            return Err(Failure::usage(
-                "--since names an epoch; leave it out with --by month",
-            ));
+        Some(Grouping::Epoch) => Some(UsageBy::Epoch),
+        Some(Grouping::Region) => Some(UsageBy::Region),
+        Some(Grouping::Month) if args.since.is_some() => {
+            return Err(Failure::usage("--since cannot be used with --by month"));
         }
-        Some(Part::Month) => {
+        Some(Grouping::Month) => {
             let lines = client.call(&NodeTraffic { app }).await?;
             output.result(&lines, |to| show_months(to, &lines))?;
             return Ok(Exit::Done);
@@ -140,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn each_line_begins_with_what_it_is_of() {
+    fn grouping_adds_a_first_column() {
         let line = UsageLine {
             app: "web.owner".to_owned(),
             epoch: Some(7),

@@ -1,4 +1,4 @@
-//! From merged values to the typed configuration, and the rules between values.
+//! Builds the typed configuration from merged values, and applies the rules between keys.
 
 use std::{
     net::SocketAddr,
@@ -10,8 +10,9 @@ use libp2p::multiaddr::Protocol;
 use opus_site::Carry;
 
 use super::{
-    Apps, Config, ConfigError, Kademlia, Limits, LinkPrices, Log, LogFormat, Metrics, Offer,
-    Origin, Places, PrivateAddresses, Profile, ProfileLimits, Run, Settled, Trusted, is_loopback,
+    Apps, BaseDirectories, Config, ConfigError, Kademlia, Limits, LinkPrices, Log, LogFormat,
+    Metrics, Offer, Origin, PrivateAddresses, Profile, ProfileLimits, RunPolicy, Settled, Trusted,
+    is_loopback,
     kind::{domain, public_key},
     paths,
     prices::{self, named, number, thousandths},
@@ -19,20 +20,23 @@ use super::{
 };
 use crate::names;
 
-/// Why values are off that the profile has on.
+/// Origin of values that are disabled because the node listens on loopback only.
 const LOOPBACK: &str = "listens on loopback only";
 
-/// Builds the configuration; puts what follows from other values into `settled` too.
+/// Builds the configuration, and adds derived values to `settled`.
 ///
 /// Errors: [`ConfigError::NoHome`], and [`ConfigError::Value`] for a node without a listener.
-pub(super) fn build(settled: &mut Settled, places: &Places) -> Result<Config, ConfigError> {
+pub(super) fn build(
+    settled: &mut Settled,
+    places: &BaseDirectories,
+) -> Result<Config, ConfigError> {
     quiet_on_loopback(settled);
-    settle_ping(settled);
-    settle_slots(settled);
-    settle_carry(settled);
+    derive_ping(settled);
+    derive_slots(settled);
+    derive_carry(settled);
     warn_of_metrics(settled);
-    place(settled, places)?;
-    let read = Reader(settled);
+    default_paths(settled, places)?;
+    let read = TypedValues(settled);
     let listen = read.list("listen");
     if listen.is_empty() {
         return Err(settled.invalid("listen", "needs at least one address".to_owned()));
@@ -88,9 +92,9 @@ pub(super) fn build(settled: &mut Settled, places: &Places) -> Result<Config, Co
     })
 }
 
-/// A node that listens on loopback only sends nothing elsewhere, whatever the profile says.
+/// Disables everything that would send beyond loopback, overriding the profile.
 fn quiet_on_loopback(settled: &mut Settled) {
-    let listen: Vec<libp2p::Multiaddr> = Reader(settled).list("listen");
+    let listen: Vec<libp2p::Multiaddr> = TypedValues(settled).list("listen");
     if !listen.iter().all(is_loopback) {
         return;
     }
@@ -102,16 +106,16 @@ fn quiet_on_loopback(settled: &mut Settled) {
         "relay_client",
         "relay_server",
     ] {
-        if Reader(settled).flag(name) {
+        if TypedValues(settled).flag(name) {
             settled.set(name, false.into(), LOOPBACK);
         }
     }
 }
 
-/// An outsider of a private network must learn nothing, not even that somebody is there. And who
-/// listens on any free port has no use for a fixed one.
-fn settle_ping(settled: &mut Settled) {
-    let read = Reader(settled);
+/// Disables ping in a private network, whose nodes must be invisible to outsiders. A node that
+/// listens only on ephemeral ports also uses one for ping.
+fn derive_ping(settled: &mut Settled) {
+    let read = TypedValues(settled);
     let private = read.get("psk_file").is_some() && read.flag("ping");
     let listen: Vec<libp2p::Multiaddr> = read.list("listen");
     let by_default = matches!(settled.values["ping_port"].1, Origin::Default);
@@ -124,18 +128,18 @@ fn settle_ping(settled: &mut Settled) {
 }
 
 /// A node that runs nothing for applications has no slots to offer.
-fn settle_slots(settled: &mut Settled) {
-    if Run::parse(&Reader(settled).text("apps.run")) == Run::Off {
+fn derive_slots(settled: &mut Settled) {
+    if RunPolicy::parse(&TypedValues(settled).text("apps.run")) == RunPolicy::Off {
         settled.set("market.slots", 0.into(), "follows from apps.run");
     }
 }
 
 /// By default, a node that runs nothing for others also forwards nothing for strangers.
-fn settle_carry(settled: &mut Settled) {
+fn derive_carry(settled: &mut Settled) {
     if settled.values.contains_key("carry") {
         return;
     }
-    if Run::parse(&Reader(settled).text("apps.run")) == Run::Off {
+    if RunPolicy::parse(&TypedValues(settled).text("apps.run")) == RunPolicy::Off {
         settled.set(
             "carry",
             Carry::Attached.name().into(),
@@ -149,7 +153,7 @@ fn settle_carry(settled: &mut Settled) {
 
 /// A listener on a network address and `metrics_allow` each have no effect without the other.
 fn warn_of_metrics(settled: &mut Settled) {
-    let read = Reader(settled);
+    let read = TypedValues(settled);
     let address = read.text("metrics").parse::<SocketAddr>().ok();
     let public = address.filter(|address| !address.ip().is_loopback());
     let warning = match (public, read.list::<String>("metrics_allow").is_empty()) {
@@ -171,8 +175,11 @@ fn is_on_any_port(address: &libp2p::Multiaddr) -> bool {
 }
 
 /// Sets the default data directory and socket, unless a source sets them.
-pub(super) fn place(settled: &mut Settled, places: &Places) -> Result<(), ConfigError> {
-    let network = Reader(settled).text("network");
+pub(super) fn default_paths(
+    settled: &mut Settled,
+    places: &BaseDirectories,
+) -> Result<(), ConfigError> {
+    let network = TypedValues(settled).text("network");
     if !settled.values.contains_key("data_dir") {
         let data_dir = places.data_dir(&network).ok_or(ConfigError::NoHome)?;
         let variable = match places.service_state {
@@ -183,7 +190,7 @@ pub(super) fn place(settled: &mut Settled, places: &Places) -> Result<(), Config
         settled.set("data_dir", data_dir, "follows from network");
     }
     if !settled.values.contains_key("socket") {
-        let socket = places.socket(&network, &Reader(settled).path("data_dir"));
+        let socket = places.socket(&network, &TypedValues(settled).path("data_dir"));
         let variable = match places.service_runtime {
             Some(_) => "RUNTIME_DIRECTORY",
             None => "XDG_RUNTIME_DIR",
@@ -199,7 +206,7 @@ fn checked(
     key: &str,
     path: &Path,
     variable: &str,
-    places: &Places,
+    places: &BaseDirectories,
 ) -> Result<toml::Value, ConfigError> {
     let resolved = paths::resolve(&path.to_string_lossy(), places.home.as_deref());
     resolved
@@ -229,7 +236,7 @@ fn private_addresses(word: &str) -> PrivateAddresses {
     }
 }
 
-fn limits(read: &Reader<'_>) -> Limits {
+fn limits(read: &TypedValues<'_>) -> Limits {
     let connections = read.count("limits.connections");
     let many = |name| usize::try_from(read.count(name)).unwrap_or(usize::MAX);
     Limits {
@@ -250,7 +257,7 @@ fn limits(read: &Reader<'_>) -> Limits {
     }
 }
 
-fn prices(read: &Reader<'_>) -> LinkPrices {
+fn prices(read: &TypedValues<'_>) -> LinkPrices {
     let links = read.get("overlay.link");
     LinkPrices {
         half_us: thousandths(read.number("overlay.link_price_ms").unwrap_or(0.0)),
@@ -262,7 +269,7 @@ fn prices(read: &Reader<'_>) -> LinkPrices {
     }
 }
 
-fn market(read: &Reader<'_>) -> Offer {
+fn market(read: &TypedValues<'_>) -> Offer {
     Offer {
         slots: u32::try_from(read.count("market.slots")).unwrap_or(0),
         reserve: read.number("market.reserve").unwrap_or(0.0),
@@ -270,18 +277,18 @@ fn market(read: &Reader<'_>) -> Offer {
     }
 }
 
-fn apps(read: &Reader<'_>) -> Result<Apps, ConfigError> {
+fn apps(read: &TypedValues<'_>) -> Result<Apps, ConfigError> {
     let port = |name| u16::try_from(read.count(name)).unwrap_or(0);
     let (first, last) = (port("apps.port_first"), port("apps.port_last"));
     let last = if last == 0 { first } else { last };
     if last < first || (first == 0 && last > 0) {
-        let problem = format!("{last} is no end of ports that begin at {first}");
+        let problem = format!("{last} is not a valid last port for a range that begins at {first}");
         return Err(read.0.invalid("apps.port_last", problem));
     }
-    let run = Run::parse(&read.text("apps.run"));
+    let run = RunPolicy::parse(&read.text("apps.run"));
     let wasm = Trusted::of(&read.list::<String>("apps.wasm"));
-    if wasm != Trusted::Nobody && run != Run::Approved {
-        let problem = "nothing runs unless apps.run is \"approved\"".to_owned();
+    if wasm != Trusted::Nobody && run != RunPolicy::Approved {
+        let problem = "requires apps.run = \"approved\"".to_owned();
         return Err(read.0.invalid("apps.wasm", problem));
     }
     let approved = read.get("apps.approved");
@@ -300,7 +307,7 @@ fn apps(read: &Reader<'_>) -> Result<Apps, ConfigError> {
     })
 }
 
-fn names(read: &Reader<'_>) -> Option<names::Config> {
+fn names(read: &TypedValues<'_>) -> Option<names::Config> {
     Some(names::Config {
         listen: read.text("names.listen").parse().ok()?,
         zone: domain(&read.text("names.zone"))?,
@@ -308,10 +315,10 @@ fn names(read: &Reader<'_>) -> Option<names::Config> {
     })
 }
 
-/// Typed reading of values that [`super::keys::Key::accept`] has accepted.
-struct Reader<'a>(&'a Settled);
+/// Typed access to values that [`super::keys::Key::accept`] has validated.
+struct TypedValues<'a>(&'a Settled);
 
-impl Reader<'_> {
+impl TypedValues<'_> {
     fn get(&self, name: &str) -> Option<&toml::Value> {
         self.0.values.get(name).map(|(value, _)| value)
     }

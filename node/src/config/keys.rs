@@ -1,9 +1,9 @@
-//! The one table of all configuration keys.
+//! The table of all configuration keys.
 
 use opus_site::Carry;
 
-pub use super::kind::{Kind, NONE, public_key};
-use super::{Profile, kind::fold, prices::HALF_MS_MAX, programs::Run};
+pub use super::kind::{NONE, ValueKind, public_key};
+use super::{Profile, kind::fold, prices::HALF_MS_MAX, programs::RunPolicy};
 
 /// Lowest rate limit, bit/s. Below it, a handshake takes longer than its timeout.
 const RATE_MIN: u64 = 8_000;
@@ -20,7 +20,7 @@ pub struct Key {
     /// Its name with dots between tables.
     pub name: &'static str,
     /// Type and range of its values.
-    pub kind: Kind,
+    pub kind: ValueKind,
     /// One line for `config show` and `env`.
     pub doc: &'static str,
     /// Whether a running node applies a new value. Other keys need a restart.
@@ -31,258 +31,262 @@ pub struct Key {
 pub const KEYS: &[Key] = &[
     key(
         "network",
-        Kind::Label,
+        ValueKind::Label,
         "name of the network; part of the default data_dir and socket",
     ),
     key(
         "profile",
-        Kind::Choice(&Profile::NAMES),
+        ValueKind::Choice(&Profile::NAMES),
         "set of defaults: home, server or isolated",
     ),
     key(
         "site",
-        Kind::Text,
+        ValueKind::Text,
         "name of the site; nodes of one site share clusters, regardless of delays",
     ),
-    key("data_dir", Kind::Path, "identity and state"),
-    key("socket", Kind::Path, "Unix socket for programs"),
-    key("listen", Kind::Addresses, "listen addresses"),
+    key("data_dir", ValueKind::Path, "identity and state"),
+    key("socket", ValueKind::Path, "Unix socket for programs"),
+    key("listen", ValueKind::Addresses, "listen addresses"),
     key(
         "ping",
-        Kind::Flag,
+        ValueKind::Flag,
         "measure delays to unconnected nodes with datagrams, not dials; off with psk_file",
     ),
     key(
         "ping_port",
-        Kind::Count(0, 65_535),
+        ValueKind::Count(0, 65_535),
         "UDP port for ping; any free port if 0 or in use",
     ),
     live(
         "bootstrap",
-        Kind::Addresses,
+        ValueKind::Addresses,
         "addresses of the nodes to dial first",
     ),
-    key("mdns", Kind::Flag, "find nodes in the local network"),
-    key("upnp", Kind::Flag, "ask the router for a port"),
+    key("mdns", ValueKind::Flag, "find nodes in the local network"),
+    key("upnp", ValueKind::Flag, "ask the router for a port"),
     key(
         "kademlia",
-        Kind::Choice(&["off", "auto", "client", "server"]),
+        ValueKind::Choice(&["off", "auto", "client", "server"]),
         "role in the distributed hash table",
     ),
     key(
         "autonat_client",
-        Kind::Flag,
+        ValueKind::Flag,
         "ask other nodes whether they can reach this one",
     ),
     key(
         "autonat_server",
-        Kind::Flag,
+        ValueKind::Flag,
         "test for other nodes whether they can be reached",
     ),
     key(
         "relay_client",
-        Kind::Flag,
+        ValueKind::Flag,
         "accept connections through circuit relays, and hole punching",
     ),
     key(
         "relay_server",
-        Kind::Flag,
+        ValueKind::Flag,
         "serve as a circuit relay for others, while strangers can dial this node",
     ),
     key(
         "private_addresses",
-        Kind::Choice(&["own", "never", "any"]),
+        ValueKind::Choice(&["own", "never", "any"]),
         "private addresses from other nodes that this node dials",
     ),
     live(
         "allow",
-        Kind::Rules,
+        ValueKind::Rules,
         "if not empty, connect only to these peers and address blocks",
     ),
     live(
         "deny",
-        Kind::Rules,
+        ValueKind::Rules,
         "never connect to these peers and address blocks",
     ),
     key(
         "psk_file",
-        Kind::Path,
+        ValueKind::Path,
         "key of a private network, from `id new --psk`; turns QUIC off",
     ),
     key(
         "drain_ms",
-        Kind::Count(0, 3_600_000),
+        ValueKind::Count(0, 3_600_000),
         "longest time for a drain, milliseconds",
     ),
     live(
         "carry",
-        Kind::Choice(&Carry::NAMES),
+        ValueKind::Choice(&Carry::NAMES),
         "applications that the node works for: all, attached, own or nothing",
     ),
     live(
         "carry_owners",
-        Kind::PublicKeys,
-        "owners that carry = own covers; unless set, those who deployed through this node",
+        ValueKind::PublicKeys,
+        "owners that carry = own covers; by default the owners of specs deployed through this node",
     ),
     live(
         "limits.memory",
-        Kind::Size(MEMORY_MIN),
+        ValueKind::Size(MEMORY_MIN),
         "resident memory of the node, or none",
     ),
     live(
         "limits.connections",
-        Kind::Count(4, 100_000),
+        ValueKind::Count(4, 100_000),
         "established connections",
     ),
     live(
         "limits.per_address",
-        Kind::Count(1, 100_000),
+        ValueKind::Count(1, 100_000),
         "connections with one IP address; raise it if many nodes share one behind a router",
     ),
     live(
         "limits.per_block",
-        Kind::Count(1, 100_000),
+        ValueKind::Count(1, 100_000),
         "connections with one address block: a /24 of IPv4, a /56 of IPv6",
     ),
     key(
         "limits.apps",
-        Kind::Count(1, 65_536),
+        ValueKind::Count(1, 65_536),
         "known applications; the node searches Kademlia for further services",
     ),
     live(
         "limits.disk",
-        Kind::Size(DISK_MIN),
-        "all files below the data directory, or none",
+        ValueKind::Size(DISK_MIN),
+        "size of the data directory, or none",
     ),
-    live("limits.up", Kind::Rate(RATE_MIN), "upload rate, or none"),
+    live(
+        "limits.up",
+        ValueKind::Rate(RATE_MIN),
+        "upload rate, or none",
+    ),
     live(
         "limits.down",
-        Kind::Rate(RATE_MIN),
+        ValueKind::Rate(RATE_MIN),
         "download rate, or none",
     ),
     live(
         "limits.month",
-        Kind::Size(MONTH_MIN),
+        ValueKind::Size(MONTH_MIN),
         "bytes sent and received in a calendar month (UTC), or none",
     ),
     live(
         "overlay.link_price_ms",
-        Kind::Number(0.0, HALF_MS_MAX),
+        ValueKind::Number(0.0, HALF_MS_MAX),
         "cost of each link at this node, added to its round trip, milliseconds",
     ),
     key(
         "overlay.cost_price",
-        Kind::Number(0.0, 1e6),
-        "price of a millisecond of links a second, for knobs that the network turns",
+        ValueKind::Number(0.0, 1e6),
+        "price per second of a millisecond of link cost, for automatic knobs",
     ),
     live(
         "overlay.provider",
-        Kind::Text,
+        ValueKind::Text,
         "Internet provider, such as AS1234; the same text on all its nodes",
     ),
     live(
         "overlay.inside",
-        Kind::Number(0.001, 10.0),
+        ValueKind::Number(0.001, 10.0),
         "factor on the round trip of links within the provider",
     ),
     live(
         "overlay.link",
-        Kind::Links,
+        ValueKind::Links,
         "costs of links to single peers: tables of peer and cost_ms",
     ),
     live(
         "market.slots",
-        Kind::Count(0, 4_096),
+        ValueKind::Count(0, 4_096),
         "slots that this node offers to applications; a slot is a share of the node",
     ),
     live(
         "market.reserve",
-        Kind::Number(0.0, 1e6),
-        "lowest price of a slot for a second",
+        ValueKind::Number(0.0, 1e6),
+        "reserve price per slot-second",
     ),
     key(
         "market.authority",
-        Kind::PublicKey,
+        ValueKind::PublicKey,
         "public key of the authority that grants weight to applications; the same on all nodes",
     ),
     live(
         "apps.run",
-        Kind::Choice(&Run::NAMES),
+        ValueKind::Choice(&RunPolicy::NAMES),
         "programs that run in slots: the node's own relay, also approved programs, or none",
     ),
     live(
         "apps.approved",
-        Kind::Programs,
+        ValueKind::Programs,
         "programs that applications may run here: tables of path, digest, owners and args",
     ),
     live(
         "apps.wasm",
-        Kind::Owners,
+        ValueKind::Owners,
         "owners whose WebAssembly programs may run in a sandbox: public keys, or any",
     ),
     live(
         "apps.only",
-        Kind::Apps,
+        ValueKind::Apps,
         "the only applications that get slots here, as name.owner; all unless set",
     ),
     live(
         "apps.host",
-        Kind::Path,
+        ValueKind::Path,
         "program that runs WebAssembly; opus-apphost in the same folder unless set",
     ),
     live(
         "apps.port_first",
-        Kind::Count(0, 65_535),
+        ValueKind::Count(0, 65_535),
         "first port for services; 0 is any free port",
     ),
     live(
         "apps.port_last",
-        Kind::Count(0, 65_535),
+        ValueKind::Count(0, 65_535),
         "last port for services; 0 is port_first",
     ),
     key(
         "names.listen",
-        Kind::Socket,
+        ValueKind::Socket,
         "address that answers DNS queries for services, over UDP and TCP; off unless set",
     ),
     key(
         "names.zone",
-        Kind::Domain,
+        ValueKind::Domain,
         "DNS zone of services: NAME.OWNER.ZONE",
     ),
     key(
         "names.rate",
-        Kind::Count(0, 1_000_000),
-        "DNS answers a second for one address block; 0 is no limit",
+        ValueKind::Count(0, 1_000_000),
+        "DNS responses per second for each address block; 0 is no limit",
     ),
     live(
         "gateway",
-        Kind::Gates,
+        ValueKind::Gates,
         "addresses at which clients reach services through this node, such as kv=0.0.0.0:8080",
     ),
     key(
         "metrics",
-        Kind::Listener,
+        ValueKind::Listener,
         "address of the page and of /metrics; on is 127.0.0.1:4880 or the next free port; or off",
     ),
     live(
         "metrics_allow",
-        Kind::Blocks,
+        ValueKind::Blocks,
         "addresses and blocks that may read /metrics at a network address",
     ),
     live(
         "log.filter",
-        Kind::Filter,
+        ValueKind::Filter,
         "log filter, such as info,opus_overlay=debug",
     ),
     live(
         "log.format",
-        Kind::Choice(&["text", "json"]),
+        ValueKind::Choice(&["text", "json"]),
         "format of log lines",
     ),
 ];
 
-const fn key(name: &'static str, kind: Kind, doc: &'static str) -> Key {
+const fn key(name: &'static str, kind: ValueKind, doc: &'static str) -> Key {
     Key {
         name,
         kind,
@@ -291,7 +295,7 @@ const fn key(name: &'static str, kind: Kind, doc: &'static str) -> Key {
     }
 }
 
-const fn live(name: &'static str, kind: Kind, doc: &'static str) -> Key {
+const fn live(name: &'static str, kind: ValueKind, doc: &'static str) -> Key {
     Key {
         is_live: true,
         ..key(name, kind, doc)
@@ -332,20 +336,20 @@ impl Key {
         self.kind.accept(value)
     }
 
-    /// The value that the text of a variable or a flag means; not checked yet.
+    /// Converts the text of a variable or a flag to a value, without validating it.
     pub fn read(&self, text: &str) -> toml::Value {
         self.kind.read(text)
     }
 }
 
-/// The name among `known` that is nearest to `name`, if it is near enough to be meant.
+/// The name in `known` that is closest to `name`, if it is close enough to be a typo.
 pub fn nearest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let distance = |other: &str| edits(name.as_bytes(), other.as_bytes());
     let nearest = known.into_iter().min_by_key(|other| distance(other))?;
     (distance(nearest) <= (name.len() / 3).max(2)).then_some(nearest)
 }
 
-/// Levenshtein's distance: insertions, deletions and replacements.
+/// Levenshtein distance: insertions, deletions and replacements.
 fn edits(a: &[u8], b: &[u8]) -> usize {
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, x) in a.iter().enumerate() {
@@ -364,7 +368,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nearest_name_is_found_and_a_far_one_is_not() {
+    fn suggests_only_similar_names() {
         let names = || KEYS.iter().map(|key| key.name);
         assert_eq!(nearest("limits.memroy", names()), Some("limits.memory"));
         assert_eq!(nearest("bootstraps", names()), Some("bootstrap"));
@@ -372,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn distances_are_those_of_levenshtein() {
+    fn computes_levenshtein_distance() {
         assert_eq!(edits(b"kitten", b"sitting"), 3);
         assert_eq!(edits(b"", b"abc"), 3);
         assert_eq!(edits(b"same", b"same"), 0);

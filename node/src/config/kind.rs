@@ -21,7 +21,7 @@ pub const NONE: &str = "none";
 
 /// Type and range of the values of a key.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Kind {
+pub enum ValueKind {
     /// One DNS label.
     Label,
     /// Any text.
@@ -70,8 +70,8 @@ pub enum Kind {
     Choice(&'static [&'static str]),
 }
 
-impl Kind {
-    /// The value that the text of a variable or a flag means; not checked yet.
+impl ValueKind {
+    /// Converts the text of a variable or a flag to a value, without validating it.
     pub(super) fn read(self, text: &str) -> Value {
         if self == Self::Path {
             text.into()
@@ -90,11 +90,11 @@ impl Kind {
         };
         let lower = written.to_lowercase();
         let is_scalar = !value.is_array() && !value.is_table();
-        let misfit = |cause: &str| {
+        let invalid = |cause: &str| {
             let shown = value
                 .as_str()
                 .map_or(written.clone(), |it| format!("{it:?}"));
-            format!("{shown} does not fit{cause} {}", self.wanted())
+            format!("{shown} is invalid{cause} {}", self.expected())
         };
         let accepted: Option<Value> = match self {
             Self::Label => is_label(&lower).then(|| lower.into()),
@@ -114,7 +114,7 @@ impl Kind {
             }
             Self::Size(min) => {
                 let size = quantity(units::size(&written), min, units::show_size);
-                Some(size.map_err(|cause| misfit(&cause))?)
+                Some(size.map_err(|cause| invalid(&cause))?)
             }
             Self::Rate(min) if matches!(units::rate(&written), Ok(0)) => {
                 return Err(format!(
@@ -125,7 +125,7 @@ impl Kind {
             }
             Self::Rate(min) => {
                 let rate = quantity(units::rate(&written), min, units::show_rate);
-                Some(rate.map_err(|cause| misfit(&cause))?)
+                Some(rate.map_err(|cause| invalid(&cause))?)
             }
             Self::Listener => listener(&lower),
             Self::Socket => socket(&lower),
@@ -147,7 +147,7 @@ impl Kind {
                 None => None,
             },
         };
-        accepted.ok_or_else(|| misfit(","))
+        accepted.ok_or_else(|| invalid(","))
     }
 
     /// The items of a list. A text is a list with commas or spaces between its items.
@@ -189,7 +189,7 @@ impl Kind {
             return Ok(list);
         }
         let texts = items.iter().map(|item| {
-            let text = item.as_str().ok_or("must be a list of texts")?;
+            let text = item.as_str().ok_or("must be a list of strings")?;
             self.accept_item(plain(text)).map(Value::from)
         });
         let list = Value::from(texts.collect::<Result<Vec<_>, String>>()?);
@@ -206,8 +206,8 @@ impl Kind {
             let address = text.parse::<Multiaddr>();
             let address = address.map_err(|error| {
                 format!(
-                    "{text} is no multiaddress: {error}; write it like /ip4/192.0.2.7/tcp/4801, \
-                     with the protocols in lower case"
+                    "{text} is not a multiaddress: {error}; write it like \
+                     /ip4/192.0.2.7/tcp/4801, with the protocols in lower case"
                 )
             });
             address.map(|_| text)
@@ -234,8 +234,8 @@ impl Kind {
         }
     }
 
-    fn wanted(self) -> String {
-        let wanted = match self {
+    fn expected(self) -> String {
+        let expected = match self {
             Self::Count(min, max) => return format!("must be a whole number from {min} to {max}"),
             Self::Number(min, max) => return format!("must be a number from {min} to {max}"),
             Self::Choice(words) => return format!("must be one of {}", words.join(", ")),
@@ -260,7 +260,7 @@ impl Kind {
             Self::Rules => "a list of peer ids and address blocks",
             Self::Blocks => "a list of IP addresses and address blocks",
         };
-        format!("must be {wanted}")
+        format!("must be {expected}")
     }
 }
 
@@ -283,7 +283,7 @@ pub(super) fn fold(name: &str) -> String {
     parts.join(".").to_lowercase().replace(['-', ' '], "_")
 }
 
-/// Errors: the cause, as it continues "does not fit".
+/// Errors: the cause, worded to follow "is invalid".
 fn quantity(
     parsed: Result<u64, UnitError>,
     min: u64,

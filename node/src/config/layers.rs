@@ -9,11 +9,11 @@ use std::{
 };
 
 use super::{
-    ConfigError, Places, Profile,
+    BaseDirectories, ConfigError, Profile,
     document::{Document, Setting},
     filter,
     keys::{KEYS, Key, OTHER_VARIABLES, nearest},
-    kind::{Kind, fold},
+    kind::{ValueKind, fold},
     owner, paths,
     profile::DEFAULTS,
 };
@@ -37,15 +37,15 @@ pub enum Origin {
     Variable(String),
     /// The command line.
     Flag,
-    /// It follows from other values.
+    /// Derived from other values.
     Rule(&'static str),
 }
 
 /// All sources of settings.
 #[derive(Clone, Debug, Default)]
 pub struct Sources {
-    /// Directories that defaults follow from.
-    pub places: Places,
+    /// Base directories of the default paths.
+    pub places: BaseDirectories,
     /// Files that may be absent, the weaker first.
     pub files: Vec<PathBuf>,
     /// The file of `--config`, which must exist.
@@ -93,11 +93,11 @@ pub(super) struct UnknownKey {
     line: usize,
 }
 
-pub(super) type Layer = BTreeMap<&'static str, Entry>;
+pub(super) type Layer = BTreeMap<&'static str, LayerValue>;
 
 /// A value in its normal form.
 #[derive(Clone, Debug)]
-pub(super) struct Entry {
+pub(super) struct LayerValue {
     pub(super) value: toml::Value,
     pub(super) origin: Origin,
     /// The line, if the origin is a file.
@@ -106,7 +106,7 @@ pub(super) struct Entry {
 
 /// Reads sources. It skips invalid settings, so that clients can still find a running node.
 #[derive(Debug, Default)]
-pub(super) struct Reader {
+pub(super) struct SourceReader {
     home: Option<PathBuf>,
     pub(super) warnings: Vec<String>,
     pub(super) errors: Vec<ConfigError>,
@@ -116,7 +116,7 @@ pub(super) struct Reader {
 impl Sources {
     /// The sources of this process, with `file` and `flags` of its command line.
     pub fn of_process(file: Option<PathBuf>, flags: Values, strict: bool) -> Self {
-        let places = Places::of_process();
+        let places = BaseDirectories::of_process();
         let variables = std::env::vars_os().filter_map(|(name, value)| {
             let name = name.into_string().ok()?;
             let is_used = name.to_uppercase().starts_with("OPUS_") || name == RUST_LOG;
@@ -257,13 +257,13 @@ impl Layers {
         }
     }
 
-    fn entry(&self, name: &str) -> Option<&Entry> {
+    fn entry(&self, name: &str) -> Option<&LayerValue> {
         let strongest_first = [&self.process, &self.owner, &self.files];
         strongest_first.into_iter().find_map(|it| it.get(name))
     }
 }
 
-impl Reader {
+impl SourceReader {
     /// Reads all sources but `owner.toml`, whose place follows from them.
     pub(super) fn read(sources: &Sources) -> (Self, Layers) {
         let mut reader = Self {
@@ -349,7 +349,7 @@ impl Reader {
                     let line = Some(setting.line);
                     layer.insert(
                         key.name,
-                        Entry {
+                        LayerValue {
                             value,
                             origin,
                             line,
@@ -392,11 +392,14 @@ impl Reader {
     }
 
     /// Other programs share `RUST_LOG`. It neither stops the node nor hides its usual lines.
-    fn rust_log(&mut self, variables: &BTreeMap<String, String>) -> Option<(&'static str, Entry)> {
+    fn rust_log(
+        &mut self,
+        variables: &BTreeMap<String, String>,
+    ) -> Option<(&'static str, LayerValue)> {
         let text = variables.get(RUST_LOG).filter(|text| !text.is_empty())?;
         match filter::normalize(text) {
             Ok(filter) => {
-                let entry = Entry {
+                let entry = LayerValue {
                     value: filter::with_default_level(&filter, "info").into(),
                     origin: Origin::Variable(RUST_LOG.to_owned()),
                     line: None,
@@ -419,7 +422,7 @@ impl Reader {
         match self.accept(key, value) {
             Ok(value) => drop(layer.insert(
                 key.name,
-                Entry {
+                LayerValue {
                     value,
                     origin,
                     line,
@@ -436,7 +439,7 @@ impl Reader {
 
     fn accept(&self, key: &Key, value: &toml::Value) -> Result<toml::Value, String> {
         let value = key.accept(value)?;
-        let (Kind::Path, Some(text)) = (key.kind, value.as_str()) else {
+        let (ValueKind::Path, Some(text)) = (key.kind, value.as_str()) else {
             return Ok(value);
         };
         let path = text.strip_prefix("unix:").unwrap_or(text);
@@ -459,7 +462,7 @@ impl fmt::Display for Origin {
 
 fn built_in(text: &str, origin: &Origin) -> Layer {
     let mut layer = Layer::new();
-    let mut reader = Reader::default();
+    let mut reader = SourceReader::default();
     let document = Document::parse(Path::new(""), text);
     for Setting { name, value, .. } in &document.settings {
         let key = Key::find(name).expect("built-in values have known keys");
@@ -472,7 +475,7 @@ fn built_in(text: &str, origin: &Origin) -> Layer {
 
 /// Scripts and templates pass an empty log filter when they have none.
 fn is_unset(key: &Key, value: &toml::Value) -> bool {
-    key.kind == Kind::Filter && value.as_str().is_some_and(|text| text.trim().is_empty())
+    key.kind == ValueKind::Filter && value.as_str().is_some_and(|text| text.trim().is_empty())
 }
 
 /// The line of the first invalid item of a list, or else the line of the key.

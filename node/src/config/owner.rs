@@ -5,7 +5,7 @@ use std::path::Path;
 use super::{
     Origin,
     keys::Key,
-    layers::{Entry, Layer, Layers, Reader},
+    layers::{Layer, LayerValue, Layers, SourceReader},
 };
 
 /// Name of the file.
@@ -42,10 +42,10 @@ pub fn apply(layers: &mut Layers, data_dir: &Path, changes: &[Change]) {
     update(&mut layers.owner, data_dir, changes);
 }
 
-/// The new text of the file in `data_dir`. Its other settings stay; if it is damaged, those of
-/// `layers` replace them.
+/// The new text of the file in `data_dir`. Its other settings stay; if it is corrupt, the settings
+/// in `layers` replace them.
 pub fn changed_file(layers: &Layers, data_dir: &Path, changes: &[Change]) -> String {
-    let mut reader = Reader::default();
+    let mut reader = SourceReader::default();
     let mut layer = reader.owner_file(data_dir);
     if !reader.errors.is_empty() {
         layer.clone_from(&layers.owner);
@@ -61,7 +61,7 @@ pub fn changed_file(layers: &Layers, data_dir: &Path, changes: &[Change]) -> Str
 fn update(layer: &mut Layer, data_dir: &Path, changes: &[Change]) {
     for (name, value) in changes {
         layer.remove(name);
-        let entry = value.clone().map(|value| Entry {
+        let entry = value.clone().map(|value| LayerValue {
             value,
             origin: Origin::File(data_dir.join(FILE)),
             line: None,

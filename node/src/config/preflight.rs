@@ -6,7 +6,7 @@ use opus_ipc::{endpoint::PATH_MAX, message::Check};
 
 use super::{Config, ConfigError};
 
-/// Fewer open files than this are too few for the connections of a server.
+/// Minimum limit on open files for the connections of a server.
 const FILES_MIN: u64 = 1_024;
 
 /// The check `config`, from the warnings or the error of loading all sources.
@@ -39,7 +39,7 @@ pub fn check(name: &str, cause: Option<String>, fix: &str) -> Check {
     }
 }
 
-/// Why the nearest existing directory on the way to `path` cannot be written, if so.
+/// Returns an error message if the nearest existing ancestor of `path` is not writable.
 fn unwritable(path: &Path) -> Option<String> {
     let existing = path.ancestors().find(|ancestor| ancestor.exists())?;
     match tempfile::tempfile_in(existing) {
@@ -48,19 +48,19 @@ fn unwritable(path: &Path) -> Option<String> {
     }
 }
 
-/// Why a socket cannot be bound there, if so.
+/// Returns an error message if a socket cannot be bound at this path.
 fn bad_socket(socket: &Path) -> Option<String> {
     let length = socket.as_os_str().len();
     if length > PATH_MAX {
-        let limit = format!("of at most {PATH_MAX}");
-        return Some(format!("{} has {length} bytes {limit}", socket.display()));
+        let limit = format!("but the maximum is {PATH_MAX}");
+        return Some(format!("{} has {length} bytes, {limit}", socket.display()));
     }
     let directory = socket.parent()?;
     let metadata = match fs::metadata(directory) {
         Ok(metadata) => metadata,
-        // The node makes it.
+        // The node creates the directory.
         Err(error) if error.kind() == io::ErrorKind::NotFound => return unwritable(directory),
-        Err(error) => return Some(format!("cannot look at {}: {error}", directory.display())),
+        Err(error) => return Some(format!("cannot access {}: {error}", directory.display())),
     };
     let (others, sticky) = (metadata.mode() & 0o022 != 0, metadata.mode() & 0o1000 != 0);
     let open = others && !sticky;
@@ -79,13 +79,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_socket_path_that_is_too_long_is_told() {
+    fn reports_overlong_socket_path() {
         let long = Path::new("/").join("x".repeat(200));
         assert!(bad_socket(&long).unwrap().contains("201 bytes"));
     }
 
     #[test]
-    fn a_directory_that_others_may_write_is_told_unless_it_is_sticky() {
+    fn reports_shared_directory_unless_sticky() {
         let temp = tempfile::tempdir().unwrap();
         let socket = temp.path().join("s");
         let set = |mode| {
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_directory_that_is_not_there_yet_is_judged_by_its_parent() {
+    fn checks_the_parent_of_a_missing_directory() {
         let temp = tempfile::tempdir().unwrap();
         assert_eq!(unwritable(&temp.path().join("a/b/c")), None);
         assert!(unwritable(Path::new("/proc/nowhere")).is_some());

@@ -1,4 +1,4 @@
-//! What the operator says that links of this node cost: keys `overlay.*`.
+//! The operator's link prices: the keys `overlay.*`.
 
 use std::collections::BTreeMap;
 
@@ -8,24 +8,24 @@ use opus_overlay::{
     price::{COST_US_MAX, HALF_US_MAX, LINKS_MAX},
 };
 
-/// For a hash that no other part of the project makes.
+/// Domain separation for the hash of a provider's name.
 const PROVIDER_CONTEXT: &str = "opus overlay provider 1";
 
-/// Largest price of one end of a link, milliseconds.
+/// Maximum price of one end of a link, milliseconds.
 pub const HALF_MS_MAX: f64 = HALF_US_MAX as f64 / 1e3;
-/// Largest cost of a link, milliseconds.
+/// Maximum cost of a link, milliseconds.
 pub const COST_MS_MAX: f64 = COST_US_MAX as f64 / 1e3;
 
 /// Prices of links; by default a link costs its round trip.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LinkPrices {
-    /// For one more link at our end, microseconds.
+    /// Price of this node's end of each link, microseconds.
     pub half_us: u32,
-    /// Our provider as the operator writes it; `None`: nobody's ways are inside.
+    /// Name of this node's provider. `None`: no link counts as inside a provider.
     pub provider: Option<String>,
-    /// What ways inside the provider cost, thousandths of their round trip.
+    /// Cost of links inside the provider, in thousandths of their round trip.
     pub inside_permille: u32,
-    /// What links to single peers cost, microseconds; at most [`LINKS_MAX`].
+    /// Costs of links to individual peers, microseconds; at most [`LINKS_MAX`].
     pub links: BTreeMap<PeerId, u32>,
 }
 
@@ -41,9 +41,10 @@ impl Default for LinkPrices {
 }
 
 impl LinkPrices {
-    /// What the overlay is told when these take the place of `before`: nothing of what stays. A
-    /// new overlay has the prices of `default()`. Peers without an ed25519 key are passed over:
-    /// they are no nodes.
+    /// The overlay commands that change the prices from `before` to these.
+    ///
+    /// A new overlay starts with `default()`. Peers without an ed25519 key are skipped, since they
+    /// cannot be nodes.
     pub fn commands(&self, before: &Self) -> Vec<Command> {
         let half_us = self.half_us;
         let price = (half_us != before.half_us).then_some(Command::Price { half_us });
@@ -59,7 +60,7 @@ impl LinkPrices {
             .iter()
             .filter(|&(peer, us)| before.links.get(peer) != Some(us));
         let other = other.map(|(peer, &us)| (peer, Some(us)));
-        // What ends comes first: there is room for so many.
+        // Removals come first, because the overlay's table is bounded.
         let links = ended.chain(other).filter_map(|(peer, cost_us)| {
             let peer = opus_swarm::node_id(peer)?;
             Some(Command::LinkCost { peer, cost_us })
@@ -75,15 +76,16 @@ impl LinkPrices {
     }
 }
 
-/// A provider's name without spaces around it; `None` if nothing is left: no provider.
+/// Trims a provider's name. Returns `None` if it is empty.
 pub fn named(provider: &str) -> Option<String> {
     let name = provider.trim();
     (!name.is_empty()).then(|| name.to_owned())
 }
 
-/// The number of a provider: part of a hash of its name, so that nobody has to keep a list. Case
-/// and spaces around it do not matter. Two of a thousand providers share one with a chance of one
-/// in ten thousand; then their ways count as inside.
+/// The numeric label of a provider: a truncated hash of its name, which needs no registry.
+///
+/// Case and surrounding spaces are ignored. Among 1,000 providers, the chance of a collision is one
+/// in 10,000. Links between two colliding providers count as inside.
 pub fn label_of(provider: &str) -> u32 {
     let name = provider.trim().to_lowercase();
     let hash = blake3::derive_key(PROVIDER_CONTEXT, name.as_bytes());
@@ -91,28 +93,29 @@ pub fn label_of(provider: &str) -> u32 {
     u32::from_le_bytes([a, b, c, d]).max(1)
 }
 
-/// Reads an entry of `overlay.link`: `{ peer = "12D3KooW..", cost_ms = 40 }`. Gives microseconds.
+/// Parses an entry of `overlay.link`: `{ peer = "12D3KooW..", cost_ms = 40 }`. Returns the cost in
+/// microseconds.
 ///
-/// Errors: a sentence that says what is wrong.
+/// Errors: a message with the cause.
 pub(super) fn link(entry: &toml::Value) -> Result<(PeerId, u32), String> {
-    const WANTED: &str = "must be a table with peer and cost_ms";
-    let table = entry.as_table().ok_or(WANTED)?;
+    const EXPECTED: &str = "must be a table with peer and cost_ms";
+    let table = entry.as_table().ok_or(EXPECTED)?;
     if let Some(other) = table
         .keys()
         .find(|key| !["peer", "cost_ms"].contains(&key.as_str()))
     {
-        return Err(format!("has an unknown key {other}, {WANTED}"));
+        return Err(format!("has an unknown key {other}, {EXPECTED}"));
     }
     let peer = table.get("peer").and_then(toml::Value::as_str);
-    let peer = peer.ok_or(WANTED)?;
+    let peer = peer.ok_or(EXPECTED)?;
     let id: PeerId = peer
         .parse()
-        .map_err(|error| format!("{peer:?} is no peer id: {error}"))?;
-    let cost_ms = table.get("cost_ms").and_then(number).ok_or(WANTED)?;
+        .map_err(|error| format!("{peer:?} is not a peer id: {error}"))?;
+    let cost_ms = table.get("cost_ms").and_then(number).ok_or(EXPECTED)?;
     Ok((id, cost_us(cost_ms)?))
 }
 
-/// What links to a peer cost, microseconds. Errors: a sentence that says what is wrong.
+/// Converts a link cost to microseconds. Errors: it is out of range.
 pub fn cost_us(cost_ms: f64) -> Result<u32, String> {
     if (0.001..=COST_MS_MAX).contains(&cost_ms) {
         Ok(thousandths(cost_ms))
@@ -121,8 +124,8 @@ pub fn cost_us(cost_ms: f64) -> Result<u32, String> {
     }
 }
 
-/// Reads `overlay.link` as a whole; of two entries of one peer the last counts. Errors as [`link`],
-/// and too many.
+/// Parses `overlay.link`; the last entry for a peer wins. Errors: see [`link`], or too many
+/// entries.
 pub(super) fn links(value: &toml::Value) -> Result<BTreeMap<PeerId, u32>, String> {
     let list = value
         .as_array()
@@ -133,7 +136,7 @@ pub(super) fn links(value: &toml::Value) -> Result<BTreeMap<PeerId, u32>, String
     list.iter().map(link).collect()
 }
 
-/// An entry as a variable has it: `12D3KooW..=40`; any other text is left as it is.
+/// Parses an entry from an environment variable: `12D3KooW..=40`. Other text is left unchanged.
 pub(super) fn read_link(text: &str) -> toml::Value {
     let Some((peer, cost_ms)) = text.split_once('=') else {
         return text.into();
@@ -148,17 +151,17 @@ pub(super) fn read_link(text: &str) -> toml::Value {
     toml::Table::from_iter(pairs).into()
 }
 
-/// A number, whole or not.
+/// Reads an integer or a float.
 #[expect(
     clippy::cast_precision_loss,
-    reason = "whole numbers beyond 2^53 fit no key"
+    reason = "no key accepts integers beyond 2^53"
 )]
 pub(super) fn number(value: &toml::Value) -> Option<f64> {
     let whole = value.as_integer().map(|number| number as f64);
     value.as_float().or(whole)
 }
 
-/// Thousandths of a checked value: microseconds of milliseconds, permille of a share.
+/// Multiplies a validated value by 1,000 and rounds it.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
@@ -173,13 +176,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_provider_has_one_number_however_it_is_written() {
+    fn provider_label_ignores_case_and_spaces() {
         assert_eq!(label_of("AS1234"), label_of(" as1234 "));
         assert_ne!(label_of("AS1234"), label_of("AS1235"));
     }
 
     #[test]
-    fn the_overlay_is_told_what_changes_and_nothing_else() {
+    fn commands_cover_only_changed_prices() {
         let before = LinkPrices::default();
         assert_eq!(before.commands(&before), []);
         let peer = libp2p::identity::Keypair::generate_ed25519()
@@ -215,11 +218,11 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_names_what_is_wrong_with_it() {
+    fn rejects_invalid_link_entries() {
         let peer = PeerId::random();
         let entry = |text: &str| -> toml::Value { text.parse::<toml::Table>().unwrap().into() };
-        let lawful = entry(&format!("peer = \"{peer}\"\ncost_ms = 40"));
-        assert_eq!(link(&lawful), Ok((peer, 40_000)));
+        let valid = entry(&format!("peer = \"{peer}\"\ncost_ms = 40"));
+        assert_eq!(link(&valid), Ok((peer, 40_000)));
         let bad = [
             format!("peer = \"{peer}\""),
             "peer = \"bob\"\ncost_ms = 1".to_owned(),
@@ -229,7 +232,7 @@ mod tests {
         for text in bad {
             assert!(link(&entry(&text)).is_err(), "{text}");
         }
-        let many = toml::Value::Array(vec![lawful; LINKS_MAX + 1]);
+        let many = toml::Value::Array(vec![valid; LINKS_MAX + 1]);
         assert!(links(&many).is_err());
     }
 }

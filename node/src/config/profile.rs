@@ -1,15 +1,15 @@
-//! Profiles: what a node at home, on a public address or in a lab begins with.
+//! Profiles: defaults for a node at home, on a public address or in a lab.
 
 use std::fmt;
 
-/// Three kinds of places where a node runs.
+/// A set of defaults for one kind of deployment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Profile {
     /// Behind a router; the default.
     Home,
     /// On a public address.
     Server,
-    /// In a lab, a company, a test.
+    /// In a lab, a company network or a test.
     Isolated,
 }
 
@@ -17,7 +17,7 @@ impl Profile {
     /// All names.
     pub const NAMES: [&'static str; 3] = ["home", "server", "isolated"];
 
-    /// The profile of this name.
+    /// Parses a profile's name.
     pub fn parse(name: &str) -> Option<Self> {
         match name {
             "home" => Some(Self::Home),
@@ -27,7 +27,7 @@ impl Profile {
         }
     }
 
-    /// Its name.
+    /// The profile's name.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Home => "home",
@@ -36,7 +36,7 @@ impl Profile {
         }
     }
 
-    /// Its values as TOML, in the form of a configuration file (docs/configuration.md, the table).
+    /// The profile's values, in the syntax of a configuration file.
     pub(crate) const fn values(self) -> &'static str {
         match self {
             Self::Home => HOME,
@@ -52,7 +52,7 @@ impl fmt::Display for Profile {
     }
 }
 
-/// What no profile sets otherwise.
+/// Defaults that all profiles share, unless they override them.
 pub(crate) const DEFAULTS: &str = r#"
 network = "main"
 profile = "home"

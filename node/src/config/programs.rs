@@ -1,4 +1,4 @@
-//! What may run in the slots of this node: keys `apps.*`.
+//! The programs that may run in this node's slots: the keys `apps.*`.
 
 use std::path::PathBuf;
 
@@ -8,15 +8,15 @@ use opus_core::OverlayId;
 
 use super::keys::public_key;
 
-/// Most programs that an operator approves; each entry is read at each start of a component.
+/// Maximum approved programs. The list is searched at each start of a component.
 const PROGRAMS_MAX: usize = 256;
 
-/// Most applications for which a node keeps its slots: the agent of its cell hears of them all.
+/// Maximum entries of `apps.only`. The whole list is sent to the cell's agent.
 const ONLY_MAX: usize = 64;
 
-/// What runs for applications.
+/// The kinds of programs that may run in slots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Run {
+pub enum RunPolicy {
     /// The node's own forwarding only.
     #[default]
     Relay,
@@ -26,11 +26,11 @@ pub enum Run {
     Off,
 }
 
-impl Run {
+impl RunPolicy {
     /// All names.
     pub const NAMES: [&'static str; 3] = ["relay", "approved", "off"];
 
-    /// What the word means; checked before.
+    /// Parses a validated value.
     pub(super) fn parse(word: &str) -> Self {
         match word {
             "approved" => Self::Approved,
@@ -40,23 +40,23 @@ impl Run {
     }
 }
 
-/// Whose WebAssembly programs run without being approved one by one.
+/// The owners whose WebAssembly programs run without individual approval.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Trusted {
-    /// Nobody's.
+    /// No owner.
     #[default]
     Nobody,
-    /// Those of these owners.
+    /// The listed owners.
     Owners(Vec<[u8; 32]>),
-    /// Everybody's: the sandbox must do.
+    /// Every owner; the node relies on the sandbox.
     Anybody,
 }
 
 impl Trusted {
-    /// The word for [`Trusted::Anybody`].
+    /// The value that selects [`Trusted::Anybody`].
     const ANY: &'static str = "any";
 
-    /// Whether an owner's programs run.
+    /// Whether the programs of `owner` may run.
     pub fn includes(&self, owner: &[u8; 32]) -> bool {
         match self {
             Self::Nobody => false,
@@ -65,7 +65,7 @@ impl Trusted {
         }
     }
 
-    /// What the texts mean; checked before.
+    /// Parses a validated list.
     pub(super) fn of(texts: &[String]) -> Self {
         if texts.iter().any(|text| text == Self::ANY) {
             Self::Anybody
@@ -76,31 +76,31 @@ impl Trusted {
         }
     }
 
-    /// Errors: a text that is neither an owner nor the word for all.
+    /// Errors: `text` is neither an owner's key nor `any`.
     pub(super) fn check(text: &str) -> Result<(), String> {
         if text == Self::ANY || public_key(text).is_some() {
             return Ok(());
         }
         Err(format!(
-            "{text:?} is no owner, and not \"any\": opus-node id show"
+            "{text:?} is not an owner's key or \"any\"; `opus-node id show` prints the key"
         ))
     }
 }
 
-/// What runs for applications, and where it listens.
+/// The programs that may run, and their ports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Apps {
-    /// Whether programs run.
-    pub run: Run,
-    /// Which.
+    /// The kinds of programs that may run.
+    pub run: RunPolicy,
+    /// Approved native programs.
     pub approved: Vec<Program>,
-    /// Whose WebAssembly runs besides.
+    /// Owners whose WebAssembly programs may run.
     pub wasm: Trusted,
-    /// Applications that alone have slots here; all unless some are named.
+    /// If not empty, only these applications get slots here.
     pub only: Vec<OverlayId>,
-    /// The program that runs it, if it is not beside this one.
+    /// Path of the WebAssembly host. `None`: next to this executable.
     pub host: Option<PathBuf>,
-    /// First and last port of services; 0: any free one.
+    /// First and last port of services; 0 is any free port.
     pub ports: (u16, u16),
 }
 
@@ -109,7 +109,9 @@ impl Apps {
     pub(super) fn missing_programs(&self) -> impl Iterator<Item = String> {
         let paths = self.approved.iter().map(|program| &program.path);
         paths
-            .filter(|path| self.run == Run::Approved && matches!(path.try_exists(), Ok(false)))
+            .filter(|path| {
+                self.run == RunPolicy::Approved && matches!(path.try_exists(), Ok(false))
+            })
             .map(|path| {
                 let path = path.display();
                 format!("apps.approved: {path} does not exist; install it, or correct the path")
@@ -125,27 +127,27 @@ impl Apps {
         })
     }
 
-    /// Whether one of these components of an application of `owner` runs here.
+    /// Whether any of these components of an application of `owner` can run here.
     pub fn runs(&self, owner: &[u8; 32], components: &[Component]) -> bool {
         components.iter().any(|component| match component {
             Component::Relay => true,
             Component::Native(digest) => {
-                self.run == Run::Approved && self.native(owner, digest).is_some()
+                self.run == RunPolicy::Approved && self.native(owner, digest).is_some()
             }
             Component::Wasm(_) => self.wasm.includes(owner),
         })
     }
 }
 
-/// Reads a list of applications with their owners.
+/// Parses `apps.only`, a list of `name.owner`.
 pub(super) fn only(value: &toml::Value) -> Result<Vec<OverlayId>, String> {
-    let texts = value.as_array().ok_or("must be a list of texts")?;
+    let texts = value.as_array().ok_or("must be a list of strings")?;
     if texts.len() > ONLY_MAX {
         return Err(format!("names more than {ONLY_MAX} applications"));
     }
     let texts = texts
         .iter()
-        .map(|text| text.as_str().ok_or("must be a list of texts"));
+        .map(|text| text.as_str().ok_or("must be a list of strings"));
     texts.map(|text| overlay(text?)).collect()
 }
 
@@ -160,22 +162,22 @@ fn overlay(text: &str) -> Result<OverlayId, String> {
 /// A program that the operator approved.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Program {
-    /// Where it is; absolute.
+    /// Absolute path.
     pub path: PathBuf,
     /// BLAKE3 of its bytes.
     pub digest: [u8; 32],
-    /// Only for applications of these owners, if any are named.
+    /// If not empty, the approval covers only applications of these owners.
     pub owners: Vec<[u8; 32]>,
-    /// What it is started with.
+    /// Command-line arguments.
     pub args: Vec<String>,
 }
 
-/// Reads a digest as the verb `app digest` prints it.
+/// Parses a digest in the format of `app digest`.
 pub fn digest(text: &str) -> Option<[u8; 32]> {
     HEXLOWER.decode(text.as_bytes()).ok()?.try_into().ok()
 }
 
-/// Reads `apps.approved` as a whole. Errors: a sentence that says what is wrong.
+/// Parses `apps.approved`. Errors: a message with the cause.
 pub(super) fn programs(value: &toml::Value) -> Result<Vec<Program>, String> {
     let list = value
         .as_array()
@@ -187,23 +189,25 @@ pub(super) fn programs(value: &toml::Value) -> Result<Vec<Program>, String> {
 }
 
 fn program(entry: &toml::Value) -> Result<Program, String> {
-    const WANTED: &str = "must be a table with path and digest";
+    const EXPECTED: &str = "must be a table with path and digest";
     const KEYS: [&str; 4] = ["path", "digest", "owners", "args"];
-    let table = entry.as_table().ok_or(WANTED)?;
+    let table = entry.as_table().ok_or(EXPECTED)?;
     if let Some(other) = table.keys().find(|key| !KEYS.contains(&key.as_str())) {
         let other = other.escape_debug();
-        return Err(format!("has an unknown key {other}, {WANTED}"));
+        return Err(format!("has an unknown key {other}, {EXPECTED}"));
     }
-    let text = |key| table.get(key).and_then(toml::Value::as_str).ok_or(WANTED);
+    let text = |key| table.get(key).and_then(toml::Value::as_str).ok_or(EXPECTED);
     let path = PathBuf::from(text("path")?);
     if !path.is_absolute() {
         return Err(format!("path {} must begin with /", path.display()));
     }
-    let said = text("digest")?;
-    let digest = digest(said)
-        .ok_or_else(|| format!("{said:?} is no digest: opus-node app digest FILE prints it"))?;
+    let written = text("digest")?;
+    let digest = digest(written).ok_or_else(|| {
+        format!("{written:?} is not a digest; `opus-node app digest FILE` prints it")
+    })?;
     let owner = |text: String| {
-        public_key(&text).ok_or_else(|| format!("{text:?} is no owner: opus-node id show"))
+        public_key(&text)
+            .ok_or_else(|| format!("{text:?} is not an owner's key; `opus-node id show` prints it"))
     };
     let owners = texts(table, "owners")?.into_iter().map(owner);
     Ok(Program {
@@ -214,18 +218,18 @@ fn program(entry: &toml::Value) -> Result<Program, String> {
     })
 }
 
-/// A list of texts that may be left out.
+/// Reads an optional list of strings.
 fn texts(table: &toml::Table, key: &str) -> Result<Vec<String>, String> {
     let Some(value) = table.get(key) else {
         return Ok(Vec::new());
     };
-    let wrong = || format!("{key} must be a list of texts");
+    let wrong = || format!("{key} must be a list of strings");
     let list = value.as_array().ok_or_else(wrong)?;
     let text = |item: &toml::Value| item.as_str().map(str::to_owned).ok_or_else(wrong);
     list.iter().map(text).collect()
 }
 
-/// An entry as a variable has it: `/path=digest`; any other text is left as it is.
+/// Parses an entry from an environment variable: `/path=digest`. Other text is left unchanged.
 pub(super) fn read_program(text: &str) -> toml::Value {
     let Some((path, digest)) = text.rsplit_once('=') else {
         return text.into();
@@ -245,30 +249,30 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_is_read_and_what_is_wrong_is_named() {
+    fn parses_entries_and_explains_errors() {
         let (digest, owner) = ("0f".repeat(32), "a".repeat(52));
-        let lawful = format!(
+        let valid = format!(
             "[[approved]]\npath = \"/opt/kv\"\ndigest = \"{digest}\"\nowners = [\"{owner}\"]\n\
              args = [\"--quiet\"]"
         );
-        let programs = read(&lawful).unwrap();
+        let programs = read(&valid).unwrap();
         assert_eq!(programs[0].digest, [15; 32]);
         assert_eq!(programs[0].owners, [[0; 32]]);
         assert_eq!(programs[0].args, ["--quiet"]);
         for (from, to, named) in [
             ("/opt/kv", "kv", "must begin with /"),
-            ("0f0f", "0F0F", "no digest"),
-            ("aaaa", "a1aa", "no owner"),
+            ("0f0f", "0F0F", "not a digest"),
+            ("aaaa", "a1aa", "not an owner"),
             ("args", "arms", "unknown key arms"),
-            ("[\"--quiet\"]", "\"--quiet\"", "list of texts"),
+            ("[\"--quiet\"]", "\"--quiet\"", "list of strings"),
         ] {
-            let error = read(&lawful.replacen(from, to, 1)).unwrap_err();
+            let error = read(&valid.replacen(from, to, 1)).unwrap_err();
             assert!(error.contains(named), "{error}");
         }
     }
 
     #[test]
-    fn a_variable_names_path_and_digest() {
+    fn parses_path_and_digest_from_a_variable() {
         let digest = "ab".repeat(32);
         let entry = read_program(&format!("/opt/a=b={digest}"));
         let program = program(&entry).unwrap();

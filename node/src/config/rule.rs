@@ -11,7 +11,7 @@ use libp2p::PeerId;
 /// One entry of `allow` or `deny`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Rule {
-    /// One peer, wherever it is.
+    /// One peer, at any address.
     Peer(PeerId),
     /// Every peer at an address of this block.
     Block(Block),
@@ -48,7 +48,7 @@ impl Rule {
 }
 
 impl Block {
-    /// Whether `ip` is in the block; an IPv4 address in IPv6 clothes counts as IPv4.
+    /// Whether `ip` is in the block. An IPv4-mapped IPv6 address counts as IPv4.
     pub fn contains(&self, ip: IpAddr) -> bool {
         match (self.ip, ip.to_canonical()) {
             (IpAddr::V4(own), IpAddr::V4(ip)) => {
@@ -86,9 +86,9 @@ impl FromStr for Block {
             None => (text, None),
         };
         let ip: IpAddr = ip.parse().map_err(|_| NotARule)?;
-        let most = if ip.is_ipv4() { 32 } else { 128 };
-        let bits = bits.unwrap_or(most);
-        if bits > most {
+        let bits_max = if ip.is_ipv4() { 32 } else { 128 };
+        let bits = bits.unwrap_or(bits_max);
+        if bits > bits_max {
             return Err(NotARule);
         }
         Ok(Self { ip, bits })
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_contains_its_addresses_only() {
+    fn block_contains_only_its_addresses() {
         assert!(block_contains("203.0.113.0/24", "203.0.113.255"));
         assert!(!block_contains("203.0.113.0/24", "203.0.114.0"));
         assert!(block_contains("203.0.113.7", "::ffff:203.0.113.7"));
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_rule_is_about_that_peer() {
+    fn peer_rule_matches_only_that_peer() {
         let peer = PeerId::random();
         let rule: Rule = peer.to_string().parse().unwrap();
         assert!(rule.matches(Some(peer), None));
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_neither_is_refused() {
+    fn rejects_malformed_rules() {
         for text in ["", "bob", "1.2.3.4/33", "::/129", "1.2.3/8", "1.2.3.4/x"] {
             assert_eq!(text.parse::<Rule>(), Err(NotARule), "{text}");
         }

@@ -1,4 +1,4 @@
-//! Layers, origins and refusals of the configuration.
+//! Tests of configuration layers, origins and errors.
 
 mod saved;
 
@@ -7,9 +7,9 @@ use std::{collections::BTreeMap, fs, path::Path};
 use super::*;
 
 fn sources() -> Sources {
-    let places = Places {
+    let places = BaseDirectories {
         data_home: Some("/home/a/.local/share".into()),
-        ..Places::default()
+        ..BaseDirectories::default()
     };
     Sources {
         places,
@@ -29,7 +29,7 @@ fn variables(values: &[(&str, &str)]) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn without_a_word_a_node_is_at_home() {
+fn default_profile_is_home() {
     let (config, settled) = Config::load(&sources()).unwrap();
     assert_eq!(config.profile, Profile::Home);
     assert_eq!(config.network, "main");
@@ -46,7 +46,7 @@ fn without_a_word_a_node_is_at_home() {
 }
 
 #[test]
-fn each_profile_is_the_row_of_the_table() {
+fn profiles_have_their_documented_values() {
     let of = |name: &str| {
         let flags = flags(&[("profile", name.into())]);
         Config::load(&Sources { flags, ..sources() }).unwrap().0
@@ -100,7 +100,7 @@ fn the_later_layer_wins_and_keeps_its_origin() {
 }
 
 #[test]
-fn an_unknown_key_warns_with_the_nearest_one_and_strict_refuses_it() {
+fn unknown_key_warns_and_fails_under_strict() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("opus.toml");
     fs::write(&file, "[limits]\nmemroy = \"1 GiB\"").unwrap();
@@ -121,7 +121,7 @@ fn an_unknown_key_warns_with_the_nearest_one_and_strict_refuses_it() {
 }
 
 #[test]
-fn a_value_that_does_not_fit_names_its_key_and_origin() {
+fn invalid_value_names_its_key_and_origin() {
     let bad = [
         ("OPUS_MDNS", "maybe"),
         ("OPUS_PROFILE", "cloud"),
@@ -159,7 +159,7 @@ fn lists_come_from_a_variable_with_commas() {
 }
 
 #[test]
-fn a_loopback_node_is_quiet_whatever_it_was_told() {
+fn loopback_node_disables_discovery_despite_flags() {
     let listen = vec![
         toml::Value::from("/ip4/127.0.0.1/tcp/0"),
         "/ip6/::1/udp/0/quic-v1".into(),
@@ -176,7 +176,7 @@ fn a_loopback_node_is_quiet_whatever_it_was_told() {
 }
 
 #[test]
-fn a_node_needs_a_listener_and_a_place() {
+fn requires_a_listener_and_a_data_directory() {
     let flags = flags(&[("listen", toml::Value::Array(Vec::new()))]);
     let refused = Config::load(&Sources { flags, ..sources() }).unwrap_err();
     assert!(refused.to_string().contains("at least one address"));
@@ -222,7 +222,7 @@ fn a_socket_may_be_written_as_a_unix_address() {
 }
 
 #[test]
-fn a_file_that_is_no_toml_is_refused_by_name() {
+fn unreadable_file_is_named_in_the_error() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("opus.toml");
     fs::write(&file, "mdns = ").unwrap();
@@ -239,7 +239,7 @@ fn a_file_that_is_no_toml_is_refused_by_name() {
 }
 
 #[test]
-fn strangers_are_measured_by_datagrams_unless_the_network_is_private_or_the_operator_says_no() {
+fn ping_is_on_unless_private_or_disabled() {
     let port = |values: &[(&'static str, toml::Value)]| {
         let flags = flags(values);
         Config::load(&Sources { flags, ..sources() })
@@ -260,19 +260,19 @@ fn strangers_are_measured_by_datagrams_unless_the_network_is_private_or_the_oper
 }
 
 #[test]
-fn who_runs_nothing_for_applications_offers_no_slots() {
+fn run_off_offers_no_slots() {
     let of = |run: &str| {
         let flags = flags(&[("apps.run", run.into()), ("market.slots", 9.into())]);
         let config = Config::load(&Sources { flags, ..sources() }).unwrap().0;
         (config.apps.run, config.market.slots)
     };
-    assert_eq!(of("relay"), (Run::Relay, 9));
-    assert_eq!(of("approved"), (Run::Approved, 9));
-    assert_eq!(of("off"), (Run::Off, 0));
+    assert_eq!(of("relay"), (RunPolicy::Relay, 9));
+    assert_eq!(of("approved"), (RunPolicy::Approved, 9));
+    assert_eq!(of("off"), (RunPolicy::Off, 0));
 }
 
 #[test]
-fn ports_of_services_are_a_range_or_any() {
+fn service_ports_are_a_range_or_ephemeral() {
     let of = |first: i64, last: i64| {
         let flags = flags(&[
             ("apps.port_first", first.into()),

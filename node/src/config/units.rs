@@ -47,7 +47,7 @@ pub enum UnitError {
     /// A rate, or bits, where a size is needed.
     #[error("it is not a number of bytes")]
     NotASize,
-    /// More than 64 bits hold.
+    /// The value exceeds 64 bits.
     #[error("it is too large")]
     TooLarge,
 }

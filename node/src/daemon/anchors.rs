@@ -8,14 +8,13 @@ use tokio::time::sleep;
 use crate::{
     net::addr::{Reach, is_relayed, peer_of, reach_of},
     runtime::{Handle, Stopped},
-    state::{Kind, Loaded, StateDir, StateError},
+    state::{FileKind, Loaded, StateDir, StateError},
 };
 
-/// Most anchors kept. Overflow: connected peers with public addresses stay.
+/// Maximum anchors stored. Overflow: connected peers with public addresses stay.
 const ANCHORS_MAX: usize = 32;
 
-/// Most anchors of earlier runs that are kept although they are not connected. They help when all
-/// newer peers have left.
+/// Maximum unconnected anchors kept from earlier runs. They help when all newer peers have left.
 const EARLIER_MAX: usize = 8;
 
 /// Time between two checks for a first peer.
@@ -28,7 +27,7 @@ const FIRST_SAVE_DELAY: Duration = Duration::from_secs(10);
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// One address a line, each ending in `/p2p/ID`.
-const KIND: Kind = Kind {
+const KIND: FileKind = FileKind {
     name: "anchors",
     tag: *b"ANCH",
     version: 1,
@@ -43,7 +42,7 @@ pub(super) struct Anchors {
 }
 
 impl Anchors {
-    /// Reads the anchors of the last run. Also returns a sentence about a damaged file.
+    /// Reads the anchors of the last run. Also returns a warning if the file was corrupt.
     pub(super) fn load(dir: StateDir) -> (Self, Option<String>) {
         let (saved, damage) = load(&dir);
         (Self { dir, saved }, damage)

@@ -15,7 +15,7 @@ use crate::runtime::{Handle, Level};
 /// Time between two comparisons.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Smallest difference that is a correction. 50 ms: links are compared in slots of 100 ms.
+/// Minimum difference that counts as a correction. 50 ms: links are compared in slots of 100 ms.
 const OFF_MIN: Duration = Duration::from_millis(50);
 
 /// Longest time between two readings of the clock that belong together. A process that is held up
@@ -68,16 +68,16 @@ mod tests {
 
     use super::*;
     use crate::{
-        config::{Config, Places, Sources, layers::Values},
+        config::{BaseDirectories, Config, Sources, layers::Values},
         identity::Identity,
     };
 
     /// A node on loopback, in virtual time.
     fn node() -> Handle {
         let listen = toml::Value::from(vec!["/ip4/127.0.0.1/tcp/0"]);
-        let places = Places {
+        let places = BaseDirectories {
             data_home: Some("/nowhere".into()),
-            ..Places::default()
+            ..BaseDirectories::default()
         };
         let sources = Sources {
             places,

@@ -53,7 +53,7 @@ impl Files {
         events.extend(damage.map(|damage| (Level::Warn, damage)));
         let (ledger, report) = Ledger::open(dir, identity.secret(), &config.network);
         match &report {
-            Some(report @ ledger::Report::Damaged { aside, .. }) => {
+            Some(report @ ledger::OpenReport::Damaged { aside, .. }) => {
                 let aside = aside.as_ref().map(|path| path.display());
                 let aside = aside.map(|path| format!("; the damaged file is {path}"));
                 events.push((
@@ -61,7 +61,7 @@ impl Files {
                     format!("{report}{}", aside.unwrap_or_default()),
                 ));
             }
-            Some(report @ ledger::Report::Closed(_)) => cautions.push(Caution {
+            Some(report @ ledger::OpenReport::Closed(_)) => cautions.push(Caution {
                 name: "state",
                 cause: report.to_string(),
                 fix: "start the newer program, or move the file away".to_owned(),
@@ -112,7 +112,7 @@ impl Files {
     }
 }
 
-/// Has each epoch of the ledger sealed.
+/// Requests a seal for each ledger epoch once it is on disk.
 async fn seal_epochs(handle: &Handle, ledger: &Ledger) {
     let mut written = ledger.ended();
     while written.changed().await.is_ok() {
@@ -132,7 +132,7 @@ async fn enforce_limit(dir: &StateDir, settings: &Settings, ledger: &Ledger) {
         };
         drop(enforce().await);
         if dir.used_bytes() > limit || ledger.trouble().is_some() {
-            // The ledger sums up a file that is too long, and retries records that are waiting.
+            // The ledger compacts a file that is too long, and retries pending records.
             drop(tokio::time::timeout(LEDGER_LIMIT, ledger.flush()).await);
             drop(enforce().await);
         }

@@ -86,12 +86,12 @@ pub enum ListenError {
         /// The port.
         port: u16,
     },
-    /// Any other answer of the system.
+    /// Any other error of the system.
     #[error("cannot listen on {address}: {error}; choose another address with --listen")]
     System {
         /// The configured address.
         address: Multiaddr,
-        /// The answer.
+        /// The system's error.
         error: std::io::Error,
     },
     /// An address for clients, from another key than `listen`.
@@ -101,7 +101,7 @@ pub enum ListenError {
         key: &'static str,
         /// The configured address.
         address: SocketAddr,
-        /// The answer of the system.
+        /// The system's error.
         error: std::io::Error,
     },
     /// The system supports none of the default addresses.
@@ -158,7 +158,7 @@ pub(super) fn reserve(config: &Config) -> Result<Reserved, ListenError> {
     // From here on libp2p's listeners may join; programs without the option still may not.
     for port in &ports {
         if let Err(error) = sockopt::set_socket_reuseport(port, true) {
-            tracing::debug!(%error, "a reserved port cannot be shared with libp2p");
+            tracing::debug!(%error, "failed to share a reserved port with libp2p");
         }
     }
     Ok(Reserved {
@@ -189,7 +189,7 @@ fn check(
     Ok(Some(opened).filter(|_| !endpoint.udp && endpoint.at.port() != 0))
 }
 
-/// Whether another configured address takes in this one: all interfaces, the same port.
+/// Whether another configured address covers this one: all interfaces, the same port.
 fn is_covered(endpoint: Endpoint, all: &BTreeSet<Endpoint>) -> bool {
     let Endpoint { udp, at } = endpoint;
     let any = match at.ip() {
@@ -203,8 +203,8 @@ fn is_covered(endpoint: Endpoint, all: &BTreeSet<Endpoint>) -> bool {
     at.ip() != any && at.port() != 0 && all.contains(&wider)
 }
 
-/// Binds without sharing the port. `SO_REUSEADDR` passes over closed connections (`TIME_WAIT`), and
-/// on TCP not over listeners.
+/// Binds without sharing the port. On TCP, `SO_REUSEADDR` ignores closed connections (`TIME_WAIT`),
+/// but not listeners.
 fn open(endpoint: Endpoint) -> Result<OwnedFd, Errno> {
     let family = match endpoint.at {
         SocketAddr::V4(_) => AddressFamily::INET,

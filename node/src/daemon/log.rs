@@ -142,7 +142,7 @@ pub fn start_log(log: &Log) -> Result<FilterHandle, String> {
     Ok(FilterHandle(handle))
 }
 
-/// Writes the waiting lines; call it before the process ends. Gives up if nobody reads them.
+/// Writes the queued lines; call it before the process ends. Gives up if the reader has stalled.
 pub fn flush_log() {
     if let Some(queue) = QUEUE.get() {
         queue.flush();

@@ -23,7 +23,7 @@ use tokio::{
 
 use self::{
     connections::{Busy, Connections},
-    http::{Access, HEAD_BYTES_MAX, Refusal, Response, Route},
+    http::{Access, HEAD_BYTES_MAX, Refusal, Resource, Response},
 };
 use super::{ListenError, since_1970};
 use crate::{
@@ -44,7 +44,7 @@ const STEP_LIMIT: Duration = Duration::from_secs(5);
 /// Pause after a failed `accept`, such as with too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 
-/// Most bytes that are read and discarded after a response.
+/// Maximum bytes that are read and discarded after a response.
 const DISCARD_BYTES_MAX: u64 = 64 << 10;
 
 /// Starts the listener that the configuration asks for. Returns its task and the URL of the page.
@@ -167,15 +167,15 @@ impl Server {
         timeout(STEP_LIMIT, write).await?.map(drop)
     }
 
-    async fn render(&self, route: Route) -> Result<Response, Fault> {
+    async fn render(&self, route: Resource) -> Result<Response, Fault> {
         let mut series = self.series.lock().await;
         Ok(match route {
-            Route::Page => {
+            Resource::Page => {
                 let status = self.service.status().await?;
                 let html = page::render(&status, since_1970().as_secs());
                 Response::ok("text/html; charset=utf-8", html)
             }
-            Route::Metrics(format) => {
+            Resource::Metrics(format) => {
                 let text = self.service.metrics(&mut series).await?;
                 Response::ok(format.content_type(), format.convert(text))
             }
@@ -184,7 +184,7 @@ impl Server {
 }
 
 /// Reads the head of a request.
-async fn read(stream: &mut TcpStream, access: Access) -> io::Result<Result<Route, Refusal>> {
+async fn read(stream: &mut TcpStream, access: Access) -> io::Result<Result<Resource, Refusal>> {
     let mut head = Vec::with_capacity(1 << 10);
     let mut stream = stream.take(HEAD_BYTES_MAX as u64);
     while stream.read_buf(&mut head).await? > 0 {

@@ -1,4 +1,4 @@
-//! From the configuration to the parts of a runtime.
+//! Builds the runtime from the configuration.
 
 use std::{os::unix::fs::MetadataExt, path::Path};
 
@@ -115,7 +115,7 @@ fn open_line(config: &Config, port: u16) -> Option<Box<dyn Line>> {
     match Socket::open(&config.listen, port) {
         Ok(socket) => Some(Box::new(socket)),
         Err(error) => {
-            tracing::warn!(%error, "no socket for datagrams: strangers are measured by dials");
+            tracing::warn!(%error, "failed to open the ping socket; measuring unconnected nodes by dialling");
             None
         }
     }
@@ -186,5 +186,5 @@ fn read_psk(path: &Path) -> Result<PreSharedKey, RunError> {
         tracing::warn!("other users can read the private network key; run: chmod 600 {path}");
     }
     let parsed = text.parse::<PreSharedKey>();
-    parsed.map_err(|error| failed(format!("it is no key file of libp2p ({error})")))
+    parsed.map_err(|error| failed(format!("it is not a libp2p key file ({error})")))
 }

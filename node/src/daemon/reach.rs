@@ -1,4 +1,4 @@
-//! Addresses at which strangers could dial this node in its last run.
+//! Addresses at which this node was publicly reachable in its last run.
 //!
 //! Tests of reachability take up to a minute. A public node that restarts leads clusters and relays
 //! again at once, as long as it still has one of these addresses.
@@ -10,17 +10,17 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use crate::{
     runtime::Handle,
-    state::{Kind, Loaded, StateDir},
+    state::{FileKind, Loaded, StateDir},
 };
 
-/// Most addresses kept. A node has two for each of its public IP addresses.
+/// Maximum addresses stored. A node has two for each of its public IP addresses.
 const ADDRESSES_MAX: usize = 16;
 
 /// Time between two checks for a change. The file is written after a change only.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// One address a line.
-const KIND: Kind = Kind {
+const KIND: FileKind = FileKind {
     name: "reach",
     tag: *b"REAC",
     version: 1,
@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_what_was_saved_and_starts_without_a_damaged_file() {
+    fn loads_saved_addresses_and_ignores_a_corrupt_file() {
         let temp = tempfile::tempdir().unwrap();
         let dir = StateDir::open(temp.path()).unwrap();
         assert!(Proven::load(dir.clone()).saved.is_empty());

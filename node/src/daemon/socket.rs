@@ -1,4 +1,4 @@
-//! The node's socket: who may use it, and binding it again when its path disappears.
+//! The node's Unix socket: access rights, and rebinding when its path disappears.
 
 use std::{path::Path, time::Duration};
 
@@ -10,7 +10,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use super::{RunError, system};
 use crate::{
-    config::{Config, Places},
+    config::{BaseDirectories, Config},
     runtime::{Handle, Level},
 };
 
@@ -19,7 +19,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Locks the data directory, and binds the socket.
 pub(super) fn bind(config: &Config) -> Result<Bound, RunError> {
-    let runtime_dir = Places::of_process().service_runtime;
+    let runtime_dir = BaseDirectories::of_process().service_runtime;
     let audience = audience(&config.socket, runtime_dir.as_deref());
     Ok(bind::bind(&config.data_dir, &config.socket, audience)?)
 }

@@ -1,4 +1,4 @@
-//! The connections' end of the data plane: frames in and out, their priority and their account.
+//! The interface to connections: receives and sends frames, with priorities and accounting.
 
 use bytes::{Bytes, BytesMut};
 use libp2p::Multiaddr;
@@ -9,7 +9,7 @@ use opus_swarm::{
     meter::{Direction, Gate, Priority, Zone},
 };
 
-use super::{Data, Inner};
+use super::{Data, PlaneState};
 use crate::traffic::{Payload, Why};
 
 impl Plane for Data {
@@ -38,7 +38,7 @@ impl Plane for Data {
         let before = out.len();
         let more = inner.forward.poll_send(self.clock.now(), peer, out, budget);
         inner.count(peer, &out[before..]);
-        self.settle(&mut inner);
+        self.drain_outputs(&mut inner);
         more
     }
 
@@ -50,7 +50,7 @@ impl Plane for Data {
         for out in outs {
             inner.count(peer, out);
         }
-        self.settle(&mut inner);
+        self.drain_outputs(&mut inner);
         more
     }
 
@@ -64,14 +64,14 @@ impl Plane for Data {
             Some(Purpose::Others) => Priority::Others,
             Some(Purpose::Members) => Priority::Children,
             Some(Purpose::Own) => Priority::Local,
-            // With nothing to send, a fill only tells the channel so.
+            // Nothing is queued, so the fill will only report that to the channel.
             Some(Purpose::Control) | None => Priority::Committed,
         }
     }
 }
 
-impl Inner {
-    /// Notes the payload of frames that were written for `peer`.
+impl PlaneState {
+    /// Accounts for the payload of frames that were written for `peer`.
     fn count(&mut self, peer: NodeId, written: &[u8]) {
         self.forward.payloads(written, |overlay, purpose, bytes| {
             self.tally.add(Payload {

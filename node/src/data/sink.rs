@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 
 use super::Data;
 
-/// Deliveries that wait for their program. Bounded by the core's room for this sink (4 MiB).
+/// Deliveries queued for a program. The core bounds them to 4 MiB per sink.
 #[derive(Debug)]
 pub(super) struct SinkQueue {
     items: VecDeque<Delivery>,
@@ -32,7 +32,7 @@ impl Drop for SinkQueue {
     }
 }
 
-/// Reads what arrives for one attachment.
+/// Reads the deliveries of one attachment.
 #[derive(Debug)]
 pub struct Deliveries {
     data: Weak<Data>,
@@ -40,12 +40,12 @@ pub struct Deliveries {
     arrived: Arc<Notify>,
 }
 
-/// Most deliveries handed to a program at once.
+/// Maximum deliveries in a batch.
 const BATCH_MAX: usize = 64;
 
 impl Data {
-    /// Opens the queue of sink `att`. It lives as long as the attachment, also while the node has
-    /// no place in the overlay: its program may wait for the first frame long before there is one.
+    /// Opens the queue of sink `att`. The queue lives as long as the attachment, so a program can
+    /// wait for frames before the node has joined the overlay.
     pub fn open_queue(&self, att: u32) {
         let queue = SinkQueue {
             items: VecDeque::new(),
@@ -93,8 +93,8 @@ impl Deliveries {
     }
 }
 
-/// Deliveries on their way to a program. When dropped they count as taken: they are acknowledged,
-/// and the core has room for as much more.
+/// Deliveries in flight to a program. Dropping the batch acknowledges them, which frees their
+/// buffer space in the core.
 #[derive(Debug)]
 pub struct Batch {
     data: Arc<Data>,
@@ -103,13 +103,13 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// They never reached the program, which is gone. Its next attachment gets them again.
+    /// Discards the batch unacknowledged, because the program is gone. Its next attachment receives
+    /// the frames again.
     pub fn give_up(mut self) {
         self.items.clear();
     }
 
-    /// Those from `first` on were not handed over: the next reader of the attachment gets them.
-    /// The ones before count as taken.
+    /// Requeues the deliveries from index `first` for the next reader, and acknowledges the others.
     pub fn put_back(mut self, first: usize) {
         let rest = self.items.split_off(first.min(self.items.len()));
         let mut inner = self.data.lock();
@@ -118,7 +118,7 @@ impl Batch {
                 queue.items.push_front(delivery);
             }
         }
-        // Released before the ones that were taken are told, which takes the lock again.
+        // Dropping `self` acknowledges the rest, which takes the lock again.
         drop(inner);
     }
 }
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_cancelled_stream_did_not_send_comes_to_the_next_in_order() {
+    async fn next_reader_receives_requeued_frames_in_order() {
         let (data, first) = with_deliveries(5);
         let batch = first.next(4).await.unwrap();
         assert_eq!(seqs(&batch), [1, 2, 3, 4]);
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nothing_is_put_back_for_an_attachment_that_has_ended() {
+    async fn ended_attachment_requeues_nothing() {
         let (data, deliveries) = with_deliveries(2);
         let batch = deliveries.next(2).await.unwrap();
         data.close_queue(1);

@@ -9,38 +9,38 @@ use tokio::time::timeout;
 
 use super::Data;
 
-/// The root lists who joins within seconds, unless there are too many.
-const LISTED: Duration = Duration::from_secs(20);
+/// Timeout for the root to list a new sender. It takes seconds, unless the list is full.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Why frames were not taken. None of the batch's remaining frames was taken.
+/// Why sending failed. The remaining frames of the batch were not accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
     /// The attachment is not, or no longer, the source of the overlay.
     #[error("this attachment is not the source of its application")]
     NotSource,
-    /// As many send already as the overlay carries.
-    #[error("as many programs send as the application's overlay carries; this one is not heard")]
+    /// The overlay has reached its maximum number of senders.
+    #[error("the application's overlay has reached its maximum number of senders")]
     Unlisted,
     /// A payload is over the limit.
     #[error("a payload is larger than 64 KiB")]
     TooLarge,
 }
 
-/// Frames to be sent, in order.
+/// A batch of frames to send, in order.
 #[derive(Clone, Copy, Debug)]
 pub struct Sending<'a> {
-    /// Their payloads.
+    /// The payloads.
     pub payloads: &'a [Bytes],
-    /// The last of them ends the stream.
+    /// Whether the last payload ends the stream.
     pub last: bool,
-    /// Take what fits instead of waiting.
+    /// Whether to accept only the frames that fit, instead of waiting.
     pub at_once: bool,
-    /// The sequence that the first must get.
+    /// Required sequence number of the first frame.
     pub seq: Option<u64>,
 }
 
 impl<'a> Sending<'a> {
-    /// All of `payloads`, whatever their sequence; the stream goes on.
+    /// A batch that waits for buffer space, accepts any sequence number and leaves the stream open.
     pub const fn of(payloads: &'a [Bytes]) -> Self {
         Self {
             payloads,
@@ -51,19 +51,21 @@ impl<'a> Sending<'a> {
     }
 }
 
-/// What was taken: `n` frames, the first of them with sequence `seq`.
+/// The result of a send: `n` frames were accepted, starting at `seq`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Taken {
-    /// Sequence of the first frame; of the next one to come when `n` is 0.
+    /// Sequence number of the first frame, or of the next frame if `n` is 0.
     pub seq: u64,
-    /// Count.
+    /// Number of accepted frames.
     pub n: usize,
 }
 
 impl Data {
-    /// Sends frames of `flow`, and returns when the node holds them all: that is the back-pressure.
+    /// Sends frames of `flow`. Returns once the node has buffered them all, which provides
+    /// back-pressure.
     ///
-    /// Nothing is taken if they must get another sequence than the next one, which is then told.
+    /// If the required sequence number is not the next one, accepts nothing and returns the next
+    /// one.
     pub async fn send(
         &self,
         overlay: OverlayId,
@@ -76,8 +78,9 @@ impl Data {
             at_once,
             seq,
         } = sending;
-        let begun = timeout(LISTED, self.begun(overlay, at_once)).await;
-        begun.map_err(|_| SendError::Unlisted)?;
+        let wait_until_listed =
+            timeout(LISTING_TIMEOUT, self.wait_until_listed(overlay, at_once)).await;
+        wait_until_listed.map_err(|_| SendError::Unlisted)?;
         if let Some(seq) = seq {
             let next = self.mutate(|forward, now| forward.next_seq(now, overlay, flow));
             let next = next.ok_or(SendError::NotSource)?;
@@ -87,13 +90,13 @@ impl Data {
         }
         let mut taken = Taken { seq: 0, n: 0 };
         loop {
-            let moved = self.moved.notified();
-            tokio::pin!(moved);
-            // Registered before the try, so that room which comes in between is not missed.
-            moved.as_mut().enable();
+            let progress = self.progress.notified();
+            tokio::pin!(progress);
+            // Register before trying, so that no wakeup is lost.
+            progress.as_mut().enable();
             let rest = &payloads[taken.n..];
             let sent = self.mutate(|forward, now| {
-                // Part of a batch is taken as room comes: the rest follows with the next numbers.
+                // A batch is accepted in parts, with consecutive sequence numbers.
                 forward.send(now, overlay, flow, rest, last, true)
             });
             match sent {
@@ -106,7 +109,7 @@ impl Data {
                     self.lock().sent.insert((overlay, flow), end);
                 }
                 Err(Refused::Blocked | Refused::Empty) => {}
-                // Its overlay has another root, who is about to list it.
+                // The overlay's root is another node, which has yet to list this sender.
                 Err(Refused::NoSource) if self.lock().awaited.contains(&overlay) => {}
                 Err(Refused::NoSource) => return Err(SendError::NotSource),
                 Err(Refused::TooLarge) => return Err(SendError::TooLarge),
@@ -118,20 +121,20 @@ impl Data {
                 }
                 return Ok(taken);
             }
-            moved.await;
+            progress.await;
         }
     }
 
-    /// A program here sends where many do: what it sends waits until the root has listed it.
+    /// Registers a local sender in a multi-sender overlay. Its sends wait until the root lists it.
     pub fn await_source(&self, overlay: OverlayId) {
         self.lock().awaited.insert(overlay);
     }
 
-    async fn begun(&self, overlay: OverlayId, at_once: bool) {
+    async fn wait_until_listed(&self, overlay: OverlayId, at_once: bool) {
         loop {
-            let moved = self.moved.notified();
-            tokio::pin!(moved);
-            moved.as_mut().enable();
+            let progress = self.progress.notified();
+            tokio::pin!(progress);
+            progress.as_mut().enable();
             {
                 let inner = self.lock();
                 let waits = inner.awaited.contains(&overlay) && !inner.sources.contains(&overlay);
@@ -139,7 +142,7 @@ impl Data {
                     return;
                 }
             }
-            moved.await;
+            progress.await;
         }
     }
 
@@ -148,8 +151,7 @@ impl Data {
         self.lock().sources.iter().copied().collect()
     }
 
-    /// Share of the frames that the overlay of a local source brings in time, where that is less
-    /// than promised.
+    /// The achievable fraction of frames in time for a local source, if it is below the target.
     pub fn kept(&self, overlay: OverlayId) -> Option<f64> {
         self.lock().kept.get(&overlay).copied()
     }
@@ -167,17 +169,17 @@ impl Data {
         }
     }
 
-    /// Returns when every joined sink has acknowledged all frames of `flow` sent so far. At once
-    /// for timed flows, which nobody acknowledges, and when nothing was sent.
+    /// Waits until every joined sink has acknowledged all frames of `flow` sent so far. Returns at
+    /// once for timed flows, which have no acknowledgements, and if nothing was sent.
     pub async fn flush(&self, overlay: OverlayId, flow: u8) -> Result<(), SendError> {
         loop {
-            let moved = self.moved.notified();
-            tokio::pin!(moved);
-            moved.as_mut().enable();
+            let progress = self.progress.notified();
+            tokio::pin!(progress);
+            progress.as_mut().enable();
             {
                 let inner = self.lock();
                 if inner.awaited.contains(&overlay) {
-                    // Many send timed frames alone, which nobody acknowledges.
+                    // Multi-sender overlays carry only timed frames.
                     return Ok(());
                 }
                 if !inner.sources.contains(&overlay) {
@@ -189,7 +191,7 @@ impl Data {
                     return Ok(());
                 }
             }
-            moved.await;
+            progress.await;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Chooses the addresses of an invitation, by how likely a stranger can dial them.
+//! Chooses the addresses of an invitation, by how likely a new node can dial them.
 
 use std::net::IpAddr;
 
@@ -9,9 +9,9 @@ use crate::net::addr::{Reach, ip_of, is_relayed, peer_of, reach_of};
 
 /// Chooses up to three addresses, the best first.
 ///
-/// `own`: the node's addresses, with the proven ones first. `bootstrap`: the addresses
-/// by which it joined. `reach`: as in `status`. One host gets at most two places, for TCP and QUIC,
-/// so that the third survives its failure.
+/// `own`: the node's addresses, with the proven ones first. `bootstrap`: the addresses by which it
+/// joined. `reach`: as in `status`. One host gets at most two entries, for TCP and QUIC, so that
+/// the third survives its failure.
 pub fn choose(own: &[Multiaddr], bootstrap: &[Multiaddr], reach: &str) -> Vec<Multiaddr> {
     let own = own.iter().map(|address| (address, true));
     let all = own.chain(bootstrap.iter().map(|address| (address, false)));

@@ -23,7 +23,7 @@ use opus_core::NodeId;
 use super::{ADDRESSES_MAX, Access, Invite, Proposal};
 use crate::{
     config::{
-        keys::Kind,
+        keys::ValueKind,
         text::{is_invisible, is_quote},
     },
     net::addr::{peer_of, without_peer},
@@ -196,7 +196,11 @@ fn decode(mut fields: Fields<'_>) -> Option<Invite> {
     let flags = fields.byte()?;
     let network = match str::from_utf8(fields.counted()?).ok()? {
         "" => DEFAULT_NETWORK.to_owned(),
-        name => Kind::Label.accept(&name.into()).ok()?.as_str()?.to_owned(),
+        name => ValueKind::Label
+            .accept(&name.into())
+            .ok()?
+            .as_str()?
+            .to_owned(),
     };
     let authority = if flags & AUTHORITY == 0 {
         None

@@ -6,7 +6,7 @@ use opus_site::Carry;
 
 use crate::config::{
     Settled,
-    keys::{Key, Kind, NONE},
+    keys::{Key, NONE, ValueKind},
     units,
 };
 
@@ -73,8 +73,8 @@ impl Proposal {
     /// The lowest limit that a member needs, if this one is below it.
     pub fn unmet_need(&self) -> Option<&'static str> {
         let (_, need) = NEEDS.iter().find(|(name, _)| *name == self.key.name)?;
-        let least = self.key.accept(&self.key.read(need)).ok()?;
-        (self.generosity(&self.value) < self.generosity(&least)).then_some(need)
+        let minimum = self.key.accept(&self.key.read(need)).ok()?;
+        (self.generosity(&self.value) < self.generosity(&minimum)).then_some(need)
     }
 
     /// The key's index and the value's bytes: a packed number, or else a text.
@@ -128,9 +128,9 @@ impl Proposal {
 
     /// A limit as a number; `None` for `none` and for other keys.
     fn number(&self, value: &toml::Value) -> Option<u64> {
-        if let Kind::Rate(_) = self.key.kind {
+        if let ValueKind::Rate(_) = self.key.kind {
             units::rate(value.as_str()?).ok()
-        } else if let Kind::Size(_) = self.key.kind {
+        } else if let ValueKind::Size(_) = self.key.kind {
             units::size(value.as_str()?).ok()
         } else {
             u64::try_from(value.as_integer()?).ok()

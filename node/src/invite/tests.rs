@@ -212,7 +212,7 @@ fn stored_invitation_is_a_valid_configuration() {
 }
 
 #[test]
-fn addresses_that_strangers_can_dial_come_first() {
+fn publicly_dialable_addresses_come_first() {
     let local = at(
         1,
         &[

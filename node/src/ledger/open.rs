@@ -1,5 +1,4 @@
-//! Reading the ledger at a start: what is good stays in force, what is damaged is put aside and
-//! told.
+//! Reads the ledger at startup. Valid records are kept; a corrupt file is moved aside and reported.
 
 use std::{fmt, path::PathBuf};
 
@@ -12,40 +11,40 @@ use super::{
 };
 use crate::state::{Damage, Frames, Journal, StateDir};
 
-/// Most bytes of a file: one that is too long gets no more than one epoch.
+/// Maximum bytes read. A file exceeds its size limit by at most one epoch.
 const READ_BYTES_MAX: usize = 2 * FILE_BYTES_MAX;
 
-/// What was wrong with the ledger.
+/// A problem found while opening the ledger.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Report {
-    /// It was damaged, and goes on.
+pub enum OpenReport {
+    /// The file was corrupt and has been repaired.
     Damaged {
-        /// Records before the damage: they are in force as they were.
+        /// Number of valid records before the corruption.
         good: usize,
-        /// What was wrong with the next one.
+        /// The defect of the next record.
         why: String,
-        /// Entries behind the damage that were whole, and were charged again.
+        /// Intact entries after the corruption, which were charged again.
         saved: usize,
-        /// Bytes that are of no use.
+        /// Unrecoverable bytes.
         lost: usize,
-        /// Where the damaged file lies; `None`: the disk did not take a new one yet.
+        /// New path of the corrupt file. `None`: its replacement could not be written yet.
         aside: Option<PathBuf>,
     },
-    /// It is not read, and left alone; usage is counted in memory only.
+    /// The file cannot be used and is left untouched. Usage is counted in memory only.
     Closed(String),
 }
 
-/// The readable beginning of a file.
-struct Good {
+/// The valid prefix of a file.
+struct ValidPrefix {
     books: Option<Books>,
     records: usize,
     bytes: usize,
-    /// Why it ends there, if not because all was read.
+    /// The defect that ends the prefix. `None`: the whole file is valid.
     flaw: Option<String>,
 }
 
-/// Opens the file, or begins one.
-pub(super) fn open(dir: &StateDir, signer: Signer) -> (Writer, Option<Report>) {
+/// Opens or creates the file.
+pub(super) fn open(dir: &StateDir, signer: Signer) -> (Writer, Option<OpenReport>) {
     let (mut journal, found) = match Journal::open(dir, KIND, READ_BYTES_MAX) {
         Ok(opened) => opened,
         Err(error) => return closed(signer, error.to_string()),
@@ -59,7 +58,7 @@ pub(super) fn open(dir: &StateDir, signer: Signer) -> (Writer, Option<Report>) {
     let good = read(&bytes, &signer, usize::MAX);
     journal.keep(good.bytes);
     let books = good.books.or_else(|| {
-        // Its first record would have had the sums of the file before.
+        // The lost first record held the totals of the previous file.
         let previous = journal.previous(READ_BYTES_MAX).ok()?;
         read(&previous, &signer, usize::MAX).books
     });
@@ -67,14 +66,14 @@ pub(super) fn open(dir: &StateDir, signer: Signer) -> (Writer, Option<Report>) {
     let (used, whole) = salvage(&bytes, good.bytes, &signer);
     let lost = bytes.len() - good.bytes - whole;
     let mut writer = Writer::new(books, signer, journal);
-    // A file is never empty: it is written whole before it gets its name.
+    // A valid file is never empty, because it is renamed into place after writing.
     let empty = (bytes.is_empty() && !absent).then(|| "it is empty".to_owned());
     let Some(why) = good.flaw.or(empty) else {
         return (writer, None);
     };
-    let saved = writer.mend(&bytes[..good.bytes], lost as u64, &used);
+    let saved = writer.repair(&bytes[..good.bytes], lost as u64, &used);
     writer.flush();
-    let report = Report::Damaged {
+    let report = OpenReport::Damaged {
         good: good.records,
         why,
         saved,
@@ -84,12 +83,12 @@ pub(super) fn open(dir: &StateDir, signer: Signer) -> (Writer, Option<Report>) {
     (writer, Some(report))
 }
 
-fn closed(signer: Signer, why: String) -> (Writer, Option<Report>) {
+fn closed(signer: Signer, why: String) -> (Writer, Option<OpenReport>) {
     let writer = Writer::without_file(signer, why.clone());
-    (writer, Some(Report::Closed(why)))
+    (writer, Some(OpenReport::Closed(why)))
 }
 
-/// The version of a record that only a newer program reads.
+/// The version of a record from a newer release, if there is one.
 fn newer(bytes: &[u8]) -> Option<u16> {
     let mut frames = Frames::new(KIND, bytes);
     frames.by_ref().for_each(drop);
@@ -99,10 +98,10 @@ fn newer(bytes: &[u8]) -> Option<u16> {
     None
 }
 
-/// Reads records until one is damaged or breaks a rule, `records_max` at most.
-fn read(bytes: &[u8], signer: &Signer, records_max: usize) -> Good {
+/// Reads up to `records_max` records, stopping at the first corrupt or invalid one.
+fn read(bytes: &[u8], signer: &Signer, records_max: usize) -> ValidPrefix {
     let mut frames = Frames::new(KIND, bytes);
-    let mut good = Good {
+    let mut good = ValidPrefix {
         books: None,
         records: 0,
         bytes: 0,
@@ -118,16 +117,16 @@ fn read(bytes: &[u8], signer: &Signer, records_max: usize) -> Good {
         let taken = taken.and_then(|record| {
             match &mut good.books {
                 Some(books) => books.read(&record).map_err(|broken| broken.to_string())?,
-                none => *none = Some(Books::open(&record).ok_or("it opens no books")?),
+                none => *none = Some(Books::open(&record).ok_or("it is not an opening record")?),
             }
             Ok(record)
         });
         match taken {
             Ok(record) => last = Some(record),
             Err(why) => {
-                // The books may hold a part of it: read again, up to here.
+                // The record may be partly applied, so read again up to the previous one.
                 let again = read(bytes, signer, good.records);
-                return Good {
+                return ValidPrefix {
                     flaw: Some(why),
                     ..again
                 };
@@ -141,15 +140,16 @@ fn read(bytes: &[u8], signer: &Signer, records_max: usize) -> Good {
     if ours {
         return good;
     }
-    Good {
+    ValidPrefix {
         books: None,
         records: 0,
         bytes: 0,
-        flaw: Some("another node signed it, or for another network".to_owned()),
+        flaw: Some("it was signed by another node, or for another network".to_owned()),
     }
 }
 
-/// What this node signed behind the damage that begins at `from`, and how many bytes that is.
+/// Recovers the entries that this node signed after the corruption at `from`. Also returns the size
+/// of their records.
 fn salvage(bytes: &[u8], from: usize, signer: &Signer) -> (Vec<Used>, usize) {
     let (mut used, mut whole) = (Vec::new(), 0);
     let mut frames = Frames::new(KIND, &bytes[from..]);
@@ -174,7 +174,7 @@ fn salvage(bytes: &[u8], from: usize, signer: &Signer) -> (Vec<Used>, usize) {
     }
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for OpenReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Closed(why) => write!(f, "{why}; usage is counted in memory only"),
@@ -186,8 +186,8 @@ impl fmt::Display for Report {
                 ..
             } => write!(
                 f,
-                "the ledger was damaged behind record {good} ({why}): {lost} bytes are lost, and \
-                 {saved} entries behind them were saved"
+                "the ledger was damaged after record {good} ({why}): {lost} bytes are lost, and \
+                 {saved} later entries were recovered"
             ),
         }
     }

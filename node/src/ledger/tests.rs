@@ -1,4 +1,4 @@
-//! The ledger on disk: damage, rotation, and what is read back.
+//! Tests of corruption, rotation and queries.
 
 mod processes;
 
@@ -21,7 +21,7 @@ fn signer() -> Signer {
     Signer::new(&SECRET, NET)
 }
 
-/// One slot for a whole epoch at 0.1 a second: a credit.
+/// One slot for a whole epoch at 0.1 per second, which costs one credit.
 fn used(lease: u64, epoch: u64) -> Used {
     Used {
         lease,
@@ -44,7 +44,7 @@ fn used(lease: u64, epoch: u64) -> Used {
     }
 }
 
-/// In memory where the system has such a place: these tests sync thousands of times.
+/// Uses a RAM disk if available, because these tests sync thousands of times.
 fn dir() -> (tempfile::TempDir, StateDir) {
     let temp = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
     let temp = temp.unwrap();
@@ -52,7 +52,7 @@ fn dir() -> (tempfile::TempDir, StateDir) {
     (temp, dir)
 }
 
-/// A file of `epochs` records of one entry behind the one that opens it.
+/// Writes an opening record and `epochs` records of one entry each. Returns the file's bytes.
 fn written(dir: &StateDir, epochs: u64) -> Vec<u8> {
     let (mut writer, report) = open::open(dir, signer());
     assert_eq!(report, None);
@@ -72,13 +72,13 @@ fn epochs(writer: &Writer) -> Vec<u64> {
     rows.iter().filter_map(|row| row.epoch).collect()
 }
 
-/// Millionths that the node earned, by the sums of all times.
+/// Total earnings, in millionths of a credit.
 fn earned(writer: &Writer) -> u64 {
     let rows = writer.usage(&Filter::default());
     rows.iter().map(|row| row.sums.paid()).sum()
 }
 
-/// All records of these files, and what they prove.
+/// Audits all records of these files.
 fn audited(files: &[&Path]) -> Books {
     let bytes: Vec<u8> = files
         .iter()
@@ -89,8 +89,8 @@ fn audited(files: &[&Path]) -> Books {
     Books::audit(&records, &signer().node(), NET).unwrap()
 }
 
-/// Opens a file of `whole` that was damaged to `bytes`, expects these epochs, and that it goes on.
-fn mended(whole: &[u8], bytes: &[u8], expected: &[u64]) {
+/// Opens `bytes`, a corrupted copy of `whole`. Checks the recovered epochs and that appends work.
+fn assert_recovers(whole: &[u8], bytes: &[u8], expected: &[u64]) {
     let (_temp, dir) = dir();
     let file = dir.path().join("ledger");
     fs::write(&file, bytes).unwrap();
@@ -102,21 +102,21 @@ fn mended(whole: &[u8], bytes: &[u8], expected: &[u64]) {
         frames.by_ref().count() > 0 && frames.end() == bytes.len()
     };
     match report {
-        None => assert!(is_cut_between, "damage is told"),
-        Some(Report::Damaged { aside, .. }) => {
+        None => assert!(is_cut_between, "corruption must be reported"),
+        Some(OpenReport::Damaged { aside, .. }) => {
             assert_eq!(fs::read(aside.unwrap()).unwrap(), bytes);
         }
-        Some(Report::Closed(why)) => panic!("{why}"),
+        Some(OpenReport::Closed(why)) => panic!("{why}"),
     }
     writer.charge(&[used(1, 9)]);
     assert!(writer.flush());
     let (writer, report) = open::open(&dir, signer());
-    assert_eq!(report, None, "a mended file is whole");
+    assert_eq!(report, None, "the repaired file must be valid");
     assert_eq!(epochs(&writer), [expected, &[9]].concat());
     assert_eq!(audited(&[&file]).earned().paid(), earned(&writer));
 }
 
-/// Where each record of a file ends.
+/// The end offset of each record.
 fn ends(bytes: &[u8]) -> Vec<usize> {
     let mut frames = Frames::new(KIND, bytes);
     let mut ends = Vec::new();
@@ -127,19 +127,19 @@ fn ends(bytes: &[u8]) -> Vec<usize> {
 }
 
 #[test]
-fn wherever_a_file_is_cut_the_whole_records_before_stay_in_force() {
+fn truncation_keeps_all_complete_records() {
     let (_temp, dir) = dir();
     let whole = written(&dir, 2);
     let ends = ends(&whole);
     for cut in 0..whole.len() {
         let good = ends.iter().filter(|end| **end <= cut).count() as u64;
         let expected: Vec<u64> = (1..good).collect();
-        mended(&whole, &whole[..cut], &expected);
+        assert_recovers(&whole, &whole[..cut], &expected);
     }
 }
 
 #[test]
-fn whichever_byte_is_changed_only_its_own_record_is_lost() {
+fn corrupt_byte_loses_only_its_record() {
     let (_temp, dir) = dir();
     let whole = written(&dir, 2);
     let ends = ends(&whole);
@@ -149,12 +149,12 @@ fn whichever_byte_is_changed_only_its_own_record_is_lost() {
         // The first record opens the books; the others have an epoch each.
         let lost = ends.iter().filter(|end| **end <= at).count() as u64;
         let expected: Vec<u64> = (1..=2).filter(|epoch| *epoch != lost).collect();
-        mended(&whole, &bytes, &expected);
+        assert_recovers(&whole, &bytes, &expected);
     }
 }
 
 #[test]
-fn a_long_ledger_is_summed_up_and_its_sums_stay_exact() {
+fn rotation_keeps_totals_exact() {
     let (_temp, dir) = dir();
     let (mut writer, _) = open::open(&dir, signer());
     let leases = 4_000;
@@ -176,24 +176,24 @@ fn a_long_ledger_is_summed_up_and_its_sums_stay_exact() {
         "{bytes}"
     );
     assert!(fs::metadata(&new).unwrap().len() < 1 << 18);
-    // One chain over both files, and each proves its part alone.
+    // One chain spans both files, and the new file can also be audited alone.
     assert_eq!(audited(&[&old, &new]), audited(&[&new]));
     let (writer, report) = open::open(&dir, signer());
     assert_eq!((report, earned(&writer)), (None, paid));
-    // The first record of the new file is damaged: the old one has its sums.
+    // If the first record of the new file is corrupt, the old file provides the totals.
     let mut bytes = fs::read(&new).unwrap();
     bytes[100] ^= 1;
     fs::write(&new, bytes).unwrap();
     let (writer, report) = open::open(&dir, signer());
     assert!(
-        matches!(report, Some(Report::Damaged { saved: 1, .. })),
+        matches!(report, Some(OpenReport::Damaged { saved: 1, .. })),
         "{report:?}"
     );
     assert_eq!(earned(&writer), paid);
 }
 
 #[test]
-fn a_file_that_somebody_removed_is_begun_anew_with_all_sums() {
+fn recreates_deleted_file_with_all_totals() {
     let (_temp, dir) = dir();
     let (mut writer, _) = open::open(&dir, signer());
     writer.charge(&[used(1, 1)]);
@@ -206,17 +206,17 @@ fn a_file_that_somebody_removed_is_begun_anew_with_all_sums() {
 }
 
 #[test]
-fn a_ledger_of_a_newer_program_is_left_alone() {
+fn leaves_ledger_of_newer_release_untouched() {
     let (_temp, dir) = dir();
-    let newer = Kind { version: 2, ..KIND };
+    let newer = FileKind { version: 2, ..KIND };
     let file = dir.path().join("ledger");
     let bytes = [written(&dir, 1), newer.seal(b"something new")].concat();
     fs::write(&file, &bytes).unwrap();
     let (mut writer, report) = open::open(&dir, signer());
-    let said = report.unwrap().to_string();
+    let read_failure = report.unwrap().to_string();
     assert!(
-        said.contains("newer program") && said.contains("in memory only"),
-        "{said}"
+        read_failure.contains("newer program") && read_failure.contains("in memory only"),
+        "{read_failure}"
     );
     writer.charge(&[used(1, 1)]);
     assert!(!writer.flush());
@@ -225,12 +225,12 @@ fn a_ledger_of_a_newer_program_is_left_alone() {
 }
 
 #[test]
-fn a_ledger_of_another_identity_is_put_aside_whole() {
+fn moves_ledger_of_another_identity_aside() {
     let (_temp, dir) = dir();
     let bytes = written(&dir, 2);
     let (writer, report) = open::open(&dir, Signer::new(&[8; 32], NET));
-    let Some(Report::Damaged { aside, why, .. }) = report else {
-        panic!("it is told");
+    let Some(OpenReport::Damaged { aside, why, .. }) = report else {
+        panic!("the foreign ledger must be reported");
     };
     assert!(why.contains("another node"), "{why}");
     assert_eq!(fs::read(aside.unwrap()).unwrap(), bytes);
@@ -238,7 +238,7 @@ fn a_ledger_of_another_identity_is_put_aside_whole() {
 }
 
 #[tokio::test]
-async fn an_epoch_on_disk_is_told_sealed_and_found_by_application_region_and_epoch() {
+async fn seals_written_epochs_and_answers_queries() {
     let (_temp, dir) = dir();
     let (ledger, report) = Ledger::open(&dir, &SECRET, NET);
     assert_eq!(report, None);
@@ -253,7 +253,7 @@ async fn an_epoch_on_disk_is_told_sealed_and_found_by_application_region_and_epo
         let seal = agent.seal(&signer().node(), epoch, on_disk.head);
         ledger.seal(seal).unwrap();
     }
-    // The epoch is sealed: nothing of it is charged any more.
+    // The epoch is sealed, so this entry is not charged.
     ledger.append(3, vec![used(9, 3)]).unwrap();
     assert_eq!(ledger.flush().await, None);
     let count = async |filter| {
@@ -279,7 +279,7 @@ async fn an_epoch_on_disk_is_told_sealed_and_found_by_application_region_and_epo
 }
 
 #[test]
-fn charges_go_on_after_a_clock_far_ahead_is_corrected() {
+fn keeps_charging_after_the_clock_is_set_back() {
     let (_temp, dir) = dir();
     let (mut writer, _) = open::open(&dir, signer());
     for epoch in [1_000, 1_001, 10, 11] {

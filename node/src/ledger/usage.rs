@@ -1,4 +1,4 @@
-//! What was used and charged, by application, region or epoch.
+//! Queries of usage and charges, by application, region or epoch.
 
 use std::collections::BTreeMap;
 
@@ -14,42 +14,43 @@ use opus_market::{
 use super::KIND;
 use crate::state::{Frames, StateError};
 
-/// Most rows of one answer. Overflow: the oldest epochs are left out, or the last regions.
+/// Maximum rows of a result. Overflow: the oldest epochs or the last regions are omitted.
 pub const ROWS_MAX: usize = 4_096;
 
-/// What is asked for.
+/// A usage query.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Filter {
-    /// This application alone.
+    /// Restricts the result to this application.
     pub app: Option<OverlayId>,
-    /// This epoch and later ones, as far as single epochs are known.
+    /// First epoch to include, as far as individual epochs are still recorded.
     pub since: Option<u64>,
-    /// One row for each what.
+    /// Grouping of the rows.
     pub by: By,
 }
 
-/// One row for each application, and each of these.
+/// Grouping of usage rows, in addition to the application.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum By {
-    /// Nothing else.
+    /// By application only.
     #[default]
     App,
-    /// Region of the users.
+    /// By region of the users.
     Region,
-    /// Epoch, as far back as single ones are known.
+    /// By epoch, as far as individual epochs are still recorded.
     Epoch,
 }
 
-/// One row.
+/// Usage and charges of one group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME-PUB Row UsageRow
 pub struct Row {
-    /// `None`: applications that have no account of their own any more.
+    /// The application. `None` for applications whose accounts were merged.
     pub app: Option<OverlayId>,
-    /// By region; `None`: those without an account of their own any more.
+    /// The region, if grouped by region. `None` for merged accounts.
     pub region: Option<Region>,
-    /// By epoch.
+    /// The epoch, if grouped by epoch.
     pub epoch: Option<u64>,
-    /// What was used and charged.
+    /// Usage and charges.
     pub sums: Sums,
 }
 
@@ -58,19 +59,19 @@ type Key = (Option<u64>, Option<OverlayId>, Option<Region>);
 
 /// Collects rows.
 #[derive(Debug)]
-pub(super) struct Rows {
+pub(super) struct UsageTable {
     filter: Filter,
     rows: BTreeMap<Key, Sums>,
 }
 
 impl Filter {
-    /// Whether single epochs are needed.
+    /// Whether the query needs individual epochs.
     pub(super) const fn is_detailed(&self) -> bool {
         self.since.is_some() || matches!(self.by, By::Epoch)
     }
 }
 
-impl Rows {
+impl UsageTable {
     pub(super) const fn new(filter: Filter) -> Self {
         Self {
             filter,
@@ -89,7 +90,7 @@ impl Rows {
         };
         let epoch = (by == By::Epoch).then_some(sums.epoch);
         let row = self.rows.entry((epoch, account.app(), region)).or_default();
-        // The books refuse what does not add up, so a part of it always does.
+        // The books reject totals that overflow, so partial sums cannot overflow.
         *row = row.plus(sums).unwrap_or(*row);
         if self.rows.len() > ROWS_MAX {
             if by == By::Epoch {
@@ -100,11 +101,13 @@ impl Rows {
         }
     }
 
-    /// Adds the entries of a file's bytes; one that cannot be read adds nothing, and is told.
+    /// Adds the entries of a file. A read error is logged and adds nothing.
     pub(super) fn read<B: AsRef<[u8]>>(&mut self, bytes: &Result<B, StateError>) {
         let bytes = match bytes {
             Ok(bytes) => bytes.as_ref(),
-            Err(error) => return tracing::warn!(%error, "usage of some epochs is left out"),
+            Err(error) => {
+                return tracing::warn!(%error, "failed to read the ledger; usage of some epochs is omitted");
+            }
         };
         for frame in Frames::new(KIND, bytes) {
             let Ok(record) = from_bytes::<Record>(frame) else {

@@ -1,4 +1,4 @@
-//! Books, and the file behind them.
+//! The ledger's books and their file.
 
 use std::{
     path::PathBuf,
@@ -10,83 +10,84 @@ use opus_market::ledger::{Books, Head, Record, Seal, Signer, Used};
 
 use super::{
     KIND,
-    usage::{Filter, Row, Rows},
+    usage::{Filter, Row, UsageTable},
 };
 use crate::state::{Journal, StateError};
 
-/// A file that is longer is summed up into the first record of the next one. With the previous file
-/// that is one to two days of eight leases.
+/// File size that triggers rotation; the new file starts with the totals. Together with the
+/// previous file, this covers one to two days of eight leases.
 pub(super) const FILE_BYTES_MAX: usize = 8 << 20;
-/// A file is also summed up when it takes more than one of this many parts of `limits.disk`.
+/// A file is also rotated when it exceeds `limits.disk` divided by this.
 const LIMIT_PARTS: u64 = 8;
-/// Bytes that wait for the disk. Overflow: they are summed up; sums stay exact, single epochs are
-/// lost.
-const WAITING_BYTES_MAX: usize = 1 << 20;
+/// Maximum unwritten bytes. Overflow: they are compacted, which keeps totals exact but loses
+/// individual epochs.
+const PENDING_BYTES_MAX: usize = 1 << 20;
 
 /// Why the newest records are not on disk; `None` if they are.
-pub(super) type Trouble = Arc<Mutex<Option<String>>>;
+pub(super) type WriteFailure = Arc<Mutex<Option<String>>>;
 
-/// What becomes of the bytes that wait.
+/// How the pending bytes will be written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Due {
-    /// They follow what the file holds.
+pub(super) enum WriteMode {
+    /// Append them to the file.
     Append,
-    /// They begin a new file.
-    Renew,
-    /// They begin a new file, since the one from before is damaged.
-    Mend,
+    /// Start a new file with them.
+    Rotate,
+    /// Start a new file with them, and move the corrupt one aside.
+    Repair,
 }
 
-/// See the module.
+/// Applies records to the books, and writes them to the journal.
 #[derive(Debug)]
 pub(super) struct Writer {
     books: Books,
     signer: Signer,
-    /// `None`: the file is not ours to write.
+    /// `None`: the file must not be written.
     journal: Option<Journal>,
-    waiting: Vec<u8>,
-    due: Due,
-    /// Length of the file when this process began it, bytes.
+    pending: Vec<u8>,
+    mode: WriteMode,
+    /// Length of the file when this process created it, bytes.
     begun_bytes: usize,
-    trouble: Trouble,
-    /// Where the file lies that was damaged at the start.
+    trouble: WriteFailure,
+    /// New path of the file that was corrupt at startup.
     aside: Option<PathBuf>,
 }
 
 impl Writer {
-    /// Goes on with `books`, at the end of what `journal` has in force.
+    /// Continues `books` at the end of the valid part of `journal`.
     pub(super) fn new(books: Books, signer: Signer, journal: Journal) -> Self {
         Self {
             books,
             signer,
             journal: Some(journal),
-            waiting: Vec::new(),
-            due: Due::Append,
+            pending: Vec::new(),
+            mode: WriteMode::Append,
             begun_bytes: 0,
-            trouble: Trouble::default(),
+            trouble: WriteFailure::default(),
             aside: None,
         }
     }
 
-    /// Counts in memory only, for this reason.
+    /// Creates a writer that counts in memory only, for the reason `why`.
     pub(super) fn without_file(signer: Signer, why: String) -> Self {
         Self {
             books: Books::new(signer.node()),
             signer,
             journal: None,
-            waiting: Vec::new(),
-            due: Due::Append,
+            pending: Vec::new(),
+            mode: WriteMode::Append,
             begun_bytes: 0,
             trouble: Arc::new(Mutex::new(Some(why))),
             aside: None,
         }
     }
 
-    /// The file is damaged: `good` is what of it is in force, and `lost` bytes are not. `used` was
-    /// found whole behind the damage, and is charged again; returns how many entries that makes.
-    pub(super) fn mend(&mut self, good: &[u8], lost: u64, used: &[Used]) -> usize {
-        self.due = Due::Mend;
-        self.waiting = good.to_vec();
+    /// Repairs a corrupt file. `good` is its valid prefix, and `lost` counts the unrecoverable
+    /// bytes. The entries in `used`, found after the corruption, are charged again. Returns how
+    /// many were accepted.
+    pub(super) fn repair(&mut self, good: &[u8], lost: u64, used: &[Used]) -> usize {
+        self.mode = WriteMode::Repair;
+        self.pending = good.to_vec();
         if good.is_empty() {
             let opened = self.books.carry(&self.signer);
             self.put(&opened);
@@ -100,21 +101,18 @@ impl Writer {
 
     pub(super) fn charge(&mut self, used: &[Used]) {
         let is_new = self.journal.as_ref().is_some_and(Journal::is_empty);
-        if is_new && self.waiting.is_empty() {
-            self.sum_up(Due::Renew);
+        if is_new && self.pending.is_empty() {
+            self.compact(WriteMode::Rotate);
         }
         let epoch = used.iter().map(|used| used.epoch).max();
         if let Some(epoch) = epoch.filter(|&epoch| self.books.set_back(epoch)) {
-            tracing::warn!(
-                epoch,
-                "the clock was far ahead before: the ledger begins a new file"
-            );
-            self.sum_up(Due::Renew);
+            tracing::warn!(epoch, "the clock was set back; starting a new ledger file");
+            self.compact(WriteMode::Rotate);
         }
         let (records, refused) = self.books.charge(used, &self.signer);
-        if let Some((used, wrong)) = refused.first() {
+        if let Some((used, error)) = refused.first() {
             let (count, epoch) = (refused.len(), used.epoch);
-            tracing::warn!(%wrong, epoch, count, "entries are not charged; this is the first");
+            tracing::warn!(%error, epoch, count, "failed to charge ledger entries; showing the first");
         }
         self.put_all(&records);
     }
@@ -122,29 +120,29 @@ impl Writer {
     pub(super) fn seal(&mut self, seal: Seal) {
         match self.books.sealed(seal, &self.signer) {
             Ok(record) => self.put(&record),
-            Err(wrong) => tracing::debug!(%wrong, epoch = seal.epoch, "a seal is left out"),
+            Err(error) => tracing::debug!(%error, epoch = seal.epoch, "dropped a ledger seal"),
         }
     }
 
-    /// Where the chain ends, what waits among it.
+    /// Head of the hash chain, including unwritten records.
     pub(super) fn head(&self) -> Head {
         self.books.head()
     }
 
-    /// Where the damaged file lies, once it was put aside.
+    /// New path of the corrupt file, once it has been moved.
     pub(super) fn aside(&self) -> Option<PathBuf> {
         self.aside.clone()
     }
 
-    /// Why what waits is not on disk; others look at it too.
-    pub(super) fn trouble(&self) -> Trouble {
+    /// Shared handle to the last write error.
+    pub(super) fn trouble(&self) -> WriteFailure {
         Arc::clone(&self.trouble)
     }
 
-    /// Tries to bring to disk what waits; whether nothing waits any more.
+    /// Tries to write the pending records. Returns whether all are on disk.
     pub(super) fn flush(&mut self) -> bool {
         let Some(mut journal) = self.journal.take() else {
-            self.waiting.clear();
+            self.pending.clear();
             return false;
         };
         let written = self.write(&mut journal);
@@ -154,9 +152,9 @@ impl Writer {
         let mut trouble = self.trouble.lock().unwrap_or_else(PoisonError::into_inner);
         if *trouble != why {
             if let Some(why) = &why {
-                tracing::warn!("{why}: the newest records of the ledger wait");
+                tracing::warn!("{why}; keeping new ledger records in memory");
             } else {
-                tracing::info!("all records of the ledger are on disk again");
+                tracing::info!("all ledger records are on disk again");
             }
             *trouble = why;
         }
@@ -164,25 +162,25 @@ impl Writer {
     }
 
     fn write(&mut self, journal: &mut Journal) -> Result<(), StateError> {
-        if self.due == Due::Append && !self.waiting.is_empty() && !journal.is_whole() {
-            self.sum_up(Due::Renew);
+        if self.mode == WriteMode::Append && !self.pending.is_empty() && !journal.is_whole() {
+            self.compact(WriteMode::Rotate);
         }
-        if self.due == Due::Append && self.is_too_long(journal) {
-            self.sum_up(Due::Renew);
+        if self.mode == WriteMode::Append && self.is_too_long(journal) {
+            self.compact(WriteMode::Rotate);
         }
-        while !self.waiting.is_empty() {
-            match self.due {
-                Due::Append => journal.append(&self.waiting)?,
-                Due::Renew => {
-                    journal.renew(&self.waiting)?;
+        while !self.pending.is_empty() {
+            match self.mode {
+                WriteMode::Append => journal.append(&self.pending)?,
+                WriteMode::Rotate => {
+                    journal.rotate(&self.pending)?;
                     self.begun_bytes = journal.len();
                 }
-                Due::Mend => self.aside = Some(journal.mend(&self.waiting)?),
+                WriteMode::Repair => self.aside = Some(journal.repair(&self.pending)?),
             }
-            self.waiting.clear();
-            self.due = Due::Append;
+            self.pending.clear();
+            self.mode = WriteMode::Append;
             if self.is_too_long(journal) {
-                self.sum_up(Due::Renew);
+                self.compact(WriteMode::Rotate);
             }
         }
         Ok(())
@@ -194,10 +192,10 @@ impl Writer {
         journal.len() as u64 > part.min(FILE_BYTES_MAX as u64)
     }
 
-    /// From here on the books begin a new file; what waits is in them.
-    fn sum_up(&mut self, due: Due) {
-        self.waiting.clear();
-        self.due = due;
+    /// Replaces the pending records with an opening record of all totals, which starts a new file.
+    fn compact(&mut self, mode: WriteMode) {
+        self.pending.clear();
+        self.mode = mode;
         let opened = self.books.carry(&self.signer);
         self.put(&opened);
     }
@@ -209,25 +207,24 @@ impl Writer {
     }
 
     fn put(&mut self, record: &Record) {
-        self.waiting.extend(KIND.seal(&to_bytes(record)));
-        let most = match self.due {
-            Due::Append | Due::Renew => WAITING_BYTES_MAX,
-            Due::Mend => FILE_BYTES_MAX + 2 * WAITING_BYTES_MAX,
+        self.pending.extend(KIND.seal(&to_bytes(record)));
+        let bytes_max = match self.mode {
+            WriteMode::Append | WriteMode::Rotate => PENDING_BYTES_MAX,
+            WriteMode::Repair => FILE_BYTES_MAX + 2 * PENDING_BYTES_MAX,
         };
-        if self.waiting.len() > most {
-            let due = if self.due == Due::Append {
-                Due::Renew
+        if self.pending.len() > bytes_max {
+            let mode = if self.mode == WriteMode::Append {
+                WriteMode::Rotate
             } else {
-                self.due
+                self.mode
             };
-            self.sum_up(due);
+            self.compact(mode);
         }
     }
 
-    /// What was used and charged. Sums of all times are the books'; single epochs are read from the
-    /// files, as far back as they go.
+    /// Answers a query. Totals come from the books; individual epochs are read from the files.
     pub(super) fn usage(&self, filter: &Filter) -> Vec<Row> {
-        let mut rows = Rows::new(*filter);
+        let mut rows = UsageTable::new(*filter);
         if !filter.is_detailed() {
             for (account, sums) in self.books.accounts() {
                 rows.add(account, sums);
@@ -235,12 +232,12 @@ impl Writer {
             return rows.finish();
         }
         if let Some(journal) = &self.journal {
-            rows.read(&journal.previous(FILE_BYTES_MAX + WAITING_BYTES_MAX));
-            if self.due != Due::Mend {
+            rows.read(&journal.previous(FILE_BYTES_MAX + PENDING_BYTES_MAX));
+            if self.mode != WriteMode::Repair {
                 rows.read(&journal.content());
             }
         }
-        rows.read(&Ok(&self.waiting));
+        rows.read(&Ok(&self.pending));
         rows.finish()
     }
 }

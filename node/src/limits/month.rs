@@ -33,13 +33,13 @@ pub(super) struct Month {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Months {
     current: Month,
-    /// Oldest first. Overflow: the oldest goes.
+    /// Oldest first. Overflow: the oldest is dropped.
     earlier: Vec<Month>,
 }
 
 /// How far the month's budget is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Stage {
+pub(super) enum BudgetStage {
     /// Below 90 %.
     Open,
     /// From 90 %: no new work for others.
@@ -52,7 +52,7 @@ pub(super) enum Stage {
     Offline,
 }
 
-impl Stage {
+impl BudgetStage {
     /// The stage after `used` bytes of `limit`.
     pub(super) fn of(used: u64, limit: u64) -> Self {
         let stages = [Self::Offline, Self::Membership, Self::Shed, Self::NoNewWork];
@@ -148,7 +148,9 @@ impl Month {
 
     /// When `limit` runs out at the mean rate of the running time, if that is within the month.
     pub(super) fn runs_out_s(&self, limit: u64, now_s: u64) -> Option<u64> {
-        let left = Stage::Membership.begins(limit).saturating_sub(self.bytes);
+        let left = BudgetStage::Membership
+            .begins(limit)
+            .saturating_sub(self.bytes);
         if left > 0 && self.running_s < PREDICTION_AFTER_S {
             return None;
         }
@@ -214,13 +216,16 @@ mod tests {
     #[test]
     fn stages_follow_the_share_of_the_limit() {
         let percent = 10_000_000_000;
-        let stage = |used| Stage::of(used, 100 * percent);
-        assert_eq!(stage(90 * percent - 1), Stage::Open);
-        assert_eq!(stage(90 * percent), Stage::NoNewWork);
-        assert_eq!(stage(95 * percent), Stage::Shed);
-        assert_eq!(stage(99 * percent), Stage::Membership);
-        assert_eq!(stage(100 * percent - 1), Stage::Offline);
-        assert_eq!(Stage::of(9_500_000, 10_000_000), Stage::Membership);
+        let stage = |used| BudgetStage::of(used, 100 * percent);
+        assert_eq!(stage(90 * percent - 1), BudgetStage::Open);
+        assert_eq!(stage(90 * percent), BudgetStage::NoNewWork);
+        assert_eq!(stage(95 * percent), BudgetStage::Shed);
+        assert_eq!(stage(99 * percent), BudgetStage::Membership);
+        assert_eq!(stage(100 * percent - 1), BudgetStage::Offline);
+        assert_eq!(
+            BudgetStage::of(9_500_000, 10_000_000),
+            BudgetStage::Membership
+        );
     }
 
     #[test]

@@ -12,18 +12,18 @@ use opus_swarm::meter::{Meter, MonthBudget};
 use tokio::{sync::Notify, time::sleep};
 use web_time::Instant;
 
-use super::month::{Months, Stage};
+use super::month::{BudgetStage, Months};
 use crate::{
     config::Limits,
     daemon::since_1970,
     runtime::{Level, Tellers},
     settings::Settings,
-    state::{Kind, Loaded, StateDir},
+    state::{FileKind, Loaded, StateDir},
     traffic::AppTable,
 };
 
 /// The payload is [`Months`] as JSON.
-const KIND: Kind = Kind {
+const KIND: FileKind = FileKind {
     name: "traffic",
     tag: *b"TRAF",
     version: 1,
@@ -38,20 +38,20 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// While applications keep sending, their rows are written at this interval: flash memory wears.
 const APPS_INTERVAL: Duration = Duration::from_secs(30);
 
-/// See the module.
+/// The month's traffic and its file.
 #[derive(Debug)]
 pub(super) struct Record {
     /// `None`: a newer node wrote the file, and it must not be replaced.
     dir: Option<StateDir>,
     meter: Meter,
-    state: Mutex<State>,
+    state: Mutex<RecordState>,
     /// Held during a write, which outlives the task that started it.
     writing: Arc<tokio::sync::Mutex<()>>,
     saved: Notify,
 }
 
 #[derive(Debug)]
-struct State {
+struct RecordState {
     months: Months,
     /// The meter's count that `months` includes.
     metered: u64,
@@ -95,7 +95,7 @@ impl Record {
         let (bytes, now) = (months.current().bytes, Instant::now());
         Self {
             dir: failure.is_none().then_some(dir),
-            state: Mutex::new(State {
+            state: Mutex::new(RecordState {
                 months,
                 metered: meter.totals().month,
                 timed: now,
@@ -144,13 +144,13 @@ impl Record {
         self.write(0).await;
     }
 
-    /// Tells the meter how far the month may be used.
+    /// Passes the month's remaining budget to the meter.
     pub(super) fn limit(&self, limits: &Limits) {
         let state = self.state();
         let budget = |limit| MonthBudget {
             recorded: state.metered_at(state.recorded),
-            programs: state.metered_at(Stage::Membership.begins(limit)),
-            membership: state.metered_at(Stage::Offline.begins(limit)),
+            programs: state.metered_at(BudgetStage::Membership.begins(limit)),
+            membership: state.metered_at(BudgetStage::Offline.begins(limit)),
             exempts_local: limits.from_profile.month,
         };
         let budget = limits.month_bytes.map(budget);
@@ -206,7 +206,7 @@ impl Record {
     }
 
     /// The state, with the meter's latest bytes and the current month.
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, RecordState> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let metered = self.meter.totals().month;
         let bytes = metered - std::mem::replace(&mut state.metered, metered);
@@ -222,7 +222,7 @@ impl Record {
     }
 }
 
-impl State {
+impl RecordState {
     /// Bytes to record ahead: a thousandth of the limit. Without one, four seconds of traffic.
     fn step(&self, limit: Option<u64>) -> u64 {
         if let Some(limit) = limit {

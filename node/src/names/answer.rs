@@ -1,4 +1,4 @@
-//! An answer from a question: which application a name means, and its records.
+//! Parses DNS queries and builds their responses.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -14,42 +14,42 @@ use hickory_proto::{
 };
 use opus_apps::AppRef;
 
-/// Seconds that a client may go on with an answer: for so long it may ask a replica that is dead.
+/// TTL of records, seconds. A client may keep using a failed replica for this long.
 const TTL_S: u32 = 3;
-/// Seconds that it may believe there is none.
-const NEGATIVE_S: u32 = 5;
-/// The most that crosses any network whole.
+/// TTL of negative responses, seconds.
+const NEGATIVE_TTL_S: u32 = 5;
+/// Maximum UDP payload that avoids fragmentation on any network, bytes.
 const PAYLOAD_MAX: u16 = 1_232;
-/// What a client without EDNS takes.
+/// Maximum UDP payload without EDNS, bytes.
 const PLAIN_MAX: u16 = 512;
 
-/// What a question is about.
+/// The subject of a query.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Asked {
-    /// Where this application is.
+pub(super) enum QueryTarget {
+    /// The replicas of an application.
     App(AppRef, RecordType),
     /// The zone itself.
     Zone(RecordType),
-    /// A name that nothing can have.
+    /// A name that no application can have.
     Nothing,
-    /// It is refused with this.
+    /// An unsupported query, with its response code.
     Refused(ResponseCode),
 }
 
-/// Reads what is asked of the authority over `zone`.
-pub(super) fn read(question: &Message, zone: &Name) -> Asked {
-    let [query] = &question.queries[..] else {
-        return Asked::Refused(ResponseCode::FormErr);
+/// Classifies a query for `zone`.
+pub(super) fn read(request: &Message, zone: &Name) -> QueryTarget {
+    let [query] = &request.queries[..] else {
+        return QueryTarget::Refused(ResponseCode::FormErr);
     };
-    if question.metadata.op_code != OpCode::Query {
-        return Asked::Refused(ResponseCode::NotImp);
+    if request.metadata.op_code != OpCode::Query {
+        return QueryTarget::Refused(ResponseCode::NotImp);
     }
     if !zone.zone_of(query.name()) || query.query_class() != DNSClass::IN {
-        return Asked::Refused(ResponseCode::Refused);
+        return QueryTarget::Refused(ResponseCode::Refused);
     }
     let kind = query.query_type();
     if matches!(kind, RecordType::ANY | RecordType::AXFR | RecordType::IXFR) {
-        return Asked::Refused(ResponseCode::NotImp);
+        return QueryTarget::Refused(ResponseCode::NotImp);
     }
     let depth = usize::from(query.name().num_labels() - zone.num_labels());
     let labels: Option<Vec<String>> = query
@@ -59,24 +59,24 @@ pub(super) fn read(question: &Message, zone: &Name) -> Asked {
         .map(|label| String::from_utf8(label.to_ascii_lowercase()).ok())
         .collect();
     if depth == 0 {
-        return Asked::Zone(kind);
+        return QueryTarget::Zone(kind);
     }
     let app = labels.filter(|labels| labels.len() <= 2);
     let app = app.and_then(|labels| labels.join(".").parse().ok());
-    app.map_or(Asked::Nothing, |app| Asked::App(app, kind))
+    app.map_or(QueryTarget::Nothing, |app| QueryTarget::App(app, kind))
 }
 
-/// An answer without records yet.
-fn blank(question: &Message, code: ResponseCode) -> Message {
+/// Creates a response without records.
+fn blank(request: &Message, code: ResponseCode) -> Message {
     let mut answer = Message::new(
-        question.metadata.id,
+        request.metadata.id,
         MessageType::Response,
-        question.metadata.op_code,
+        request.metadata.op_code,
     );
-    answer.metadata.recursion_desired = question.metadata.recursion_desired;
+    answer.metadata.recursion_desired = request.metadata.recursion_desired;
     answer.metadata.response_code = code;
-    answer.queries.clone_from(&question.queries);
-    if question.edns.is_some() {
+    answer.queries.clone_from(&request.queries);
+    if request.edns.is_some() {
         let mut edns = Edns::new();
         edns.set_max_payload(PAYLOAD_MAX);
         answer.set_edns(edns);
@@ -84,66 +84,66 @@ fn blank(question: &Message, code: ResponseCode) -> Message {
     answer
 }
 
-/// The question is refused.
-pub(super) fn refuse(question: &Message, code: ResponseCode) -> Message {
-    blank(question, code)
+/// Creates an error response.
+pub(super) fn refuse(request: &Message, code: ResponseCode) -> Message {
+    blank(request, code)
 }
 
-/// The name means nothing, or has nothing of this kind: whoever asks may remember that for a while.
-pub(super) fn nothing(question: &Message, zone: &Name, exists: bool) -> Message {
+/// Creates a cacheable negative response: NODATA if the name `exists`, else NXDOMAIN.
+pub(super) fn nothing(request: &Message, zone: &Name, exists: bool) -> Message {
     let code = if exists {
         ResponseCode::NoError
     } else {
         ResponseCode::NXDomain
     };
-    let mut answer = blank(question, code);
+    let mut answer = blank(request, code);
     answer.metadata.authoritative = true;
     answer.add_authority(soa(zone));
     answer
 }
 
-/// What is asked of the zone itself.
-pub(super) fn of_zone(question: &Message, zone: &Name, kind: RecordType) -> Message {
+/// Answers a query for the zone's apex.
+pub(super) fn of_zone(request: &Message, zone: &Name, kind: RecordType) -> Message {
     if kind != RecordType::SOA {
-        return nothing(question, zone, true);
+        return nothing(request, zone, true);
     }
-    let mut answer = blank(question, ResponseCode::NoError);
+    let mut answer = blank(request, ResponseCode::NoError);
     answer.metadata.authoritative = true;
     answer.add_answer(soa(zone));
     answer
 }
 
-/// Where replicas are, in the order in which a client should try them.
-pub(super) fn places(
-    question: &Message,
+/// Answers with the addresses of replicas, in the order in which a client should try them.
+pub(super) fn addresses(
+    request: &Message,
     zone: &Name,
     kind: RecordType,
-    places: &[SocketAddr],
+    addresses: &[SocketAddr],
 ) -> Message {
-    let mut answer = blank(question, ResponseCode::NoError);
+    let mut answer = blank(request, ResponseCode::NoError);
     answer.metadata.authoritative = true;
-    let name = question.queries.first().map(Query::name);
+    let name = request.queries.first().map(Query::name);
     let name = name.cloned().unwrap_or_default();
-    let mut told: Vec<RData> = Vec::new();
-    for (rank, &place) in (1..).zip(places) {
-        if let Some(data) = record(kind, rank, place).filter(|data| !told.contains(data)) {
-            told.push(data);
+    let mut rdata: Vec<RData> = Vec::new();
+    for (rank, &address) in (1..).zip(addresses) {
+        if let Some(data) = record(kind, rank, address).filter(|data| !rdata.contains(data)) {
+            rdata.push(data);
         }
     }
-    if told.is_empty() {
-        return nothing(question, zone, true);
+    if rdata.is_empty() {
+        return nothing(request, zone, true);
     }
-    let records = told.into_iter();
+    let records = rdata.into_iter();
     answer.add_answers(records.map(|data| Record::from_rdata(name.clone(), TTL_S, data)));
     answer
 }
 
-fn record(kind: RecordType, rank: u16, place: SocketAddr) -> Option<RData> {
-    match (kind, place.ip()) {
+fn record(kind: RecordType, rank: u16, address: SocketAddr) -> Option<RData> {
+    match (kind, address.ip()) {
         (RecordType::A, IpAddr::V4(ip)) => Some(RData::A(A(ip))),
         (RecordType::AAAA, IpAddr::V6(ip)) => Some(RData::AAAA(AAAA(ip))),
         (RecordType::SVCB, ip) => {
-            let port = (SvcParamKey::Port, SvcParamValue::Port(place.port()));
+            let port = (SvcParamKey::Port, SvcParamValue::Port(address.port()));
             let hint = match ip {
                 IpAddr::V4(ip) => (
                     SvcParamKey::Ipv4Hint,
@@ -161,7 +161,7 @@ fn record(kind: RecordType, rank: u16, place: SocketAddr) -> Option<RData> {
 }
 
 fn soa(zone: &Name) -> Record {
-    let minimum = NEGATIVE_S;
+    let minimum = NEGATIVE_TTL_S;
     let (refresh, retry, expire) = (3_600, 600, 86_400);
     let data = SOA::new(
         zone.clone(),
@@ -172,23 +172,23 @@ fn soa(zone: &Name) -> Record {
         expire,
         minimum,
     );
-    Record::from_rdata(zone.clone(), NEGATIVE_S, RData::SOA(data))
+    Record::from_rdata(zone.clone(), NEGATIVE_TTL_S, RData::SOA(data))
 }
 
-/// The bytes of an answer over UDP, cut short if they are more than the client takes.
-pub(super) fn datagram(question: &Message, answer: &Message) -> Option<Vec<u8>> {
-    let most = question.edns.as_ref().map_or(PLAIN_MAX, Edns::max_payload);
-    let most = most.clamp(PLAIN_MAX, PAYLOAD_MAX);
+/// Encodes a response for UDP, truncated if it exceeds the client's limit.
+pub(super) fn datagram(request: &Message, answer: &Message) -> Option<Vec<u8>> {
+    let limit = request.edns.as_ref().map_or(PLAIN_MAX, Edns::max_payload);
+    let limit = limit.clamp(PLAIN_MAX, PAYLOAD_MAX);
     let bytes = answer.to_vec().ok()?;
-    if bytes.len() <= usize::from(most) {
+    if bytes.len() <= usize::from(limit) {
         return Some(bytes);
     }
-    cut_short(question)
+    truncated(request)
 }
 
-/// An answer that says: ask over TCP.
-pub(super) fn cut_short(question: &Message) -> Option<Vec<u8>> {
-    let mut answer = blank(question, ResponseCode::NoError);
+/// Encodes a truncated response, which makes the client retry over TCP.
+pub(super) fn truncated(request: &Message) -> Option<Vec<u8>> {
+    let mut answer = blank(request, ResponseCode::NoError);
     answer.metadata.truncation = true;
     answer.to_vec().ok()
 }
@@ -199,10 +199,10 @@ mod tests {
 
     use super::*;
 
-    fn question(name: &str, kind: RecordType) -> Message {
-        let mut question = Message::query();
-        question.add_query(Query::query(Name::from_str(name).unwrap(), kind));
-        question
+    fn request(name: &str, kind: RecordType) -> Message {
+        let mut request = Message::query();
+        request.add_query(Query::query(Name::from_str(name).unwrap(), kind));
+        request
     }
 
     fn zone() -> Name {
@@ -210,24 +210,28 @@ mod tests {
     }
 
     #[test]
-    fn a_name_means_an_application_whatever_its_case_and_others_nothing() {
+    fn classifies_queries_ignoring_case() {
         let owner = "a".repeat(52);
-        let asked = |name: &str, kind| read(&question(name, kind), &zone());
+        let asked = |name: &str, kind| read(&request(name, kind), &zone());
         let whole = format!("kv.{owner}");
         assert_eq!(
             asked(&format!("Kv.{}.OPUS.", owner.to_uppercase()), RecordType::A),
-            Asked::App(whole.parse().unwrap(), RecordType::A)
+            QueryTarget::App(whole.parse().unwrap(), RecordType::A)
         );
         assert_eq!(
             asked("kv.opus.", RecordType::AAAA),
-            Asked::App("kv".parse().unwrap(), RecordType::AAAA)
+            QueryTarget::App("kv".parse().unwrap(), RecordType::AAAA)
         );
         for nothing in ["a.b.c.opus.", "kv.short.opus.", "_x.opus."] {
-            assert_eq!(asked(nothing, RecordType::A), Asked::Nothing, "{nothing}");
+            assert_eq!(
+                asked(nothing, RecordType::A),
+                QueryTarget::Nothing,
+                "{nothing}"
+            );
         }
         assert_eq!(
             asked("opus.", RecordType::SOA),
-            Asked::Zone(RecordType::SOA)
+            QueryTarget::Zone(RecordType::SOA)
         );
         let refused = [
             ("kv.example.", RecordType::A, ResponseCode::Refused),
@@ -235,17 +239,17 @@ mod tests {
             ("kv.opus.", RecordType::AXFR, ResponseCode::NotImp),
         ];
         for (name, kind, code) in refused {
-            assert_eq!(asked(name, kind), Asked::Refused(code));
+            assert_eq!(asked(name, kind), QueryTarget::Refused(code));
         }
     }
 
     #[test]
-    fn each_kind_of_record_says_what_it_can_of_a_place() {
+    fn record_types_include_matching_addresses() {
         let at: Vec<SocketAddr> = ["192.0.2.1:80", "192.0.2.1:81", "[2001:db8::1]:80"]
-            .map(|place| place.parse().unwrap())
+            .map(|address| address.parse().unwrap())
             .into();
-        let told = |kind| {
-            let answer = places(&question("kv.opus.", kind), &zone(), kind, &at);
+        let count_of = |kind| {
+            let answer = addresses(&request("kv.opus.", kind), &zone(), kind, &at);
             let bytes = answer.to_vec().unwrap();
             Message::from_vec(&bytes).unwrap().answers.len()
         };
@@ -256,22 +260,22 @@ mod tests {
             (RecordType::TXT, 0),
         ];
         for (kind, count) in kinds {
-            assert_eq!(told(kind), count, "{kind}");
+            assert_eq!(count_of(kind), count, "{kind}");
         }
     }
 
     #[test]
-    fn who_takes_little_gets_a_short_answer_and_comes_again_over_tcp() {
-        let place = |port| SocketAddr::from(([192, 0, 2, 1], port));
-        let many: Vec<SocketAddr> = (1..40).map(place).collect();
-        let mut asks = question("kv.opus.", RecordType::SVCB);
-        let answer = places(&asks, &zone(), RecordType::SVCB, &many);
+    fn truncates_responses_beyond_the_client_limit() {
+        let address = |port| SocketAddr::from(([192, 0, 2, 1], port));
+        let many: Vec<SocketAddr> = (1..40).map(address).collect();
+        let mut asks = request("kv.opus.", RecordType::SVCB);
+        let answer = addresses(&asks, &zone(), RecordType::SVCB, &many);
         let short = Message::from_vec(&datagram(&asks, &answer).unwrap()).unwrap();
         assert!(short.metadata.truncation && short.answers.is_empty());
         let mut edns = Edns::new();
         edns.set_max_payload(4_096);
         asks.set_edns(edns);
-        let few = places(&asks, &zone(), RecordType::SVCB, &many[..9]);
+        let few = addresses(&asks, &zone(), RecordType::SVCB, &many[..9]);
         let whole = Message::from_vec(&datagram(&asks, &few).unwrap()).unwrap();
         assert_eq!(whole.answers.len(), 9);
     }

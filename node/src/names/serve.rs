@@ -1,4 +1,4 @@
-//! The sockets of the responder: questions come in, answers go out, and nobody gets too many.
+//! The responder's sockets and rate limits.
 
 use std::{
     collections::BTreeMap,
@@ -21,8 +21,8 @@ use tokio::{
 use tokio_util::compat::FuturesAsyncReadCompatExt;
 
 use super::{
-    ANSWERS, Meaning, Names,
-    answer::{self, Asked},
+    ANSWERS, Lookup, Names,
+    answer::{self, QueryTarget},
 };
 use crate::{
     net::addr::block_of,
@@ -31,27 +31,28 @@ use crate::{
     traffic::{Traffic, metered_socket},
 };
 
-/// Longest question.
-const QUESTION_MAX: usize = 1_500;
-/// Questions whose answer has to be looked up first. Overflow: dropped, and the client asks again.
+/// Maximum length of a query, bytes.
+const QUERY_BYTES_MAX: usize = 1_500;
+/// Maximum concurrent lookups of uncached names. Overflow: the query is dropped, and the client
+/// retries.
 const LOOKUPS_MAX: usize = 256;
-/// Connections over TCP. Overflow: closed at once.
+/// Maximum TCP connections. Overflow: closed immediately.
 const CONNECTIONS_MAX: usize = 256;
-/// A connection is idle for so long at most.
-const IDLE: Duration = Duration::from_secs(10);
-/// Address blocks whose questions are counted. Overflow: all begin anew.
+/// Idle timeout of a TCP connection.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum address blocks with a rate limit. Overflow: all buckets are reset.
 const BLOCKS_MAX: usize = 16_384;
-/// Services that nobody asked for in this time are no longer followed.
-const FORGET: Duration = Duration::from_secs(60);
-/// After an error of the socket.
-const PAUSE: Duration = Duration::from_millis(20);
-/// Given up after so many of these in a row: a minute.
+/// Interval at which idle services are evicted.
+const EVICT_INTERVAL: Duration = Duration::from_secs(60);
+/// Delay after a socket error.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// Consecutive socket errors after which a task gives up; they take a minute.
 const ERRORS_MAX: u32 = 3_000;
 
-/// See the module. Ends when it is dropped.
+/// A running DNS responder. It stops when dropped.
 #[derive(Debug)]
 pub struct Server {
-    /// Where it answers.
+    /// The bound address.
     pub address: SocketAddr,
     tasks: Vec<JoinHandle<()>>,
 }
@@ -64,16 +65,16 @@ impl Drop for Server {
     }
 }
 
-/// What a client gets.
+/// The rate limiter's decision on a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Share {
+enum RateDecision {
     Answer,
-    /// One that costs us little and tells a real client to come over TCP.
-    Short,
+    /// A truncated response, which is cheap and makes a real client retry over TCP.
+    Truncate,
     Nothing,
 }
 
-/// Counts what each address block asks.
+/// Rate limits by address block.
 #[derive(Debug)]
 struct Limits {
     rate: u32,
@@ -81,9 +82,9 @@ struct Limits {
 }
 
 impl Limits {
-    fn share(&self, ip: IpAddr, now: Time) -> Share {
+    fn decide(&self, ip: IpAddr, now: Time) -> RateDecision {
         if self.rate == 0 || ip.is_loopback() {
-            return Share::Answer;
+            return RateDecision::Answer;
         }
         let mut blocks = self.blocks.lock().unwrap_or_else(PoisonError::into_inner);
         if blocks.len() >= BLOCKS_MAX {
@@ -93,11 +94,11 @@ impl Limits {
         let new = || (Bucket::new(rate, rate), Bucket::new(rate, rate));
         let (answers, short) = blocks.entry(block_of(ip)).or_insert_with(new);
         if answers.take(now) {
-            Share::Answer
+            RateDecision::Answer
         } else if short.take(now) {
-            Share::Short
+            RateDecision::Truncate
         } else {
-            Share::Nothing
+            RateDecision::Nothing
         }
     }
 }
@@ -119,30 +120,30 @@ impl Server {
                 Arc::clone(&limits),
             )),
             tokio::spawn(accept(tcp, names, limits)),
-            tokio::spawn(forget(cleaned)),
+            tokio::spawn(evict(cleaned)),
         ];
         Ok(Self { address, tasks })
     }
 }
 
-async fn forget(names: Arc<Names>) {
-    let mut looks = interval(FORGET);
-    // The others of the server ended with it.
+async fn evict(names: Arc<Names>) {
+    let mut ticks = interval(EVICT_INTERVAL);
+    // The server's other tasks hold the remaining references.
     while Arc::strong_count(&names) > 1 {
-        looks.tick().await;
-        names.forget(Followed::is_idle);
+        ticks.tick().await;
+        names.evict(Followed::is_idle);
     }
 }
 
 async fn answer_datagrams(socket: UdpSocket, names: Arc<Names>, limits: Arc<Limits>) {
     let socket = Arc::new(socket);
-    let places = Arc::new(Semaphore::new(LOOKUPS_MAX));
-    let mut buffer = vec![0; QUESTION_MAX];
+    let permits = Arc::new(Semaphore::new(LOOKUPS_MAX));
+    let mut buffer = vec![0; QUERY_BYTES_MAX];
     let mut errors = 0;
     while errors < ERRORS_MAX {
         let Ok((length, from)) = socket.recv_from(&mut buffer).await else {
             errors += 1;
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
             continue;
         };
         errors = 0;
@@ -150,31 +151,31 @@ async fn answer_datagrams(socket: UdpSocket, names: Arc<Names>, limits: Arc<Limi
         let route = traffic.route_to(from.ip(), Transport::Udp);
         traffic.meter().count_received(route, length);
         // The rate limit comes first, so that a flood is not parsed.
-        let share = limits.share(from.ip(), names.handle.clock().now());
-        let question = (share != Share::Nothing).then(|| read(&buffer[..length]));
-        let Some(question) = question.flatten() else {
+        let decision = limits.decide(from.ip(), names.handle.clock().now());
+        let request = (decision != RateDecision::Nothing).then(|| read(&buffer[..length]));
+        let Some(request) = request.flatten() else {
             continue;
         };
-        let short = (share == Share::Short).then(|| answer::cut_short(&question));
+        let short = (decision == RateDecision::Truncate).then(|| answer::truncated(&request));
         let short = short.flatten();
-        let told = short.or_else(|| {
-            let answer = known(&names, &question)?;
-            answer::datagram(&question, &answer)
+        let response = short.or_else(|| {
+            let answer = cached_response(&names, &request)?;
+            answer::datagram(&request, &answer)
         });
-        if let Some(bytes) = told {
+        if let Some(bytes) = response {
             reply(&socket, &bytes, from, traffic).await;
             continue;
         }
-        let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else {
             continue;
         };
         let (socket, names) = (Arc::clone(&socket), Arc::clone(&names));
         tokio::spawn(async move {
-            let answer = looked_up(&names, &question).await;
-            if let Some(bytes) = answer::datagram(&question, &answer) {
+            let answer = resolve(&names, &request).await;
+            if let Some(bytes) = answer::datagram(&request, &answer) {
                 reply(&socket, &bytes, from, names.handle.traffic()).await;
             }
-            drop(place);
+            drop(permit);
         });
     }
 }
@@ -191,29 +192,29 @@ async fn reply(socket: &UdpSocket, bytes: &[u8], to: SocketAddr, traffic: &Traff
 }
 
 async fn accept(listener: TcpListener, names: Arc<Names>, limits: Arc<Limits>) {
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut errors = 0;
     while errors < ERRORS_MAX {
         let Ok((stream, from)) = listener.accept().await else {
             errors += 1;
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
             continue;
         };
         errors = 0;
-        let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else {
             continue;
         };
         let (names, limits) = (Arc::clone(&names), Arc::clone(&limits));
         tokio::spawn(async move {
-            // However it ends, the client knows.
-            drop(converse(stream, from.ip(), &names, &limits).await);
-            drop(place);
+            // An error only means that the client disconnected.
+            drop(serve_tcp(stream, from.ip(), &names, &limits).await);
+            drop(permit);
         });
     }
 }
 
-/// Questions over TCP have their length in front, and so have the answers.
-async fn converse(
+/// Serves a TCP connection, on which each message has a length prefix.
+async fn serve_tcp(
     stream: TcpStream,
     from: IpAddr,
     names: &Names,
@@ -221,72 +222,72 @@ async fn converse(
 ) -> io::Result<()> {
     let mut stream = metered_socket(stream, names.handle.traffic())?.0.compat();
     loop {
-        let length = timeout(IDLE, stream.read_u16()).await??;
-        let mut bytes = vec![0; usize::from(length).min(QUESTION_MAX)];
-        timeout(IDLE, stream.read_exact(&mut bytes)).await??;
+        let length = timeout(IDLE_TIMEOUT, stream.read_u16()).await??;
+        let mut bytes = vec![0; usize::from(length).min(QUERY_BYTES_MAX)];
+        timeout(IDLE_TIMEOUT, stream.read_exact(&mut bytes)).await??;
         let now = names.handle.clock().now();
-        let question = (limits.share(from, now) != Share::Nothing).then(|| read(&bytes));
-        let Some(question) = question.flatten() else {
+        let request = (limits.decide(from, now) != RateDecision::Nothing).then(|| read(&bytes));
+        let Some(request) = request.flatten() else {
             return Ok(());
         };
-        let answer = match known(names, &question) {
+        let answer = match cached_response(names, &request) {
             Some(answer) => answer,
-            None => looked_up(names, &question).await,
+            None => resolve(names, &request).await,
         };
         let bytes = answer.to_vec().map_err(io::Error::other)?;
         let length = u16::try_from(bytes.len()).map_err(io::Error::other)?;
         let whole = [&length.to_be_bytes()[..], &bytes].concat();
-        timeout(IDLE, stream.write_all(&whole)).await??;
+        timeout(IDLE_TIMEOUT, stream.write_all(&whole)).await??;
     }
 }
 
 fn read(bytes: &[u8]) -> Option<Message> {
-    let question = Message::from_vec(bytes).ok()?;
-    // An answer to an answer would go on for ever.
-    (question.metadata.message_type == MessageType::Query).then_some(question)
+    let request = Message::from_vec(bytes).ok()?;
+    // Replying to a response could start an endless loop.
+    (request.metadata.message_type == MessageType::Query).then_some(request)
 }
 
-/// The answer, if it needs no look into the node.
-fn known(names: &Names, question: &Message) -> Option<Message> {
+/// Builds the response if it needs no lookup in the node.
+fn cached_response(names: &Names, request: &Message) -> Option<Message> {
     let zone = &names.zone;
-    match answer::read(question, zone) {
-        Asked::Refused(code) => Some(answer::refuse(question, code)),
-        Asked::Nothing => Some(answer::nothing(question, zone, false)),
-        Asked::Zone(kind) => Some(answer::of_zone(question, zone, kind)),
-        Asked::App(app, kind) => {
+    match answer::read(request, zone) {
+        QueryTarget::Refused(code) => Some(answer::refuse(request, code)),
+        QueryTarget::Nothing => Some(answer::nothing(request, zone, false)),
+        QueryTarget::Zone(kind) => Some(answer::of_zone(request, zone, kind)),
+        QueryTarget::App(app, kind) => {
             let service = names.cached(&app)?;
-            Some(told(names, question, &service, kind))
+            Some(service_response(names, request, &service, kind))
         }
     }
 }
 
-async fn looked_up(names: &Names, question: &Message) -> Message {
-    match answer::read(question, &names.zone) {
-        Asked::App(app, kind) => {
+async fn resolve(names: &Names, request: &Message) -> Message {
+    match answer::read(request, &names.zone) {
+        QueryTarget::App(app, kind) => {
             let service = names.look_up(&app).await;
-            told(names, question, &service, kind)
+            service_response(names, request, &service, kind)
         }
-        Asked::Refused(_) | Asked::Nothing | Asked::Zone(_) => {
-            answer::nothing(question, &names.zone, false)
+        QueryTarget::Refused(_) | QueryTarget::Nothing | QueryTarget::Zone(_) => {
+            answer::nothing(request, &names.zone, false)
         }
     }
 }
 
-fn told(
+fn service_response(
     names: &Names,
-    question: &Message,
-    meaning: &Meaning,
+    request: &Message,
+    lookup: &Lookup,
     kind: hickory_proto::rr::RecordType,
 ) -> Message {
-    let Meaning::Service(service) = meaning else {
-        return answer::nothing(question, &names.zone, false);
+    let Lookup::Service(service) = lookup else {
+        return answer::nothing(request, &names.zone, false);
     };
     let drawn = service.ask(ANSWERS, None);
     let at: Vec<SocketAddr> = drawn
         .iter()
         .flat_map(|drawn| places(&drawn.replica).map(|(_, place)| place))
         .collect();
-    answer::places(question, &names.zone, kind, &at)
+    answer::addresses(request, &names.zone, kind, &at)
 }
 
 #[cfg(test)]
@@ -294,21 +295,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_block_that_asks_too_much_is_sent_to_tcp_and_then_gets_nothing() {
+    fn truncates_then_drops_above_the_rate_limit() {
         let limits = Limits {
             rate: 10,
             blocks: Mutex::default(),
         };
-        let ask = |ip: [u8; 4]| limits.share(ip.into(), Time::from_secs(1));
-        let got: Vec<Share> = (0..30).map(|host| ask([192, 0, 2, host])).collect();
-        for (share, count) in [
-            (Share::Answer, 10),
-            (Share::Short, 10),
-            (Share::Nothing, 10),
+        let ask = |ip: [u8; 4]| limits.decide(ip.into(), Time::from_secs(1));
+        let got: Vec<RateDecision> = (0..30).map(|host| ask([192, 0, 2, host])).collect();
+        for (decision, count) in [
+            (RateDecision::Answer, 10),
+            (RateDecision::Truncate, 10),
+            (RateDecision::Nothing, 10),
         ] {
-            assert_eq!(got.iter().filter(|&&it| it == share).count(), count);
+            assert_eq!(got.iter().filter(|&&it| it == decision).count(), count);
         }
-        assert_eq!(ask([192, 0, 3, 1]), Share::Answer, "another block");
-        assert_eq!(ask([127, 0, 0, 1]), Share::Answer);
+        assert_eq!(ask([192, 0, 3, 1]), RateDecision::Answer, "another block");
+        assert_eq!(ask([127, 0, 0, 1]), RateDecision::Answer);
     }
 }

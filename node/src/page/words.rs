@@ -8,7 +8,7 @@ use crate::config::units;
 /// Letters of an owner's key that are shown: 40 bits, enough to tell owners apart.
 const OWNER_LETTERS: usize = 8;
 
-/// Most digits of a limit that is shown exactly.
+/// Maximum digits of a limit that is shown exactly.
 const EXACT_DIGITS_MAX: usize = 4;
 
 /// The unit of a quantity.
@@ -126,8 +126,8 @@ pub(crate) enum Outlook {
     UsedUp,
 }
 
-/// The applications in display order: those with receivers first, then by name. Byte counts do
-/// not affect the order, so rows stay in place while the numbers change.
+/// The applications in display order: with receivers first, then by name. Byte counts do not affect
+/// the order, so rows stay in place while the numbers change.
 pub(crate) fn sorted_apps(status: &Status) -> Vec<&AppTraffic> {
     let mut apps: Vec<_> = status.apps.iter().flatten().collect();
     apps.sort_by_key(|app| (app.to == 0, matches!(&*app.app, "" | "*"), &app.app));

@@ -1,9 +1,9 @@
-//! The last steps before a component runs: its process takes rights from itself.
+//! The sandbox of a component, which its process enters before it runs the program. Linux only.
 //!
-//! The node starts itself with a hidden verb, which ends here. What the process may do shrinks step
-//! by step: it dies with the node, runs after all others, has limits, no privileges, its own files
-//! only (landlock), and few calls of the kernel (seccomp). Then it becomes the program, executed
-//! from the very file whose digest was checked. Linux only.
+//! The node starts its own executable with a hidden subcommand, which calls [`launch`]. The process
+//! sets a parent-death signal, lowers its priority, applies resource limits and drops privileges.
+//! Landlock then restricts its files, and seccomp its system calls. Finally it executes the program
+//! from the same file descriptor whose digest it checked.
 
 mod calls;
 mod files;
@@ -31,26 +31,26 @@ use rustix::{
 pub(super) use self::limits::{adjust, memory_bytes, threads};
 use super::launch::Launch;
 
-/// After all others: where no group limits the processor, a component gets what they leave.
+/// The lowest priority. Without a control group, a component gets only otherwise idle CPU time.
 const NICE: i32 = 19;
 
 /// Why a component did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum LaunchError {
-    /// The program is not what was approved. It was not run.
-    #[error("{path} has another digest than was approved: {found}")]
+    /// The program does not match the approved digest. It was not run.
+    #[error("{path} does not match the approved digest: found {found}")]
     Digest {
-        /// Which.
+        /// Path of the program.
         path: String,
-        /// What it has.
+        /// The actual digest.
         found: String,
     },
-    /// A right cannot be given up. The program was not run.
+    /// A step of the sandbox setup failed. The program was not run.
     #[error("cannot {what}: {why}")]
     Step {
-        /// What was tried.
+        /// The attempted step.
         what: &'static str,
-        /// Why it failed.
+        /// The cause.
         why: String,
     },
 }
@@ -62,21 +62,22 @@ fn step<E: std::fmt::Display>(what: &'static str) -> impl FnOnce(E) -> LaunchErr
     }
 }
 
-/// Becomes the program. Returns only if that fails.
+/// Replaces this process with the sandboxed program. Returns only on failure.
 pub fn launch(launch: &Launch) -> Result<Infallible, LaunchError> {
-    set_parent_process_death_signal(Some(Signal::KILL)).map_err(step("die with the node"))?;
+    set_parent_process_death_signal(Some(Signal::KILL))
+        .map_err(step("set the parent-death signal"))?;
     if getppid().map(Pid::as_raw_nonzero).map(i32::from) != Some(launch.parent) {
-        return Err(step("find the node")("it has ended"));
+        return Err(step("find the node")("it has exited"));
     }
     let file = File::open(&launch.program).map_err(step("open the program"))?;
     check(&file, launch)?;
     // A script's interpreter opens it again.
-    fcntl_setfd(&file, FdFlags::empty()).map_err(step("hand the program on"))?;
+    fcntl_setfd(&file, FdFlags::empty()).map_err(step("pass the program's file descriptor"))?;
     let files = std::env::current_dir().map_err(step("find the component's directory"))?;
-    nice(NICE).map_err(step("step back"))?;
+    nice(NICE).map_err(step("lower the priority"))?;
     if let Some(group) = &launch.group {
         let entered = std::fs::write(group.join("cgroup.procs"), "0");
-        entered.map_err(step("enter its group"))?;
+        entered.map_err(step("enter the control group"))?;
     }
     limits::set(launch).map_err(step("set limits"))?;
     let missing = confine(&[launch.program.as_path()], launch.read.as_deref(), &files)?;
@@ -91,7 +92,7 @@ pub fn launch(launch: &Launch) -> Result<Infallible, LaunchError> {
     Err(step("run the program")(error))
 }
 
-/// Tells, a line each, which walls this kernel does not have; by giving up all rights.
+/// Enters the sandbox, and returns a line for each feature that this kernel lacks.
 pub fn probe() -> Result<Vec<&'static str>, LaunchError> {
     confine(&[], None, Path::new("/nowhere"))
 }
@@ -102,24 +103,25 @@ fn confine(
     dir: &Path,
 ) -> Result<Vec<&'static str>, LaunchError> {
     let mut missing = Vec::new();
-    set_no_new_privs(true).map_err(step("give up new privileges"))?;
+    set_no_new_privs(true).map_err(step("set no_new_privs"))?;
     // A unit may grant the node capabilities, for ports below 1024.
-    clear_ambient_capability_set().map_err(step("give up the node's capabilities"))?;
+    clear_ambient_capability_set().map_err(step("drop the node's capabilities"))?;
     if rustix::process::geteuid().is_root() {
-        give_up_root().map_err(step("give up the rights of root"))?;
+        drop_root().map_err(step("drop root privileges"))?;
     }
-    if !files::confine(run, read, dir).map_err(step("keep to own files"))? {
-        missing.push("the kernel has no landlock: components see what the node's user sees");
+    if !files::confine(run, read, dir).map_err(step("restrict file access"))? {
+        missing
+            .push("the kernel has no landlock: components can access all files of the node's user");
     }
     if let Err(error) = calls::confine() {
-        tracing::debug!(%error, "no seccomp");
+        tracing::debug!(%error, "failed to install the seccomp filter");
         missing.push("the kernel has no seccomp: components may use the network and fork");
     }
     Ok(missing)
 }
 
-/// Leaves a root without capabilities, also after the program has started.
-fn give_up_root() -> io::Result<()> {
+/// Drops all capabilities of root, and prevents `exec` from restoring them.
+fn drop_root() -> io::Result<()> {
     let bits = CapabilitiesSecureBits::NO_ROOT | CapabilitiesSecureBits::NO_ROOT_LOCKED;
     set_capabilities_secure_bits(bits)?;
     let none = CapabilitySet::empty();

@@ -1,17 +1,17 @@
-//! Where the kernel is not Linux, no component runs: nothing keeps it to itself.
+//! Stubs for systems other than Linux, which have no sandbox and therefore run no components.
 
 use std::{convert::Infallible, io};
 
 use super::launch::Launch;
 
-const WHY: &str = "components run on Linux only: nothing here keeps them to themselves";
+const WHY: &str = "components require Linux: this system has no supported sandbox";
 
-/// Refuses.
+/// Always fails.
 pub fn launch(_: &Launch) -> Result<Infallible, &'static str> {
     Err(WHY)
 }
 
-/// Tells so.
+/// Always fails.
 pub fn probe() -> Result<Vec<&'static str>, &'static str> {
     Err(WHY)
 }

@@ -1,4 +1,4 @@
-//! The kernel's group of a component (cgroup v2): a share of the processor, memory, threads.
+//! The control group (cgroup v2) of a component, which limits CPU, memory and threads.
 //!
 //! A node has groups only if systemd delegates them (`Delegate=yes`). It must then run in a
 //! subgroup called `node`. In its own unit the node moves there itself, since `DelegateSubgroup`
@@ -14,21 +14,21 @@ use opus_core::OverlayId;
 use super::{MEMORY_PER_SLOT, THREADS_PER_SLOT};
 use crate::systemd::UNIT;
 
-/// Where the kernel shows groups.
+/// Mount point of the cgroup hierarchy.
 const ROOT: &str = "/sys/fs/cgroup";
 
 /// The node's own group.
 const OWN: &str = "node";
 
-/// A tenth of a core: microseconds of each [`PERIOD_US`].
+/// CPU time for each slot, microseconds per [`PERIOD_US`]: a tenth of a core.
 const CPU_US_PER_SLOT: u64 = 10_000;
 const PERIOD_US: u64 = 100_000;
 
-/// See the module. Gone when dropped; then its process has ended.
+/// A control group. Dropping it removes the group, whose process must have exited.
 #[derive(Debug)]
 pub(super) struct Group(PathBuf);
 
-/// Where this node may make groups, if anywhere.
+/// The directory in which this node may create groups, if any.
 pub(super) fn home() -> Option<PathBuf> {
     let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
     let root = Path::new(ROOT);
@@ -49,7 +49,7 @@ fn leave_unit(groups: &str, root: &Path) -> Option<PathBuf> {
     Some(unit)
 }
 
-/// The group above ours, if ours is the node's own; by what the kernel says of our groups.
+/// The parent of this process's group, if that is [`OWN`]. `groups` is `/proc/self/cgroup`.
 fn above(groups: &str, root: &Path) -> Option<PathBuf> {
     let own = groups.lines().find_map(|line| line.strip_prefix("0::/"))?;
     let above = own.strip_suffix(OWN)?.strip_suffix('/')?;
@@ -57,7 +57,7 @@ fn above(groups: &str, root: &Path) -> Option<PathBuf> {
 }
 
 impl Group {
-    /// A group in `home` with what `slots` allow.
+    /// Creates a group in `home` with the limits for `slots`.
     pub(super) fn make(home: &Path, app: OverlayId, slots: u32) -> io::Result<Self> {
         let group = Self(home.join(format!("app-{:016x}", app.0)));
         match fs::create_dir(&group.0) {
@@ -69,7 +69,7 @@ impl Group {
         Ok(group)
     }
 
-    /// Allows what `slots` do.
+    /// Sets the limits for `slots`.
     pub(super) fn adjust(&self, slots: u32) -> io::Result<()> {
         let slots = u64::from(slots.max(1));
         let cpu = format!("{} {PERIOD_US}", CPU_US_PER_SLOT * slots);
@@ -82,7 +82,7 @@ impl Group {
         )
     }
 
-    /// Its directory: who writes `0` to `cgroup.procs` there is in it.
+    /// The group's directory. A process joins by writing `0` to `cgroup.procs` in it.
     pub(super) fn dir(&self) -> &Path {
         &self.0
     }
@@ -91,7 +91,7 @@ impl Group {
 impl Drop for Group {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir(&self.0) {
-            tracing::debug!(%error, "a group of a component is left");
+            tracing::debug!(%error, "failed to remove a component's control group");
         }
     }
 }
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn groups_are_made_beside_the_nodes_own_and_nowhere_else() {
+    fn creates_groups_only_next_to_the_node_group() {
         let above = |groups| above(groups, Path::new("/g"));
         let service = "3:cpu:/x/node\n0::/system.slice/opus.service/node\n";
         let home = PathBuf::from("/g/system.slice/opus.service");

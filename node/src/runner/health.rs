@@ -1,22 +1,22 @@
-//! When a component counts as broken, and how soon it starts again. Plain data, no clock.
+//! Health checks and restart backoff of components. Time is an input.
 
 use std::time::Duration;
 
 use opus_core::Time;
 
-/// A component without an attachment for so long does not do its work.
+/// Maximum time that a component may run without an attachment.
 const UNATTACHED_MAX: Duration = Duration::from_secs(30);
 
-/// A component that reported is silent after so many of its periods without a word.
+/// Missed report periods after which a component counts as unresponsive.
 const PERIODS_MAX: u32 = 3;
 
-/// First and longest pause before a component starts again.
-const PAUSES: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(60)];
+/// Minimum and maximum delay before a restart.
+const DELAYS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(60)];
 
 /// A process that has run for this long is no longer failing.
-pub(super) const STABLE_AFTER: Duration = PAUSES[1];
+pub(super) const STABLE_AFTER: Duration = DELAYS[1];
 
-/// What is known of a running component.
+/// Liveness of a running component.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Health {
     /// When it started, or was last seen attached.
@@ -33,13 +33,13 @@ impl Health {
         }
     }
 
-    /// It says that all is well, and will again after `period`.
+    /// Records a health report, with the next one due after `period`.
     pub(super) fn report(&mut self, now: Time, period: Duration) {
         self.reported = Some((now, period));
     }
 
-    /// What is wrong with it, if something is.
-    pub(super) fn look(&mut self, now: Time, attached: bool) -> Option<&'static str> {
+    /// Returns the cause if the component is unhealthy.
+    pub(super) fn check(&mut self, now: Time, attached: bool) -> Option<&'static str> {
         if attached {
             self.seen = now;
         }
@@ -49,28 +49,28 @@ impl Health {
         if now - self.seen >= UNATTACHED_MAX {
             Some("it did not attach to its application within 30 s")
         } else if self.reported.is_some_and(silent) {
-            Some("it has fallen silent")
+            Some("it stopped reporting")
         } else {
             None
         }
     }
 }
 
-/// Pauses between starts: each is twice the last, but after a long life.
+/// Restart delays. Each is twice the previous one, and a long run resets them.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Backoff {
     last: Duration,
 }
 
 impl Backoff {
-    /// Makes the next pause the longest one.
+    /// Raises the next delay to the maximum.
     pub(super) fn escalate(&mut self) {
-        self.last = PAUSES[1];
+        self.last = DELAYS[1];
     }
 
-    /// The pause after a life of so long.
+    /// Returns the delay after a process that ran for `lived`.
     pub(super) fn next(&mut self, lived: Duration) -> Duration {
-        let [first, longest] = PAUSES;
+        let [first, longest] = DELAYS;
         if lived >= longest {
             self.last = Duration::ZERO;
         }
@@ -88,29 +88,29 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_attach_within_thirty_seconds_is_broken() {
+    fn unhealthy_after_thirty_seconds_without_attachment() {
         let mut health = Health::new(at(5));
-        assert_eq!(health.look(at(34), false), None);
-        assert!(health.look(at(35), false).is_some());
-        assert_eq!(health.look(at(36), true), None);
-        assert_eq!(health.look(at(65), false), None);
-        assert!(health.look(at(66), false).is_some());
+        assert_eq!(health.check(at(34), false), None);
+        assert!(health.check(at(35), false).is_some());
+        assert_eq!(health.check(at(36), true), None);
+        assert_eq!(health.check(at(65), false), None);
+        assert!(health.check(at(66), false).is_some());
     }
 
     #[test]
-    fn who_reported_must_go_on_and_who_never_did_need_not() {
+    fn reports_are_required_only_after_the_first() {
         let mut health = Health::new(at(0));
-        assert_eq!(health.look(at(900), true), None);
+        assert_eq!(health.check(at(900), true), None);
         health.report(at(900), Duration::from_secs(1));
-        assert_eq!(health.look(at(930), true), None);
-        assert!(health.look(at(931), true).is_some());
+        assert_eq!(health.check(at(930), true), None);
+        assert!(health.check(at(931), true).is_some());
         health.report(at(931), Duration::from_secs(60));
-        assert_eq!(health.look(at(1_111), true), None);
-        assert!(health.look(at(1_112), true).is_some());
+        assert_eq!(health.check(at(1_111), true), None);
+        assert!(health.check(at(1_112), true).is_some());
     }
 
     #[test]
-    fn pauses_double_up_to_a_minute_and_begin_anew_after_a_long_life() {
+    fn backoff_doubles_and_resets_after_a_long_run() {
         let mut backoff = Backoff::default();
         let short = Duration::from_millis(1);
         let pauses = [(); 8].map(|()| backoff.next(short).as_secs());

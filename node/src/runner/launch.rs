@@ -1,26 +1,26 @@
-//! What the node tells the process that becomes a component.
+//! The parameters that the node passes to a new component process.
 
 use std::path::PathBuf;
 
-/// What to run, and within which bounds.
+/// A program and its limits.
 #[derive(Clone, Debug)]
 pub struct Launch {
     /// The program.
     pub program: PathBuf,
     /// BLAKE3 of its bytes.
     pub digest: [u8; 32],
-    /// A file besides that it may read.
+    /// An additional file that the program may read.
     pub read: Option<PathBuf>,
-    /// What it is started with.
+    /// Command-line arguments.
     pub args: Vec<String>,
-    /// Slots that it has.
+    /// Current number of slots.
     pub slots: u32,
-    /// Slots that it may get while it runs.
+    /// Maximum number of slots while the process runs.
     pub slots_max: u32,
     /// Limit on its files, bytes.
     pub disk_bytes: u64,
-    /// The directory of its group, if it has one.
+    /// Directory of its control group, if any.
     pub group: Option<PathBuf>,
-    /// The node.
+    /// Process id of the node.
     pub parent: i32,
 }

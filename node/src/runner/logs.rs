@@ -1,7 +1,7 @@
-//! What components print: the last lines, bounded in number, bytes and rate.
+//! The recent output of components, bounded in lines, bytes and rate.
 //!
-//! A component that prints faster than [`READS_PER_S`] allows waits for its pipe, as any program
-//! does whose output is read slowly. So it costs others neither time nor memory.
+//! A component that prints faster than [`READS_PER_S`] allows blocks on its pipe, so its output
+//! costs the node bounded time and memory.
 
 use std::{
     collections::VecDeque,
@@ -15,23 +15,23 @@ use tokio::{
     sync::watch,
 };
 
-/// Lines that are kept of an application. Overflow: the oldest goes.
+/// Maximum lines for each application. Overflow: the oldest is dropped.
 const LINES_MAX: usize = 1_000;
-/// Bytes of them. Overflow: the oldest lines go.
+/// Maximum bytes for each application. Overflow: the oldest lines are dropped.
 const BYTES_MAX: usize = 256 << 10;
-/// A longer line is cut in several.
+/// Maximum length of a line, bytes. Longer lines are split.
 const LINE_MAX: usize = 1 << 10;
-/// Bytes of one look at a pipe.
+/// Maximum bytes of one read from a pipe.
 const READ_MAX: usize = 4 << 10;
-/// Looks a second, and at once: 64 KiB a second after 256 KiB.
+/// Rate and burst of reads: 64 KiB per second after a burst of 256 KiB.
 const READS_PER_S: u32 = 16;
-const READS_AT_ONCE: u32 = 64;
+const READS_BURST: u32 = 64;
 
-/// The last lines of one application's components here.
+/// The recent output of one application's components.
 #[derive(Debug)]
 pub struct Log {
     lines: Mutex<Lines>,
-    /// The number of the line to come.
+    /// Number of the next line.
     next: watch::Sender<u64>,
 }
 
@@ -44,14 +44,14 @@ struct Lines {
     last_output: Option<String>,
 }
 
-/// Lines from some number on.
+/// Consecutive lines of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Told {
-    /// Those that are not kept any more.
+pub struct LogPage {
+    /// Number of requested lines that were already dropped.
     pub lost: u64,
-    /// When each was printed, and its text.
+    /// Time and text of each line.
     pub lines: Vec<(Time, String)>,
-    /// The number of the line to come.
+    /// Number of the next line.
     pub next: u64,
 }
 
@@ -65,12 +65,12 @@ impl Default for Log {
 }
 
 impl Log {
-    /// Keeps a line of the node's own.
+    /// Appends a line from the node.
     pub(super) fn push(&self, now: Time, line: &str) {
         self.keep(now, printable(line));
     }
 
-    /// Keeps a line that a program printed.
+    /// Appends a line that the program printed.
     fn push_output(&self, now: Time, line: &str) {
         let line = printable(line);
         if !line.trim().is_empty() {
@@ -98,12 +98,12 @@ impl Log {
         self.next.send_replace(lines.next);
     }
 
-    /// All lines from number `from` on that are kept.
-    pub fn read(&self, from: u64) -> Told {
+    /// Returns the retained lines, starting at number `from`.
+    pub fn read(&self, from: u64) -> LogPage {
         let lines = self.lines();
         let first = lines.next - lines.kept.len() as u64;
         let skipped = usize::try_from(from.saturating_sub(first)).unwrap_or(usize::MAX);
-        Told {
+        LogPage {
             lost: first.saturating_sub(from),
             lines: lines.kept.iter().skip(skipped).cloned().collect(),
             next: lines.next,
@@ -120,14 +120,14 @@ impl Log {
         self.next.subscribe()
     }
 
-    /// Keeps what `from` says until its end.
+    /// Appends the output of `from` until it ends.
     pub(super) async fn follow(&self, mut from: impl AsyncRead + Unpin, clock: Clock) {
-        let mut bucket = Bucket::new(READS_PER_S, READS_AT_ONCE);
+        let mut bucket = Bucket::new(READS_PER_S, READS_BURST);
         let mut buffer = [0; READ_MAX];
-        let mut begun = Vec::new();
+        let mut partial = Vec::new();
         while let Ok(bytes) = from.read(&mut buffer).await {
             let now = clock.now();
-            cut(&mut begun, &buffer[..bytes], |line| {
+            split_lines(&mut partial, &buffer[..bytes], |line| {
                 self.push_output(now, line);
             });
             if bytes == 0 {
@@ -155,22 +155,22 @@ fn printable(line: &str) -> String {
     line.chars().map(replace).collect()
 }
 
-/// Cuts `bytes`, which follow those in `begun`, into lines; no more bytes end the last one.
-fn cut(begun: &mut Vec<u8>, bytes: &[u8], mut line: impl FnMut(&str)) {
-    let mut end = |begun: &mut Vec<u8>| {
-        line(String::from_utf8_lossy(begun).trim_end_matches('\r'));
-        begun.clear();
+/// Splits `bytes` into lines. `begun` holds the incomplete last line, and empty `bytes` flush it.
+fn split_lines(partial: &mut Vec<u8>, bytes: &[u8], mut line: impl FnMut(&str)) {
+    let mut end = |partial: &mut Vec<u8>| {
+        line(String::from_utf8_lossy(partial).trim_end_matches('\r'));
+        partial.clear();
     };
     for &byte in bytes {
         if byte != b'\n' {
-            begun.push(byte);
+            partial.push(byte);
         }
-        if byte == b'\n' || begun.len() >= LINE_MAX {
-            end(begun);
+        if byte == b'\n' || partial.len() >= LINE_MAX {
+            end(partial);
         }
     }
-    if bytes.is_empty() && !begun.is_empty() {
-        end(begun);
+    if bytes.is_empty() && !partial.is_empty() {
+        end(partial);
     }
 }
 
@@ -179,12 +179,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_cut_where_they_end_or_grow_too_long() {
+    fn splits_at_newlines_and_at_the_length_limit() {
         let mut lines = Vec::new();
-        let mut begun = Vec::new();
+        let mut partial = Vec::new();
         let long = "x".repeat(LINE_MAX + 2);
         for part in ["a\r\n\nb", "c\n", &long, ""] {
-            cut(&mut begun, part.as_bytes(), |line| {
+            split_lines(&mut partial, part.as_bytes(), |line| {
                 lines.push(line.to_owned());
             });
         }
@@ -192,15 +192,15 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_lines_go_and_are_counted() {
+    fn drops_and_counts_the_oldest_lines() {
         let log = Log::default();
         for n in 0..LINES_MAX + 5 {
             log.push(Time::ZERO, &n.to_string());
         }
-        let told = log.read(2);
-        assert_eq!((told.lost, told.lines.len()), (3, LINES_MAX));
-        assert_eq!(told.lines[0].1, "5");
-        let rest = log.read(told.next - 1);
+        let page = log.read(2);
+        assert_eq!((page.lost, page.lines.len()), (3, LINES_MAX));
+        assert_eq!(page.lines[0].1, "5");
+        let rest = log.read(page.next - 1);
         assert_eq!((rest.lost, rest.lines.len()), (0, 1));
         for _ in 0..BYTES_MAX / LINE_MAX + 9 {
             log.push(Time::ZERO, &"y".repeat(LINE_MAX));
@@ -209,21 +209,21 @@ mod tests {
     }
 
     #[test]
-    fn a_line_cannot_steer_the_readers_terminal() {
+    fn replaces_terminal_control_characters() {
         let log = Log::default();
         log.push(Time::ZERO, "a\tb\u{1b}[2J\u{9b}1A");
         assert_eq!(log.read(0).lines[0].1, "a\tb\u{fffd}[2J\u{fffd}1A");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_prints_without_end_waits() {
+    async fn throttles_endless_output() {
         let log = Log::default();
         let clock = Clock::new();
         let endless = tokio::io::repeat(b'\n');
         let follow = log.follow(endless, clock);
         let second = std::time::Duration::from_secs(1);
         assert!(tokio::time::timeout(second, follow).await.is_err());
-        let looks = u64::from(READS_PER_S + READS_AT_ONCE + 1);
-        assert!(log.read(0).next <= looks * READ_MAX as u64);
+        let reads = u64::from(READS_PER_S + READS_BURST + 1);
+        assert!(log.read(0).next <= reads * READ_MAX as u64);
     }
 }

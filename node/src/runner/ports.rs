@@ -1,23 +1,23 @@
-//! The port at which a service is asked. The node opens it and hands it over, so that a component
-//! needs no right to open any.
+//! The listener of a service. The node opens it and passes it on, so that a component needs no
+//! right to open ports.
 
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener},
 };
 
-/// Listens at the first free port of a range, or at any one if that begins with 0: for this machine
-/// alone, or for all that reach it.
+/// Listens on the first free port of a range, on loopback or on all interfaces. A range that starts
+/// at 0 means any free port.
 pub(super) fn open((first, last): (u16, u16), loopback: bool) -> io::Result<TcpListener> {
-    let mut places: Vec<IpAddr> = vec![Ipv4Addr::LOCALHOST.into()];
+    let mut ips: Vec<IpAddr> = vec![Ipv4Addr::LOCALHOST.into()];
     if !loopback {
-        // Where there is no IPv6, the second is left.
-        places = vec![Ipv6Addr::UNSPECIFIED.into(), Ipv4Addr::UNSPECIFIED.into()];
+        // IPv4 is the fallback for systems without IPv6.
+        ips = vec![Ipv6Addr::UNSPECIFIED.into(), Ipv4Addr::UNSPECIFIED.into()];
     }
     let mut failed = io::Error::from(io::ErrorKind::AddrInUse);
     for port in first..=last.max(first) {
-        for &place in &places {
-            match TcpListener::bind((place, port)) {
+        for &ip in &ips {
+            match TcpListener::bind((ip, port)) {
                 Ok(listener) => return Ok(listener),
                 Err(error) => failed = error,
             }
@@ -26,8 +26,8 @@ pub(super) fn open((first, last): (u16, u16), loopback: bool) -> io::Result<TcpL
     Err(failed)
 }
 
-/// Ends each connection as it comes, until it is dropped.
-pub(super) async fn turn_away(port: Option<&TcpListener>) {
+/// Closes each incoming connection until dropped.
+pub(super) async fn reject_clients(port: Option<&TcpListener>) {
     /// The program that runs next shares the listener, and may expect it to block.
     struct Blocking<'a>(&'a TcpListener);
     impl Drop for Blocking<'_> {
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_range_is_used_up_and_then_refused() {
+    fn fails_when_the_range_is_exhausted() {
         let any = open((0, 0), true).unwrap();
         assert!(any.local_addr().unwrap().ip().is_loopback());
         let port = any.local_addr().unwrap().port();
@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_keep_to_loopback_is_reached_from_everywhere() {
+    fn listens_on_all_interfaces_without_loopback() {
         let listener = open((0, 0), false).unwrap();
         assert!(listener.local_addr().unwrap().ip().is_unspecified());
     }

@@ -1,8 +1,7 @@
-//! Starting and ending processes.
+//! Starts and stops component processes.
 //!
-//! The kernel kills a component when the thread that started it ends, which is how none outlives
-//! a node that was killed. Threads of the runtime come and go; so one thread does nothing else, as
-//! long as the node lives.
+//! The kernel kills a component when the thread that spawned it exits, so none outlives a killed
+//! node. Runtime threads can exit at any time, so a dedicated thread spawns all components.
 
 use std::{io, time::Duration};
 
@@ -14,42 +13,42 @@ use tokio::{
     sync::{mpsc, oneshot},
 };
 
-/// Starts that wait for the thread. Overflow: the next waits.
-const ORDERS_MAX: usize = 16;
+/// Maximum queued spawn requests. Overflow: the caller waits.
+const REQUESTS_MAX: usize = 16;
 
-/// Between the request to end and the end.
-const NOTICE: Duration = Duration::from_secs(10);
+/// Grace period between SIGTERM and SIGKILL.
+const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
-/// What to start, and who waits for it.
-type Order = (Command, oneshot::Sender<io::Result<Child>>);
+/// A command to spawn, and the channel for the result.
+type SpawnRequest = (Command, oneshot::Sender<io::Result<Child>>);
 
-/// See the module.
+/// Handle to the thread that spawns components.
 #[derive(Clone, Debug)]
-pub(super) struct Spawner(mpsc::Sender<Order>);
+pub(super) struct Spawner(mpsc::Sender<SpawnRequest>);
 
 impl Spawner {
-    /// Starts the thread. Processes that it starts are `barred` before they can do anything.
+    /// Starts the thread. Each process is added to `barred` before it can connect to the node.
     pub(super) fn start(barred: Barred) -> io::Result<Self> {
-        let (orders, mut ordered) = mpsc::channel::<Order>(ORDERS_MAX);
+        let (requests, mut queue) = mpsc::channel::<SpawnRequest>(REQUESTS_MAX);
         let runtime = Handle::current();
         let thread = std::thread::Builder::new().name("opus-components".to_owned());
         thread.spawn(move || {
-            while let Some((mut command, reply)) = ordered.blocking_recv() {
+            while let Some((mut command, reply)) = queue.blocking_recv() {
                 let _runtime = runtime.enter();
                 let child = barred.start(|| {
                     let child = command.spawn()?;
                     Ok((pid(&child), child))
                 });
-                // Nobody waits any more: the child is dropped, and killed by that.
+                // If the caller is gone, dropping the child kills it.
                 drop(reply.send(child));
             }
         })?;
-        Ok(Self(orders))
+        Ok(Self(requests))
     }
 
     /// Starts a process.
     pub(super) async fn spawn(&self, command: Command) -> io::Result<Child> {
-        let gone = || io::Error::other("the thread that starts components is gone");
+        let gone = || io::Error::other("the thread that spawns components has exited");
         let (reply, answer) = oneshot::channel();
         let sent = self.0.send((command, reply)).await;
         sent.map_err(|_| gone())?;
@@ -57,29 +56,32 @@ impl Spawner {
     }
 }
 
-/// Asks a process to end, and kills it if it does not.
+/// Sends SIGTERM, and kills the process after the grace period.
 pub(super) async fn end(child: &mut Child) {
     if let Some(pid) = pid(child).and_then(Pid::from_raw)
         && let Err(error) = kill_process(pid, Signal::TERM)
     {
-        tracing::debug!(%error, "a component has ended by itself just now");
+        tracing::debug!(%error, "component exited before SIGTERM");
     }
-    if tokio::time::timeout(NOTICE, child.wait()).await.is_err() {
+    if tokio::time::timeout(GRACE_PERIOD, child.wait())
+        .await
+        .is_err()
+    {
         kill(child).await;
     }
 }
 
-/// Kills a process and waits for its end.
+/// Kills a process and waits for it to exit.
 pub(super) async fn kill(child: &mut Child) {
-    // One that has ended cannot be killed.
+    // Killing a process that has exited would fail.
     if child.id().is_some()
         && let Err(error) = child.kill().await
     {
-        tracing::warn!(%error, "a component is not killed");
+        tracing::warn!(%error, "failed to kill a component");
     }
 }
 
-/// Its number, as long as nobody has waited for its end.
+/// The process id, until the process has been reaped.
 pub(super) fn pid(child: &Child) -> Option<i32> {
     child.id().and_then(|id| i32::try_from(id).ok())
 }
@@ -92,7 +94,7 @@ mod tests {
 
     use super::*;
 
-    /// How a shell ends that has done `first` and goes on for ever, once it is asked to.
+    /// Stops a shell that runs `first` and then loops. Returns the signal that ended it.
     async fn ends(first: &str) -> Option<i32> {
         let spawner = Spawner::start(Barred::default()).unwrap();
         let mut command = Command::new("/bin/sh");
@@ -108,12 +110,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_is_asked_to_end_may_do_so() {
+    async fn sigterm_stops_a_process() {
         assert_eq!(ends(":").await, Some(Signal::TERM.as_raw()));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_does_not_end_when_asked_is_killed() {
+    async fn kills_a_process_that_ignores_sigterm() {
         assert_eq!(ends("trap '' TERM").await, Some(Signal::KILL.as_raw()));
     }
 }

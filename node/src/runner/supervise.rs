@@ -21,21 +21,22 @@ use tokio::{
 };
 
 use super::{
-    DISK_PER_SLOT, Runner, digest, group,
-    life::Life,
-    lock, place,
+    DISK_PER_SLOT, Runner,
+    desired::{self, DesiredComponent, Grant},
+    digest, directory, group,
+    lifecycle::Lifecycle,
+    lock,
     process::Spawner,
-    wanted::{self, Grant, Wanted},
 };
 use crate::{
-    config::{Apps, Config, Offer, Program, Run, Trusted},
+    config::{Apps, Config, Offer, Program, RunPolicy, Trusted},
     service::NodeService,
 };
 
 /// File name of the program that runs WebAssembly.
 const HOST: &str = "opus-apphost";
 
-/// Time between two checks. Specs change without news of leases.
+/// Interval between two checks. Specs can change without a lease event.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// State of the loop.
@@ -59,7 +60,7 @@ pub(super) struct Supervisor {
 /// A component's task, and the channel of its grant.
 struct Tenant {
     grant: watch::Sender<Option<Grant>>,
-    life: JoinHandle<()>,
+    lifecycle: JoinHandle<()>,
 }
 
 impl Supervisor {
@@ -80,11 +81,11 @@ impl Supervisor {
     /// Runs until the runner stops and all components have ended.
     pub(super) async fn run(mut self) {
         let inner = Arc::clone(&self.runner.0);
-        if let Err(error) = place::remove(&inner.root) {
+        if let Err(error) = directory::remove(&inner.root) {
             let msg = format!("failed to remove component files of the last run: {error}");
-            self.runner.tell(msg);
+            self.runner.report_event(msg);
         }
-        let Ok(mut news) = inner.handle.ask(|core| core.watch_leases()).await else {
+        let Ok(mut lease_events) = inner.handle.ask(|core| core.watch_leases()).await else {
             return;
         };
         let (mut stop, mut settings) = (inner.stop.subscribe(), inner.settings.watch());
@@ -93,16 +94,16 @@ impl Supervisor {
         loop {
             let config = Arc::clone(&settings.borrow_and_update());
             self.configure(&config).await;
-            let is_active = self.apps.run == Run::Approved || !self.tenants.is_empty();
+            let is_active = self.apps.run == RunPolicy::Approved || !self.tenants.is_empty();
             if is_active {
-                let Ok(wanted) = inner.handle.ask(wanted::read).await else {
+                let Ok(desired) = inner.handle.ask(desired::read).await else {
                     break;
                 };
-                self.settle(&config, wanted).await;
+                self.reconcile(&config, desired).await;
             }
             tokio::select! {
                 _ = checks.tick(), if is_active => {}
-                heard = news.recv() => if matches!(heard, Err(RecvError::Closed)) { break },
+                event = lease_events.recv() => if matches!(event, Err(RecvError::Closed)) { break },
                 Ok(()) = settings.changed() => {}
                 _ = stop.wait_for(|stop| *stop) => break,
             }
@@ -112,7 +113,7 @@ impl Supervisor {
         }
         for tenant in self.tenants.into_values() {
             // A task that panicked has ended too.
-            drop(tenant.life.await);
+            drop(tenant.lifecycle.await);
         }
     }
 
@@ -133,8 +134,8 @@ impl Supervisor {
         handle.order(move |core| core.serve_as(apps));
         self.apps = config.apps.clone();
         let missing = match self.apps.run {
-            Run::Approved => Some(self.prepare().await),
-            Run::Relay | Run::Off => None,
+            RunPolicy::Approved => Some(self.prepare().await),
+            RunPolicy::Relay | RunPolicy::Off => None,
         };
         *lock(&self.runner.0.missing) = missing;
         if self.apps != config.apps {
@@ -151,7 +152,7 @@ impl Supervisor {
             match Spawner::start(inner.barred.clone()) {
                 Ok(spawner) => drop(inner.spawner.set(spawner)),
                 Err(error) => {
-                    (self.apps.run, self.apps.wasm) = (Run::Relay, Trusted::Nobody);
+                    (self.apps.run, self.apps.wasm) = (RunPolicy::Relay, Trusted::Nobody);
                     return vec![format!("no component can start: {error}")];
                 }
             }
@@ -174,10 +175,10 @@ impl Supervisor {
     }
 
     /// Updates the grant of each component, and starts new components.
-    async fn settle(&mut self, config: &Config, wanted: Vec<Wanted>) {
+    async fn reconcile(&mut self, config: &Config, desired: Vec<DesiredComponent>) {
         let mut grants = BTreeMap::new();
         let mut refused = BTreeSet::new();
-        for app in wanted {
+        for app in desired {
             if let Some(grant) = app.grant(&self.apps, self.host.as_ref()) {
                 grants.insert(app.overlay, (grant, app));
             } else {
@@ -194,7 +195,8 @@ impl Supervisor {
             // The meter cannot see traffic on a component's own port.
             grant.loopback = config.is_loopback_only() || config.limits.owner_limits_traffic();
         }
-        self.tenants.retain(|_, tenant| !tenant.life.is_finished());
+        self.tenants
+            .retain(|_, tenant| !tenant.lifecycle.is_finished());
         for (overlay, tenant) in &self.tenants {
             let grant = grants.remove(overlay).map(|(grant, _)| grant);
             tenant.grant.send_if_modified(|before| {
@@ -204,7 +206,7 @@ impl Supervisor {
             });
         }
         for (overlay, (grant, app)) in grants {
-            let life = Life {
+            let lifecycle = Lifecycle {
                 runner: self.runner.clone(),
                 log: self.runner.enter(overlay),
                 app,
@@ -212,8 +214,8 @@ impl Supervisor {
                 about: self.about.clone(),
             };
             let (grant, granted) = watch::channel(Some(grant));
-            let life = tokio::spawn(life.live(granted));
-            self.tenants.insert(overlay, Tenant { grant, life });
+            let lifecycle = tokio::spawn(lifecycle.supervise(granted));
+            self.tenants.insert(overlay, Tenant { grant, lifecycle });
         }
     }
 
@@ -227,13 +229,13 @@ impl Supervisor {
         spawn_blocking(claim).await.unwrap_or(0) / slots.max(1)
     }
 
-    fn report_refused(&self, app: &Wanted) {
+    fn report_refused(&self, app: &DesiredComponent) {
         if let Some(Component::Native(digest) | Component::Wasm(digest)) = app.components.first()
             && !self.refused.contains(&app.overlay)
         {
             let (app, digest) = (&app.app, HEXLOWER.encode(digest));
             let msg = format!("{app} has slots, but its program {digest} is not approved here");
-            self.runner.tell(msg);
+            self.runner.report_event(msg);
         }
     }
 }
@@ -258,7 +260,7 @@ async fn find_host(named: Option<PathBuf>) -> Result<Program, String> {
     let path = match named {
         Some(path) => path,
         None => std::env::current_exe()
-            .map_err(|error| format!("no WebAssembly runs: {error}"))?
+            .map_err(|error| format!("cannot run WebAssembly: {error}"))?
             .with_file_name(HOST),
     };
     let read = {
@@ -277,7 +279,7 @@ async fn find_host(named: Option<PathBuf>) -> Result<Program, String> {
         Err(error) => {
             let path = path.display();
             Err(format!(
-                "no WebAssembly runs, as {path} cannot be read: {error}; set apps.host"
+                "cannot run WebAssembly: cannot read {path}: {error}; set apps.host"
             ))
         }
     }

@@ -11,8 +11,8 @@ use tokio::{sync::watch, task::spawn_blocking, time::sleep};
 
 use super::{
     MEMORY_PER_SLOT, STACK_BYTES, confine,
-    place::{self, ENTRIES_MAX},
-    wanted::Grant,
+    desired::Grant,
+    directory::{self, ENTRIES_MAX},
 };
 
 /// Time between two measurements after a start, and while usage grows.
@@ -24,7 +24,7 @@ const STEADY_INTERVAL: Duration = Duration::from_millis(100);
 /// Time after a start or a growth until usage counts as steady.
 const ALERT_TIME: Duration = Duration::from_secs(1);
 
-/// Usage grows when it rises by one of this many parts of its limit.
+/// Usage counts as growing when it increases by its limit divided by this.
 const GROWTH_PARTS: u64 = 64;
 
 /// The pause is at least this many times as long as the measurement, which bounds its cost.
@@ -57,7 +57,7 @@ pub(super) async fn exceeded(
         let measure = move || {
             let began = clock.now();
             let memory = pid.and_then(confine::memory_bytes).unwrap_or(0);
-            let disk = place::bytes_within(&files, disk_max, ENTRIES_MAX * slots);
+            let disk = directory::bytes_within(&files, disk_max, ENTRIES_MAX * slots);
             (memory, disk, clock.now() - began)
         };
         let Ok((memory, disk, took)) = spawn_blocking(measure).await else {
@@ -90,7 +90,7 @@ impl Excess {
     pub(super) const fn cause(self) -> &'static str {
         match self {
             Self::Memory => "it ended, because it used more memory than its slots allow",
-            Self::Files => "its files are more than its slots allow, and are removed",
+            Self::Files => "its files exceeded the limit of its slots, and were removed",
         }
     }
 }

@@ -12,9 +12,9 @@ use opus_apps::{App, SignedApp};
 use opus_core::OverlayId;
 
 use super::Trouble;
-use crate::state::{Damage, Frames, Journal, Kind, StateDir, StateError};
+use crate::state::{Damage, FileKind, Frames, Journal, StateDir, StateError};
 
-const KIND: Kind = Kind {
+const KIND: FileKind = FileKind {
     name: "specs",
     tag: *b"SPEC",
     version: 1,
@@ -56,24 +56,24 @@ pub(super) struct SpecFile {
     versions: BTreeMap<OverlayId, u64>,
     owners: BTreeSet<[u8; 32]>,
     /// Specs from the file that the directory lacks, with their signed bytes.
-    unloaded: BTreeMap<OverlayId, (Known, Vec<u8>)>,
+    unloaded: BTreeMap<OverlayId, (SpecSummary, Vec<u8>)>,
     /// Signed specs that do not verify for this network and release.
     foreign: BTreeSet<Vec<u8>>,
     condition: Condition,
 }
 
-/// What the journal held at the start.
+/// The contents of the journal at startup.
 #[derive(Debug)]
 pub(super) struct Contents {
     /// The verified specs, signed, each in its highest version. Retired ones come last.
     pub(super) specs: Vec<Vec<u8>>,
-    /// Sentences about damaged and foreign records.
+    /// Warnings about corrupt and foreign records.
     pub(super) reports: Vec<String>,
 }
 
 /// A spec in the site manager's directory.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Known {
+pub(super) struct SpecSummary {
     overlay: OverlayId,
     version: u64,
     retired: bool,
@@ -153,7 +153,7 @@ impl SpecFile {
             .map(|it| (it.overlay, it.spec.version))
             .collect();
         let specs = apps.iter().map(|app| app.signed.encode()).collect();
-        let unloaded = |app: &App| (app.overlay, (Known::of(app), app.signed.encode()));
+        let unloaded = |app: &App| (app.overlay, (SpecSummary::of(app), app.signed.encode()));
         file.unloaded = apps.iter().map(unloaded).collect();
         Ok((file, Contents { specs, reports }))
     }
@@ -164,7 +164,7 @@ impl SpecFile {
     }
 
     /// Decides how to bring the file up to date with the `known` specs and the local `owners`.
-    pub(super) fn plan(&mut self, known: Vec<Known>, owners: BTreeSet<[u8; 32]>) -> Plan {
+    pub(super) fn plan(&mut self, known: Vec<SpecSummary>, owners: BTreeSet<[u8; 32]>) -> Plan {
         let budget = usize::try_from(self.journal.limit_bytes() / LIMIT_PARTS);
         let budget = budget.map_or(CURRENT_BYTES_MAX, |it| it.min(CURRENT_BYTES_MAX));
         let mut specs = self.with_unloaded(known);
@@ -183,7 +183,8 @@ impl SpecFile {
             .foreign_within(spare_bytes)
             .map(record_bytes)
             .sum::<usize>();
-        let is_missing = |spec: &&Known| self.versions.get(&spec.overlay) < Some(&spec.version);
+        let is_missing =
+            |spec: &&SpecSummary| self.versions.get(&spec.overlay) < Some(&spec.version);
         // An old version must not return at the next start, even if the new one does not fit.
         let mut lacking = left_out.iter().filter(is_missing);
         let has_stale = lacking.any(|spec| self.versions.contains_key(&spec.overlay));
@@ -250,7 +251,7 @@ impl SpecFile {
     }
 
     /// The `known` specs, and the stored specs that the directory lacks or has in an older version.
-    fn with_unloaded(&mut self, mut known: Vec<Known>) -> Vec<Known> {
+    fn with_unloaded(&mut self, mut known: Vec<SpecSummary>) -> Vec<SpecSummary> {
         known.retain(|spec| {
             let stored = self.unloaded.get(&spec.overlay);
             let is_newest = stored.is_none_or(|(stored, _)| stored.version <= spec.version);
@@ -357,7 +358,7 @@ impl SpecFile {
         let specs = specs.chain(self.foreign_within(plan.spare_bytes));
         let frames = records(plan.owners.iter(), specs);
         if self.condition == Condition::Damaged {
-            self.journal.mend(&frames)?;
+            self.journal.repair(&frames)?;
         } else {
             self.journal.replace(&frames)?;
         }
@@ -368,7 +369,7 @@ impl SpecFile {
     }
 }
 
-impl Known {
+impl SpecSummary {
     pub(super) fn of(app: &App) -> Self {
         Self {
             overlay: app.overlay,

@@ -1,45 +1,46 @@
-//! The boot count: what makes sequence numbers rise over restarts.
+//! The boot count, which keeps sequence numbers increasing across restarts.
 
-use super::{Kind, Loaded, StateDir, StateError};
+use super::{FileKind, Loaded, StateDir, StateError};
 
-const KIND: Kind = Kind {
+const KIND: FileKind = FileKind {
     name: "boots",
     tag: *b"BOOT",
     version: 1,
     bytes_max: 4,
 };
 
-/// Sequences are `boots << 40 | n` in 64 bits: 24 bits of boots, one each second for half a year.
+/// Sequence numbers are `boots << 40 | n`, which leaves 24 bits: one boot per second for half a
+/// year.
 pub const BOOTS_MAX: u32 = (1 << 24) - 1;
 
-/// Where a lost count begins anew: minutes since 2026-01-01, in Unix minutes. No node boots more
-/// often than once a minute for long, so this lies above whatever was lost, until 2057.
+/// 2026-01-01 in Unix minutes. A lost count restarts at the minutes since then. No node sustains
+/// more than one boot per minute, so this exceeds any lost count until 2057.
 const EPOCH_MINUTES: u64 = 29_453_760;
 
-/// The count of this start.
+/// The boot count of this start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Boots {
-    /// 1 to [`BOOTS_MAX`]; higher than at each start before.
+    /// 1 to [`BOOTS_MAX`]; higher than at any earlier start.
     pub count: u32,
-    /// Whether the count was lost and began anew from the clock.
+    /// Whether the count was lost and derived from the clock.
     pub lost: bool,
 }
 
-/// Counts this start and keeps the count.
+/// Increments and stores the boot count.
 ///
-/// `fresh` says that the identity was made just now: then nothing was counted before. `unix_s` is
-/// the system's time in seconds; it is used only if the count is lost.
+/// `fresh`: the identity was just created, so no count exists yet. `unix_s`: the system time in
+/// seconds, used only if the count is lost.
 ///
-/// Errors: [`StateError`] when the count cannot be kept; the start is not counted.
+/// Errors: [`StateError`] if the count cannot be stored; the start is not counted.
 pub fn next_boot(dir: &StateDir, fresh: bool, unix_s: u64) -> Result<Boots, StateError> {
     let counted = |payload: &[u8]| payload.try_into().map(u32::from_le_bytes).ok();
     let loaded = dir.load(&KIND)?;
-    // Left alone for the program that wrote it.
+    // The file of a newer release is left untouched.
     let newer = matches!(loaded, Loaded::Newer(_));
     let known = match loaded {
         Loaded::Good(payload) => counted(&payload),
         Loaded::Absent if fresh => Some(0),
-        // A previous copy is one start old, or more: not enough to rise for certain.
+        // The previous copy is outdated, so it could repeat a count.
         Loaded::Absent | Loaded::Recovered { .. } | Loaded::Newer(_) => None,
     };
     let lost = known.is_none();
@@ -70,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn each_start_counts_one_more() {
+    fn each_start_increments_the_count() {
         let temp = tempfile::tempdir().unwrap();
         let dir = StateDir::open(temp.path()).unwrap();
         assert_eq!(
@@ -80,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_count_goes_on_above_what_it_was() {
+    fn lost_count_resumes_at_a_higher_value() {
         let temp = tempfile::tempdir().unwrap();
         let dir = StateDir::open(temp.path()).unwrap();
         for _ in 0..50 {
@@ -96,14 +97,14 @@ mod tests {
     }
 
     #[test]
-    fn an_identity_without_a_count_has_lost_it() {
+    fn missing_count_of_existing_identity_is_lost() {
         let temp = tempfile::tempdir().unwrap();
         let dir = StateDir::open(temp.path()).unwrap();
         assert!(next_boot(&dir, false, NOW_S).unwrap().lost);
     }
 
     #[test]
-    fn a_wrong_clock_does_not_break_the_count() {
+    fn extreme_clock_values_are_clamped() {
         assert_eq!(from_clock(0), 0);
         assert_eq!(from_clock(u64::MAX), BOOTS_MAX);
     }

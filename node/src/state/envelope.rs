@@ -3,56 +3,58 @@
 /// The first bytes of every state file of this project.
 const MAGIC: [u8; 4] = *b"OPUS";
 
-/// Magic, kind, version, length, checksum.
+/// Header length: magic, kind, version, length, checksum.
 const HEAD: usize = 4 + 4 + 2 + 4 + CHECKSUM;
 
-/// Bytes of BLAKE3 that are kept: damage is noticed, forgery is not the question.
+/// Bytes of the BLAKE3 checksum. It detects corruption, not forgery.
 const CHECKSUM: usize = 16;
 
-/// One kind of state file. Layout, little endian: `"OPUS"`, tag, version (u16), length of the
-/// payload (u32), the first 16 bytes of BLAKE3 over all that and the payload, the payload.
+/// One kind of state file.
+///
+/// Layout, little endian: `"OPUS"`, tag, version (u16), payload length (u32), checksum, payload.
+/// The checksum is the first 16 bytes of BLAKE3 over all other fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Kind {
+pub struct FileKind {
     /// Name of the file.
     pub name: &'static str,
     /// Four letters that keep one kind from being read as another.
     pub tag: [u8; 4],
-    /// A program reads its own version; a change of layout raises it.
+    /// Format version. A release reads only its own version; a change of layout increments it.
     pub version: u16,
-    /// Most bytes of the payload.
+    /// Maximum length of the payload, bytes.
     pub bytes_max: usize,
 }
 
-/// Why a file is not what it should be.
+/// Why a file is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Damage {
     /// Not a state file, or one of another kind.
-    #[error("it is not a file of this kind")]
+    #[error("it has the wrong file type")]
     Foreign,
     /// An older version that this program does not read.
-    #[error("version {0} is not read any more")]
+    #[error("version {0} is no longer supported")]
     Older(u16),
     /// A version that a newer program wrote.
     #[error("version {0} is newer than this program")]
     Newer(u16),
-    /// Cut short, or something follows.
-    #[error("its length does not fit")]
+    /// The file is truncated, or has trailing bytes.
+    #[error("its length does not match")]
     Length,
-    /// The content changed.
-    #[error("its checksum does not fit")]
+    /// The content is corrupt.
+    #[error("its checksum does not match")]
     Checksum,
 }
 
-impl Kind {
-    /// Most bytes of a lawful file.
+impl FileKind {
+    /// Maximum length of a valid file, bytes.
     pub(super) const fn file_bytes_max(&self) -> usize {
         HEAD + self.bytes_max
     }
 
-    /// The file around a payload.
+    /// Wraps a payload in its envelope.
     ///
     /// # Panics
-    /// If the payload is too long: a defect of the caller.
+    /// If the payload is too long.
     pub(crate) fn seal(&self, payload: &[u8]) -> Vec<u8> {
         assert!(payload.len() <= self.bytes_max, "{} is too long", self.name);
         let length = u32::try_from(payload.len()).expect("a payload is below 4 GiB");
@@ -67,8 +69,8 @@ impl Kind {
         bytes
     }
 
-    /// The payload of the envelope that `bytes` begin with, and the length of that envelope.
-    /// Errors: [`Damage`].
+    /// Returns the payload of the first envelope in `bytes`, and the envelope's length. Errors:
+    /// [`Damage`].
     pub(super) fn open_first<'a>(&self, bytes: &'a [u8]) -> Result<(&'a [u8], usize), Damage> {
         let head = bytes.get(..HEAD).ok_or(Damage::Length)?;
         let payload = u32::from_le_bytes([head[10], head[11], head[12], head[13]]);
@@ -78,46 +80,46 @@ impl Kind {
         Ok((self.open(whole)?, length))
     }
 
-    /// Where in `bytes` the next envelope of this kind may begin.
+    /// The offset in `bytes` at which the next envelope of this kind may begin.
     pub(super) fn find(&self, bytes: &[u8]) -> Option<usize> {
         let mark = [MAGIC, self.tag].concat();
         bytes.windows(mark.len()).position(|window| window == mark)
     }
 
-    /// The payload of a file. Errors: [`Damage`].
+    /// Validates a file and returns its payload. Errors: [`Damage`].
     pub(crate) fn open<'a>(&self, bytes: &'a [u8]) -> Result<&'a [u8], Damage> {
         let (head, payload) = bytes.split_at_checked(HEAD).ok_or(Damage::Length)?;
-        let (said, found) = head.split_at(HEAD - CHECKSUM);
-        if said[..4] != MAGIC || said[4..8] != self.tag {
+        let (fields, found) = head.split_at(HEAD - CHECKSUM);
+        if fields[..4] != MAGIC || fields[4..8] != self.tag {
             return Err(Damage::Foreign);
         }
-        let version = u16::from_le_bytes([said[8], said[9]]);
-        // A damaged version must not look like a newer program: the checksum covers it.
-        if version == self.version || found == checksum(said, payload) {
+        let version = u16::from_le_bytes([fields[8], fields[9]]);
+        // Trust another version only if the checksum matches, since the field may be corrupt.
+        if version == self.version || found == checksum(fields, payload) {
             match version.cmp(&self.version) {
                 std::cmp::Ordering::Less => return Err(Damage::Older(version)),
                 std::cmp::Ordering::Greater => return Err(Damage::Newer(version)),
                 std::cmp::Ordering::Equal => {}
             }
         }
-        let length = u32::from_le_bytes([said[10], said[11], said[12], said[13]]);
+        let length = u32::from_le_bytes([fields[10], fields[11], fields[12], fields[13]]);
         if usize::try_from(length) != Ok(payload.len()) || payload.len() > self.bytes_max {
             return Err(Damage::Length);
         }
-        if found != checksum(said, payload) {
+        if found != checksum(fields, payload) {
             return Err(Damage::Checksum);
         }
         Ok(payload)
     }
 }
 
-fn checksum(said: &[u8], payload: &[u8]) -> [u8; CHECKSUM] {
+fn checksum(fields: &[u8], payload: &[u8]) -> [u8; CHECKSUM] {
     let mut hasher = blake3::Hasher::new();
-    hasher.update(said);
+    hasher.update(fields);
     hasher.update(payload);
     let hash = hasher.finalize();
     *hash
         .as_bytes()
         .first_chunk()
-        .expect("a hash is longer than its beginning")
+        .expect("a hash is longer than the checksum")
 }

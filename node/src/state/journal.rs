@@ -1,7 +1,7 @@
-//! A state file that is appended to: one envelope after another, each with a checksum of its own.
+//! An append-only state file: a sequence of envelopes, each with its own checksum.
 //!
-//! What was appended is synced before it counts. A crash leaves at most a torn end, which the next
-//! start finds like any other damage. Whole files are replaced as all state files are.
+//! An append is committed once it is synced. A crash leaves at most a torn tail, which the next
+//! start detects as corruption. Whole files are replaced atomically, like other state files.
 
 use std::{
     fs::{self, OpenOptions},
@@ -10,35 +10,35 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{BLOCK_BYTES, Damage, Kind, Priority, StateDir, StateError, failed, read};
+use super::{BLOCK_BYTES, Damage, FileKind, Priority, StateDir, StateError, failed, read};
 
-/// See the module.
+/// An open journal.
 #[derive(Debug)]
 pub struct Journal {
     dir: StateDir,
-    /// `bytes_max` is that of one payload.
-    kind: Kind,
-    /// So many bytes of the file are in force; what follows is overwritten.
+    /// The kind of each record; `bytes_max` applies to one payload.
+    kind: FileKind,
+    /// Committed length, bytes. The next append overwrites anything beyond it.
     bytes: usize,
     priority: Priority,
 }
 
-/// The payloads of a journal's bytes, each with where it ends. Ends at the first damage.
+/// Iterator over the payloads in a journal's bytes. It stops at the first corrupt record.
 #[derive(Clone, Debug)]
 pub struct Frames<'a> {
-    kind: Kind,
+    kind: FileKind,
     bytes: &'a [u8],
     at: usize,
 }
 
 impl Journal {
-    /// Opens the journal of this kind, of which nothing is in force yet, and reads at most one byte
-    /// more than `bytes_max` of what it holds; `None` if it is absent.
+    /// Opens the journal of this kind, and returns up to `bytes_max + 1` bytes of its file, if it
+    /// exists. The committed length is 0 until [`Journal::keep`] sets it.
     ///
     /// Errors: [`StateError`]; nothing was changed.
     pub fn open(
         dir: &StateDir,
-        kind: Kind,
+        kind: FileKind,
         bytes_max: usize,
     ) -> Result<(Self, Option<Vec<u8>>), StateError> {
         let journal = Self {
@@ -49,7 +49,7 @@ impl Journal {
         };
         let path = journal.path();
         if !path.exists() {
-            // A crash between the two renames of a replacement: the new file is whole.
+            // After a crash between the two renames of a replacement, the new file is complete.
             let fresh = dir.path.join(format!("{}.new", kind.name));
             match fs::rename(&fresh, &path) {
                 Ok(()) => {}
@@ -75,14 +75,14 @@ impl Journal {
         self.dir.limit_bytes()
     }
 
-    /// What the file before this one holds, at most one byte more than `bytes_max`.
+    /// Reads up to `bytes_max + 1` bytes of the previous file.
     ///
     /// Errors: [`StateError`].
     pub fn previous(&self, bytes_max: usize) -> Result<Vec<u8>, StateError> {
         Ok(read(&self.previous_path(), bytes_max)?.unwrap_or_default())
     }
 
-    /// What the file holds.
+    /// Reads the committed bytes.
     ///
     /// Errors: [`StateError`].
     pub fn content(&self) -> Result<Vec<u8>, StateError> {
@@ -91,22 +91,22 @@ impl Journal {
         Ok(bytes)
     }
 
-    /// So many bytes of the file.
+    /// Committed length, bytes.
     pub const fn len(&self) -> usize {
         self.bytes
     }
 
-    /// Whether nothing is in force.
+    /// Whether the committed length is 0.
     pub const fn is_empty(&self) -> bool {
         self.bytes == 0
     }
 
-    /// The first `bytes` are in force: they were found good.
+    /// Sets the committed length, after the caller has validated that many bytes.
     pub fn keep(&mut self, bytes: usize) {
         self.bytes = bytes;
     }
 
-    /// Whether the file still has all that is in force: somebody may have removed it.
+    /// Whether the file still has its committed length. Another process may have deleted it.
     pub fn is_whole(&self) -> bool {
         let file = fs::metadata(self.path());
         file.is_ok_and(|file| file.len() >= self.bytes as u64)
@@ -114,8 +114,8 @@ impl Journal {
 
     /// Appends frames and syncs them.
     ///
-    /// Errors: [`StateError`]; what was in force is, and the next attempt writes over what was
-    /// written of these.
+    /// Errors: [`StateError`]. Committed records are intact, and the next append overwrites the
+    /// partial write.
     pub fn append(&mut self, frames: &[u8]) -> Result<(), StateError> {
         let path = self.path();
         let append = || {
@@ -130,14 +130,14 @@ impl Journal {
         Ok(())
     }
 
-    /// Begins a new file with these frames; the one from before becomes the previous one.
+    /// Starts a new file with these frames. The current file becomes the previous one.
     ///
-    /// Errors: [`StateError`]; the file from before is in force.
-    pub fn renew(&mut self, frames: &[u8]) -> Result<(), StateError> {
+    /// Errors: [`StateError`]; the old file is in force.
+    pub fn rotate(&mut self, frames: &[u8]) -> Result<(), StateError> {
         self.install(frames, &self.previous_path())
     }
 
-    /// Begins a new file with these frames, and deletes the old one.
+    /// Starts a new file with these frames, and deletes the old one.
     ///
     /// Errors: [`StateError`]; the old file is in force.
     pub fn replace(&mut self, frames: &[u8]) -> Result<(), StateError> {
@@ -154,11 +154,11 @@ impl Journal {
         Ok(())
     }
 
-    /// Begins a new file with these frames; the damaged one from before goes to `corrupt/`, under
-    /// the name that is returned.
+    /// Starts a new file with these frames, and moves the corrupt one to `corrupt/`. Returns its
+    /// new path.
     ///
     /// Errors: [`StateError`]; nothing was moved.
-    pub fn mend(&mut self, frames: &[u8]) -> Result<PathBuf, StateError> {
+    pub fn repair(&mut self, frames: &[u8]) -> Result<PathBuf, StateError> {
         let aside = self.dir.aside(&self.kind)?;
         self.install(frames, &aside)?;
         Ok(aside)
@@ -188,17 +188,17 @@ impl Journal {
 }
 
 impl<'a> Frames<'a> {
-    /// Those of `bytes`.
-    pub const fn new(kind: Kind, bytes: &'a [u8]) -> Self {
+    /// Iterates over the records of this kind in `bytes`.
+    pub const fn new(kind: FileKind, bytes: &'a [u8]) -> Self {
         Self { kind, bytes, at: 0 }
     }
 
-    /// Where the last good one ends.
+    /// End offset of the last valid record.
     pub const fn end(&self) -> usize {
         self.at
     }
 
-    /// What is wrong there; `None` at the end of all bytes.
+    /// The defect of the record at the current offset. `None` if it is valid, or at the end.
     pub fn damage(&self) -> Option<Damage> {
         let rest = &self.bytes[self.at..];
         (!rest.is_empty())
@@ -206,7 +206,7 @@ impl<'a> Frames<'a> {
             .flatten()
     }
 
-    /// Goes on behind the damage, with the next whole one. `false`: there is none.
+    /// Skips to the next valid record. Returns `false` if there is none.
     pub fn skip_damage(&mut self) -> bool {
         let mut at = self.at;
         while let Some(found) = self

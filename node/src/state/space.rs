@@ -1,8 +1,8 @@
 //! The account of disk space, which keeps the data directory within `limits.disk`.
 //!
-//! A writer requests [`Room`] before it writes. If the request does not fit, the account deletes
-//! expendable files. The file `reserve` occupies space for the writes that a node cannot do
-//! without, and shrinks when one of them meets the limit or a full disk.
+//! A writer requests [`Reservation`] before it writes. If the request does not fit, the account deletes
+//! expendable files. The file `reserve` holds space for essential writes, and shrinks when one of
+//! them hits the limit or a full disk.
 //!
 //! A file counts with its length or its allocated blocks, whichever is larger.
 
@@ -62,7 +62,7 @@ pub(super) struct Space {
 
 /// Permission to write. Drop it after the write.
 #[derive(Debug)]
-pub(crate) struct Room<'a> {
+pub(crate) struct Reservation<'a> {
     space: &'a Space,
     bytes: u64,
 }
@@ -127,7 +127,7 @@ impl Space {
     /// Grants room for a write of `bytes`.
     ///
     /// Errors: [`io::ErrorKind::QuotaExceeded`]. Nothing was deleted.
-    pub(super) fn request(&self, bytes: u64, priority: Priority) -> io::Result<Room<'_>> {
+    pub(super) fn request(&self, bytes: u64, priority: Priority) -> io::Result<Reservation<'_>> {
         let bytes = bytes.next_multiple_of(BLOCK_BYTES);
         let mut account = self.account();
         if self.excess(&account, bytes) > 0 {
@@ -135,23 +135,23 @@ impl Space {
             self.make_room(&mut account, bytes, priority)?;
         }
         account.pending_bytes += bytes;
-        Ok(Room { space: self, bytes })
+        Ok(Reservation { space: self, bytes })
     }
 
     /// Promises components up to `wanted` bytes in total, and returns the promised bytes. They get
     /// at most half of the limit. `running`: file names of stored programs that are running.
-    pub(super) fn claim(&self, wanted: u64, running: BTreeSet<String>) -> u64 {
+    pub(super) fn claim(&self, requested: u64, running: BTreeSet<String>) -> u64 {
         let mut account = self.account();
         account.running = running;
         let limit = self.limit_bytes();
-        let wanted = wanted.min(limit / 2);
-        account.claimed_bytes = wanted;
+        let requested = requested.min(limit / 2);
+        account.claimed_bytes = requested;
         if self.excess(&account, 0) > 0 {
             self.scan(&mut account);
             let files = self.expendable(&account.running);
             self.delete(&mut account, files, 0);
             let taken = account.node_bytes + account.pending_bytes;
-            account.claimed_bytes = wanted.min(limit.saturating_sub(taken));
+            account.claimed_bytes = requested.min(limit.saturating_sub(taken));
         }
         account.claimed_bytes
     }
@@ -183,7 +183,7 @@ impl Space {
         Ok(())
     }
 
-    /// Files that the node can do without, with their bytes, the least valuable first.
+    /// Expendable files with their sizes, least valuable first.
     fn expendable(&self, running: &BTreeSet<String>) -> Vec<(u64, PathBuf)> {
         let oldest_first = |dir: &str| {
             let entries = fs::read_dir(self.root.join(dir)).into_iter().flatten();
@@ -282,7 +282,7 @@ impl Space {
     }
 }
 
-impl Drop for Room<'_> {
+impl Drop for Reservation<'_> {
     fn drop(&mut self) {
         let mut account = self.space.account();
         account.pending_bytes -= self.bytes;

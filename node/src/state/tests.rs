@@ -1,4 +1,4 @@
-//! State files under crashes and damage.
+//! State files under crashes and corruption.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-const KIND: Kind = Kind {
+const KIND: FileKind = FileKind {
     name: "thing",
     tag: *b"TEST",
     version: 3,
@@ -20,7 +20,7 @@ fn dir() -> (tempfile::TempDir, StateDir) {
 }
 
 #[test]
-fn what_is_saved_is_loaded_and_only_the_owner_may_read_it() {
+fn saved_file_loads_and_is_private() {
     let (_temp, dir) = dir();
     assert_eq!(dir.load(&KIND).unwrap(), Loaded::Absent);
     dir.save(&KIND, b"one").unwrap();
@@ -32,20 +32,20 @@ fn what_is_saved_is_loaded_and_only_the_owner_may_read_it() {
 }
 
 #[test]
-fn a_damaged_file_is_put_aside_and_the_previous_copy_taken() {
+fn corrupt_file_falls_back_to_the_previous_copy() {
     let (_temp, dir) = dir();
     dir.save(&KIND, b"one").unwrap();
     dir.save(&KIND, b"two").unwrap();
     fs::write(dir.path().join("thing"), b"rubbish").unwrap();
     let Loaded::Recovered { payload, aside, .. } = dir.load(&KIND).unwrap() else {
-        panic!("damage is noticed");
+        panic!("corruption must be detected");
     };
     assert_eq!(payload.as_deref(), Some(&b"one"[..]));
     assert_eq!(fs::read(aside).unwrap(), b"rubbish");
 }
 
 #[test]
-fn without_a_previous_copy_nothing_is_made_up() {
+fn corrupt_file_without_a_copy_yields_no_payload() {
     let (_temp, dir) = dir();
     dir.save(&KIND, b"one").unwrap();
     fs::write(dir.path().join("thing"), b"").unwrap();
@@ -62,7 +62,7 @@ fn without_a_previous_copy_nothing_is_made_up() {
 }
 
 #[test]
-fn a_crash_between_the_renames_leaves_the_old_content() {
+fn crash_between_renames_leaves_the_old_content() {
     let (_temp, dir) = dir();
     dir.save(&KIND, b"one").unwrap();
     fs::rename(dir.path().join("thing"), dir.path().join("thing.previous")).unwrap();
@@ -70,7 +70,7 @@ fn a_crash_between_the_renames_leaves_the_old_content() {
 }
 
 #[test]
-fn damaged_files_do_not_pile_up() {
+fn number_of_corrupt_files_is_bounded() {
     let (_temp, dir) = dir();
     for round in 0..40 {
         fs::write(dir.path().join("thing"), format!("rubbish {round}")).unwrap();
@@ -81,16 +81,16 @@ fn damaged_files_do_not_pile_up() {
 }
 
 #[test]
-fn a_newer_version_is_left_alone() {
+fn leaves_newer_version_untouched() {
     let (_temp, dir) = dir();
-    let newer = Kind { version: 4, ..KIND };
+    let newer = FileKind { version: 4, ..KIND };
     dir.save(&newer, b"new").unwrap();
     assert_eq!(dir.load(&KIND).unwrap(), Loaded::Newer(4));
     assert_eq!(dir.load(&newer).unwrap(), Loaded::Good(b"new".to_vec()));
 }
 
 #[test]
-fn a_huge_file_is_not_read_whole() {
+fn reads_only_the_start_of_a_huge_file() {
     let (_temp, dir) = dir();
     let file = File::create(dir.path().join("thing")).unwrap();
     file.set_len(1 << 40).unwrap();
@@ -116,7 +116,7 @@ fn every_flipped_bit_and_every_truncation_is_noticed() {
 
 proptest! {
     #[test]
-    fn an_envelope_gives_back_its_payload(
+    fn envelope_round_trips(
         payload in proptest::collection::vec(any::<u8>(), 0..1_000),
     ) {
         let sealed = KIND.seal(&payload);
@@ -124,7 +124,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_panic(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
+    fn arbitrary_bytes_are_rejected(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
         prop_assert!(KIND.open(&bytes).is_err());
     }
 }

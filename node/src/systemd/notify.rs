@@ -14,7 +14,7 @@ use crate::{runtime::Handle, service::NodeService};
 /// Time between two checks of the verdict.
 const STATUS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Signs of life in each period of the watchdog, so that two may be late.
+/// Pings in each watchdog period, so that two may be late.
 const FEEDS_PER_PERIOD: u32 = 3;
 
 /// Time for closing the files after a drain.
@@ -34,9 +34,9 @@ impl Notifier {
     /// Reports readiness, and from then on the verdict. Call it once the socket answers.
     pub fn start(service: NodeService, handle: Handle) -> Self {
         let mut tasks = JoinSet::new();
-        let is_wanted = std::env::var_os("NOTIFY_SOCKET").is_some();
-        let status = is_wanted.then(|| tasks.spawn(report_status(service)));
-        if let Some(period) = sd_notify::watchdog_enabled().filter(|_| is_wanted) {
+        let is_enabled = std::env::var_os("NOTIFY_SOCKET").is_some();
+        let status = is_enabled.then(|| tasks.spawn(report_status(service)));
+        if let Some(period) = sd_notify::watchdog_enabled().filter(|_| is_enabled) {
             tasks.spawn(feed_watchdog(handle, period));
         }
         Self { tasks, status }
@@ -81,7 +81,7 @@ async fn report_status(service: NodeService) {
     }
 }
 
-/// Each sign of life passes through the node's loop, so systemd restarts a node whose loop hangs.
+/// Each ping passes through the node's loop, so systemd restarts a node whose loop hangs.
 async fn feed_watchdog(handle: Handle, period: Duration) {
     let mut feeds = interval((period / FEEDS_PER_PERIOD).max(Duration::from_millis(10)));
     feeds.set_missed_tick_behavior(MissedTickBehavior::Delay);

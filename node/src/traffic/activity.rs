@@ -1,4 +1,4 @@
-//! What a node has sent for each application, and its recent rates.
+//! Bytes sent for each application, and the node's recent rates.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -38,7 +38,7 @@ pub struct AppBytes {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppTable<const MAX: usize>(BTreeMap<String, AppBytes>);
 
-/// See the module.
+/// Traffic by application since the node started, with samples for the recent rates.
 #[derive(Debug, Default)]
 pub struct Activity {
     apps: AppTable<APPS_MAX>,

@@ -1,4 +1,4 @@
-//! What the limits mean for clients of gateways, whose sockets the kernel buffers unmetered.
+//! Applies the limits to gateway clients, whose sockets the kernel buffers unmetered.
 
 use std::io;
 
@@ -19,7 +19,7 @@ const UNSENT_BYTES_MAX: u32 = 16 << 10;
 pub struct Admission {
     /// Whether the month has budget for clients. If not, gateways close.
     pub is_open: bool,
-    /// Most clients at a time, by the memory limit. 0 while the node is short of memory.
+    /// Maximum concurrent clients under the memory limit. 0 while the node is short of memory.
     pub clients_max: usize,
     /// Bytes by which the windows of the tunnels to one node may grow together.
     pub window_growth: usize,

@@ -1,4 +1,4 @@
-//! Notes of payload that was sent, until the node's loop collects them.
+//! Records of sent payload, which the node's loop collects.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 /// The reason why a node sends payload for an application.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+// RENAME-PUB Why SendReason
 pub enum Why {
     /// A local program takes part in the application.
     Attached,
@@ -45,6 +46,7 @@ pub struct Tally(BTreeMap<(Option<OverlayId>, Why), Sums>);
 
 /// The payload of one application and reason.
 #[derive(Debug, Default)]
+// RENAME-PUB Sums PayloadSums
 pub struct Sums {
     /// Bytes for local programs.
     pub own: u64,

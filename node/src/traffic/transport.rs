@@ -59,14 +59,14 @@ struct Muxer {
 
 struct Substream {
     inner: Metered<SubstreamBox>,
-    kind: Kind,
+    kind: StreamKind,
     traffic: Traffic,
     peer: Option<NodeId>,
 }
 
-/// What a substream carries.
+/// The protocol of a substream, as far as it determines the priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum StreamKind {
     /// Not known yet.
     Negotiating {
         is_inbound: bool,
@@ -80,7 +80,7 @@ enum Kind {
     Control,
 }
 
-impl Kind {
+impl StreamKind {
     /// The kind of a substream after it has written `bytes` of multistream-select: messages of a
     /// length byte and a line. The dialler writes its proposal, and the listener echoes it.
     fn negotiate(mut bytes: &[u8], is_inbound: bool) -> Self {
@@ -147,7 +147,7 @@ impl Muxer {
     fn wrap(&self, stream: SubstreamBox, is_inbound: bool) -> Substream {
         Substream {
             inner: Metered::new(stream, &self.traffic, self.route, Priority::Control),
-            kind: Kind::Negotiating { is_inbound },
+            kind: StreamKind::Negotiating { is_inbound },
             traffic: self.traffic.clone(),
             peer: self.peer,
         }
@@ -196,18 +196,18 @@ impl AsyncWrite for Substream {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let (kind, priority) = if let Kind::Negotiating { is_inbound } = self.kind {
-            let kind = Kind::negotiate(buf, is_inbound);
+        let (kind, priority) = if let StreamKind::Negotiating { is_inbound } = self.kind {
+            let kind = StreamKind::negotiate(buf, is_inbound);
             (kind, kind.negotiation_priority())
         } else {
             (self.kind, self.kind.write_priority(buf.len()))
         };
-        if kind == Kind::Circuit && self.traffic.refuses_circuits() {
+        if kind == StreamKind::Circuit && self.traffic.refuses_circuits() {
             return Poll::Ready(Err(io::ErrorKind::PermissionDenied.into()));
         }
         self.inner.writes = priority;
         let written = ready!(Pin::new(&mut self.inner).poll_write(cx, buf))?;
-        if self.kind == Kind::Circuit {
+        if self.kind == StreamKind::Circuit {
             self.traffic.note(Payload {
                 overlay: None,
                 why: Why::Circuit,
@@ -247,25 +247,28 @@ mod tests {
         const HEADER: &str = "/multistream/1.0.0";
         const HOP: &str = "/libp2p/circuit/relay/0.2.0/hop";
         const STOP: &str = "/libp2p/circuit/relay/0.2.0/stop";
-        let undecided = Kind::Negotiating { is_inbound: true };
-        let cases: [(&[&str], bool, Kind); 7] = [
+        let undecided = StreamKind::Negotiating { is_inbound: true };
+        let cases: [(&[&str], bool, StreamKind); 7] = [
             (&[HEADER, "na"], true, undecided),
             (
                 &[HEADER, "/opus/frames/1", "/opus/tunnel/1"],
                 false,
-                Kind::Frames,
+                StreamKind::Frames,
             ),
-            (&["/opus/fetch/1"], true, Kind::Fetch),
-            (&[HOP], true, Kind::Circuit),
-            (&[HEADER, STOP], false, Kind::Circuit),
+            (&["/opus/fetch/1"], true, StreamKind::Fetch),
+            (&[HOP], true, StreamKind::Circuit),
+            (&[HEADER, STOP], false, StreamKind::Circuit),
             // This node's own circuits, through another relay.
-            (&[HEADER, HOP], false, Kind::Control),
-            (&[STOP], true, Kind::Control),
+            (&[HEADER, HOP], false, StreamKind::Control),
+            (&[STOP], true, StreamKind::Control),
         ];
         for (lines, is_inbound, kind) in cases {
-            let negotiated = Kind::negotiate(&messages(lines), is_inbound);
+            let negotiated = StreamKind::negotiate(&messages(lines), is_inbound);
             assert_eq!(negotiated, kind, "{lines:?}");
         }
-        assert_eq!(Kind::negotiate(&[200, 1, 2], true), Kind::Control);
+        assert_eq!(
+            StreamKind::negotiate(&[200, 1, 2], true),
+            StreamKind::Control
+        );
     }
 }

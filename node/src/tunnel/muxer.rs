@@ -1,4 +1,4 @@
-//! Many clients over one substream.
+//! Multiplexes the clients of a tunnel over one substream.
 
 use std::{
     future::poll_fn,
@@ -18,44 +18,45 @@ use yamux::{Config, Connection, Mode, Stream};
 use super::CLIENTS_MAX;
 use crate::runtime::Handle;
 
-/// Where a new stream goes.
-pub(super) type Order = oneshot::Sender<Stream>;
+/// A request for a new stream.
+pub(super) type StreamRequest = oneshot::Sender<Stream>;
 
-/// A connection that this node closes by itself wakes nobody who reads from it: so one looks.
-const LOOK: Duration = Duration::from_secs(5);
-/// A way is given up after so many looks without a new client, once all have gone.
-const UNUSED: u32 = 12;
+/// Poll interval. Closing a connection locally does not wake its readers, so they must poll.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// Poll intervals without a new client after which an empty tunnel closes.
+const UNUSED_POLLS_MAX: u32 = 12;
 
-/// Who could not be reached is left alone for so long.
-const REST: Duration = Duration::from_secs(3);
-/// A way is open by then, or never.
-const OPENING: Duration = Duration::from_secs(5);
+/// Delay before retrying an unreachable node.
+const RETRY_DELAY: Duration = Duration::from_secs(3);
+/// Timeout for opening a tunnel.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A muxer closes its connection if it is full, and remembers streams a little longer than their
-/// users.
+/// Maximum yamux streams. Yamux closes a connection that exceeds it, and counts streams slightly
+/// longer than their clients exist.
 const STREAMS_MAX: usize = 2 * CLIENTS_MAX;
-/// What all receive windows of a connection may grow by, where clients take much over a long way.
-/// Each begins with 256 KiB, as yamux has it.
-const TAKEN_GROWS: usize = 64 << 20;
-/// The same for what clients bring: a stranger's node says how long the way is.
-const BROUGHT_GROWS: usize = 4 << 20;
+/// Total growth of the receive windows at the gateway, for large downloads over long paths, bytes.
+/// Each window starts at yamux's 256 KiB.
+const DOWNLOAD_WINDOW_GROWTH: usize = 64 << 20;
+/// The same at the replica's node. It is lower, because an untrusted peer influences the measured
+/// round trip.
+const UPLOAD_WINDOW_GROWTH: usize = 4 << 20;
 
-fn config(grows: usize) -> Config {
+fn config(growth: usize) -> Config {
     let mut config = Config::default();
     config.set_max_num_streams(STREAMS_MAX);
-    let window = STREAMS_MAX * (256 << 10) + grows;
+    let window = STREAMS_MAX * (256 << 10) + growth;
     config.set_max_connection_receive_window(Some(window));
     config
 }
 
-/// The end that accepts clients. Gives them to `client` until the other end is gone.
+/// Runs the replica's end. Passes each new stream to `client` until the tunnel closes.
 pub(super) async fn accept<T>(socket: T, mut client: impl FnMut(Stream))
 where
     T: AsyncRead + AsyncWrite + Unpin,
 {
-    let mut muxer = Connection::new(socket, config(BROUGHT_GROWS), Mode::Server);
+    let mut muxer = Connection::new(socket, config(UPLOAD_WINDOW_GROWTH), Mode::Server);
     loop {
-        match timeout(LOOK, poll_fn(|cx| muxer.poll_next_inbound(cx))).await {
+        match timeout(POLL_INTERVAL, poll_fn(|cx| muxer.poll_next_inbound(cx))).await {
             Ok(Some(Ok(stream))) => client(stream),
             Ok(Some(Err(_)) | None) => return,
             Err(_) => {}
@@ -63,75 +64,79 @@ where
     }
 }
 
-/// The end that brings clients: connects to a node, and gives a stream for each order. Ends when
-/// the node is gone, or nobody needs it any more; `places` are closed then.
-pub(super) async fn lead(
+/// Runs the gateway's end: connects to a node, and opens a stream for each request. Closes
+/// `permits` and returns when the node is gone or the tunnel is unused.
+pub(super) async fn dial(
     handle: Handle,
     (to, service): (Contact, OverlayId),
-    mut orders: mpsc::Receiver<Order>,
-    places: Arc<Semaphore>,
+    mut requests: mpsc::Receiver<StreamRequest>,
+    permits: Arc<Semaphore>,
 ) {
     let opening = handle
         .ask(move |core| core.open_tunnels(&to, service))
         .await;
-    let grows = TAKEN_GROWS.min(handle.traffic().admission().borrow().window_growth);
-    // From here on it does not keep the node running.
+    let growth = DOWNLOAD_WINDOW_GROWTH.min(handle.traffic().admission().borrow().window_growth);
+    // Holding the handle would keep the node running.
     drop(handle);
     let Ok(opening) = opening else { return };
-    let Ok(Ok(socket)) = timeout(OPENING, opening).await else {
-        // Whoever waits is told, and whoever comes now.
-        drop(orders);
-        sleep(REST).await;
-        places.close();
+    let Ok(Ok(socket)) = timeout(OPEN_TIMEOUT, opening).await else {
+        // Fail pending and new requests.
+        drop(requests);
+        sleep(RETRY_DELAY).await;
+        permits.close();
         return;
     };
-    let mut lead = Lead {
-        muxer: Connection::new(socket, config(grows), Mode::Client),
+    let mut dialer = Dialer {
+        muxer: Connection::new(socket, config(growth), Mode::Client),
         next: None,
         opened: 0,
     };
-    let mut looks = interval(LOOK);
+    let mut ticks = interval(POLL_INTERVAL);
     let (mut seen, mut unused) = (0, 0);
     loop {
         tokio::select! {
-            () = poll_fn(|cx| lead.poll(&mut orders, cx)) => break,
-            _ = looks.tick() => {
-                unused = if seen == lead.opened { unused + 1 } else { 0 };
-                seen = lead.opened;
+            () = poll_fn(|cx| dialer.poll(&mut requests, cx)) => break,
+            _ = ticks.tick() => {
+                unused = if seen == dialer.opened { unused + 1 } else { 0 };
+                seen = dialer.opened;
                 let all = u32::try_from(CLIENTS_MAX).unwrap_or(u32::MAX);
-                // Who has a place is here, or about to order.
-                if unused > UNUSED && let Ok(_all) = places.try_acquire_many(all) {
-                    places.close();
+                // A taken permit means that a client is connected or about to connect.
+                if unused > UNUSED_POLLS_MAX && let Ok(_all) = permits.try_acquire_many(all) {
+                    permits.close();
                     break;
                 }
             }
         }
     }
-    places.close();
+    permits.close();
 }
 
-struct Lead<T> {
+struct Dialer<T> {
     muxer: Connection<T>,
-    /// An order that waits until the muxer takes more.
-    next: Option<Order>,
-    /// Streams so far.
+    /// A request that waits until the muxer can open a stream.
+    next: Option<StreamRequest>,
+    /// Number of streams opened.
     opened: u64,
 }
 
-impl<T: AsyncRead + AsyncWrite + Unpin> Lead<T> {
-    /// Ready when the connection is gone, or all who might order.
-    fn poll(&mut self, orders: &mut mpsc::Receiver<Order>, cx: &mut Context<'_>) -> Poll<()> {
+impl<T: AsyncRead + AsyncWrite + Unpin> Dialer<T> {
+    /// Ready when the connection or the request channel has closed.
+    fn poll(
+        &mut self,
+        requests: &mut mpsc::Receiver<StreamRequest>,
+        cx: &mut Context<'_>,
+    ) -> Poll<()> {
         loop {
-            // The other end opens none; but this is what moves the bytes, and what a new stream
-            // needs once before it wakes us.
-            while let Poll::Ready(stranger) = self.muxer.poll_next_inbound(cx) {
-                if !matches!(stranger, Some(Ok(_))) {
+            // The other end opens no streams. But this call drives the I/O, and a new stream needs
+            // it once before it can wake the task.
+            while let Poll::Ready(inbound) = self.muxer.poll_next_inbound(cx) {
+                if !matches!(inbound, Some(Ok(_))) {
                     return Poll::Ready(());
                 }
             }
             if self.next.is_none() {
-                match ready!(orders.poll_recv(cx)) {
-                    Some(order) => self.next = Some(order),
+                match ready!(requests.poll_recv(cx)) {
+                    Some(request) => self.next = Some(request),
                     None => return Poll::Ready(()),
                 }
             }
@@ -139,9 +144,9 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Lead<T> {
                 return Poll::Ready(());
             };
             self.opened += 1;
-            if let Some(order) = self.next.take() {
-                // Who gave up gets none.
-                drop(order.send(stream));
+            if let Some(request) = self.next.take() {
+                // The caller may have given up.
+                drop(request.send(stream));
             }
         }
     }

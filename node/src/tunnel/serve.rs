@@ -1,4 +1,4 @@
-//! The end where the program is.
+//! The replica's end of a tunnel.
 
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
@@ -13,109 +13,111 @@ use tokio::{
 };
 use tokio_util::compat::FuturesAsyncReadCompatExt;
 
-use super::{ACCEPTED, CLIENTS_MAX, REFUSED, muxer, pass_on, places_of_files};
+use super::{ACCEPTED, CLIENTS_MAX, REFUSED, descriptor_permits, muxer, proxy};
 use crate::{
     runtime::{Core, Handle},
     traffic::{Counted, Payload, Why},
 };
 
-/// Clients of all peers together, as far as the system lets the node have files: each takes one,
-/// and an eighth of all are for them. Overflow: the next ones wait.
+/// Maximum clients of all peers. Each takes one file descriptor, and together they get at most an
+/// eighth of the process's limit. Overflow: further clients wait.
 const SERVED_MAX: u64 = 1_024;
-/// A client waits for a place for so long. Who brings it has tried another replica by then.
-const WAITS: Duration = Duration::from_secs(5);
-/// A client says within this time where it wants to go, and a program takes it within this time.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// How long a client waits for a permit. Its gateway has tried another replica by then.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for reading the service id, and for connecting to the program.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What a peer has here.
-struct Way {
+/// The tunnel from one peer.
+struct InboundTunnel {
     task: AbortHandle,
-    shares: Shares,
+    quota: TunnelQuota,
 }
 
-/// What one peer's clients may take up, also those who came before its last way broke.
+/// The quota of one peer. It also covers clients from the peer's previous tunnels.
 #[derive(Clone)]
-struct Shares {
-    /// Half of all places. Overflow: the next ones wait.
+struct TunnelQuota {
+    /// Permits for served clients: half of the total. Overflow: further clients wait.
     served: Arc<Semaphore>,
-    /// As many again may wait. Overflow: refused.
-    here: Arc<Semaphore>,
-    most: usize,
+    /// Permits for served and waiting clients together. Overflow: refused.
+    admitted: Arc<Semaphore>,
+    capacity: usize,
 }
 
-impl Shares {
+impl TunnelQuota {
     fn of(all: usize) -> Self {
-        let most = all.min(CLIENTS_MAX);
+        let capacity = all.min(CLIENTS_MAX);
         Self {
-            served: Arc::new(Semaphore::new(most.div_ceil(2))),
-            here: Arc::new(Semaphore::new(most)),
-            most,
+            served: Arc::new(Semaphore::new(capacity.div_ceil(2))),
+            admitted: Arc::new(Semaphore::new(capacity)),
+            capacity,
         }
     }
 
     fn is_free(&self) -> bool {
-        self.here.available_permits() == self.most
+        self.admitted.available_permits() == self.capacity
     }
 }
 
-impl Drop for Way {
+impl Drop for InboundTunnel {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-/// Takes the clients that peers bring, until it is dropped.
+/// Serves the tunnels of peers until dropped.
 pub(crate) async fn serve(handle: Handle) {
     let Ok(Some(mut inbound)) = handle.ask(Core::tunnels).await else {
         return;
     };
-    let all = places_of_files(8, SERVED_MAX);
-    let most = all.available_permits();
-    let mut ways: BTreeMap<NodeId, Way> = BTreeMap::new();
+    let all = descriptor_permits(8, SERVED_MAX);
+    let capacity = all.available_permits();
+    let mut inbound_tunnels: BTreeMap<NodeId, InboundTunnel> = BTreeMap::new();
     while let Some((peer, socket)) = inbound.next().await {
-        let known = ways.get(&peer).map(|way| way.shares.clone());
-        let shares = known.unwrap_or_else(|| Shares::of(most));
-        let (handle, all, own) = (handle.clone(), Arc::clone(&all), shares.clone());
+        let known = inbound_tunnels
+            .get(&peer)
+            .map(|tunnel| tunnel.quota.clone());
+        let quota = known.unwrap_or_else(|| TunnelQuota::of(capacity));
+        let (handle, all, own) = (handle.clone(), Arc::clone(&all), quota.clone());
         let admission = handle.traffic().admission();
         let client = move |stream: yamux::Stream| {
-            if most - all.available_permits() >= admission.borrow().clients_max {
+            if capacity - all.available_permits() >= admission.borrow().clients_max {
                 // It is dropped, and its gateway tries another replica.
                 return;
             }
-            let Ok(here) = Arc::clone(&own.here).try_acquire_owned() else {
-                // It is dropped, and its end is told.
+            let Ok(admitted) = Arc::clone(&own.admitted).try_acquire_owned() else {
+                // Dropping the stream resets it.
                 return;
             };
             let (handle, all) = (handle.clone(), Arc::clone(&all));
             let served = Arc::clone(&own.served);
             tokio::spawn(async move {
-                let place = async {
+                let permits = async {
                     Ok::<_, AcquireError>((served.acquire().await?, all.acquire().await?))
                 };
-                if let Ok(Ok(_place)) = timeout(WAITS, place).await
+                if let Ok(Ok(_permits)) = timeout(QUEUE_TIMEOUT, permits).await
                     && let Err(error) = serve_one(stream, peer, &handle).await
                 {
-                    tracing::debug!(?peer, %error, "a client of a peer was not served");
+                    tracing::debug!(?peer, %error, "failed to serve a tunnel client");
                 }
-                drop(here);
+                drop(admitted);
             });
         };
         let task = tokio::spawn(muxer::accept(socket, client)).abort_handle();
-        ways.retain(|_, way| !way.task.is_finished() || !way.shares.is_free());
-        // Each peer has one: a new one means that the last has broken.
-        ways.insert(peer, Way { task, shares });
+        inbound_tunnels.retain(|_, tunnel| !tunnel.task.is_finished() || !tunnel.quota.is_free());
+        // A peer has one tunnel, so a new one replaces its broken predecessor.
+        inbound_tunnels.insert(peer, InboundTunnel { task, quota });
     }
 }
 
 async fn serve_one(stream: yamux::Stream, peer: NodeId, handle: &Handle) -> io::Result<()> {
     let mut client = stream.compat();
-    let service = OverlayId(timeout(PATIENCE, client.read_u64()).await??);
-    match timeout(PATIENCE, reach(service, handle)).await? {
+    let service = OverlayId(timeout(HANDSHAKE_TIMEOUT, client.read_u64()).await??);
+    match timeout(HANDSHAKE_TIMEOUT, reach(service, handle)).await? {
         Ok(program) => {
             client.write_all(&[ACCEPTED]).await?;
             let payload = Payload::own(service, Why::Attached, Some(peer));
             let client = Counted::new(client.into_inner(), handle.traffic(), Some(payload));
-            pass_on(client.compat(), program).await
+            proxy(client.compat(), program).await
         }
         Err(error) => {
             client.write_all(&[REFUSED]).await?;
@@ -125,12 +127,12 @@ async fn serve_one(stream: yamux::Stream, peer: NodeId, handle: &Handle) -> io::
     }
 }
 
-/// Connects to the replica of a service at this node. Errors: there is none, or it does not answer.
+/// Connects to the local replica of a service. Errors: there is none, or it does not respond.
 pub(super) async fn reach(service: OverlayId, handle: &Handle) -> io::Result<TcpStream> {
-    let places = handle.ask(move |core| core.places_of_replica(service));
+    let addresses = handle.ask(move |core| core.places_of_replica(service));
     let mut failed = io::Error::from(io::ErrorKind::NotFound);
-    for place in places.await.map_err(io::Error::other)? {
-        match TcpStream::connect(place).await {
+    for address in addresses.await.map_err(io::Error::other)? {
+        match TcpStream::connect(address).await {
             Ok(program) => {
                 program.set_nodelay(true)?;
                 return Ok(program);

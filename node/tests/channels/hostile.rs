@@ -1,5 +1,5 @@
-//! Frames that were sent before, that were changed on the way, or that come from who has no part
-//! in the overlay: none is delivered, and the true ones are.
+//! Replayed frames, modified frames and frames from non-members are dropped, while genuine frames
+//! are delivered.
 
 use std::{
     sync::{Arc, Mutex},
@@ -18,17 +18,17 @@ use crate::{
     time::{keep_pace, until},
 };
 
-/// Data frames that passed the relay, with their lengths in front.
+/// Data frames that passed the relay, with their length prefixes.
 type Seen = Arc<Mutex<Vec<Bytes>>>;
 
-/// A relay that sends all it should, two forged frames before each, and an old one after it.
-struct Meddler {
+/// A relay that surrounds each data frame with two forged frames and a replayed one.
+struct TamperingRelay {
     data: Arc<Data>,
     seen: Seen,
 }
 
-impl Meddler {
-    fn meddle(&self, out: &mut BytesMut) {
+impl TamperingRelay {
+    fn tamper(&self, out: &mut BytesMut) {
         let mut rest = std::mem::take(out).freeze();
         let mut seen = self.seen.lock().unwrap();
         while !rest.is_empty() {
@@ -36,7 +36,7 @@ impl Meddler {
             let frame = rest.split_to(4 + length);
             let is_data = frame[21] == 0;
             if is_data {
-                // Another payload; another sequence.
+                // Corrupt the payload in one copy, and the sequence number in the other.
                 for at in [frame.len() - 1, 33] {
                     let mut forged = BytesMut::from(&frame[..]);
                     forged[at] ^= 1;
@@ -53,7 +53,7 @@ impl Meddler {
     }
 }
 
-impl Plane for Meddler {
+impl Plane for TamperingRelay {
     fn up(&self, peer: NodeId, wake: Wake) {
         self.data.up(peer, wake);
     }
@@ -68,27 +68,27 @@ impl Plane for Meddler {
 
     fn fill(&self, peer: NodeId, out: &mut BytesMut, budget: usize) -> bool {
         let more = self.data.fill(peer, out, budget);
-        self.meddle(out);
+        self.tamper(out);
         more
     }
 
     fn fill_stripes(&self, peer: NodeId, outs: &mut [BytesMut], budget: usize) -> bool {
         let more = self.data.fill_stripes(peer, outs, budget);
         for out in outs {
-            self.meddle(out);
+            self.tamper(out);
         }
         more
     }
 }
 
-/// Says to everybody what the relay has seen, again and again.
-struct Stranger {
+/// A non-member that keeps replaying the relay's frames.
+struct Replayer {
     seen: Seen,
     wakes: Mutex<Vec<Wake>>,
-    said: Mutex<usize>,
+    replayed: Mutex<usize>,
 }
 
-impl Plane for Stranger {
+impl Plane for Replayer {
     fn up(&self, _: NodeId, wake: Wake) {
         self.wakes.lock().unwrap().push(wake);
     }
@@ -103,13 +103,13 @@ impl Plane for Stranger {
         let seen = self.seen.lock().unwrap();
         for frame in seen.iter().rev().take(20) {
             out.extend_from_slice(frame);
-            *self.said.lock().unwrap() += 1;
+            *self.replayed.lock().unwrap() += 1;
         }
         false
     }
 }
 
-async fn only_true_frames_arrive(over: Over, class: Class) {
+async fn assert_only_genuine_frames_arrive(over: Over, class: Class) {
     const FRAMES: usize = 1_000;
     let clock = keep_pace();
     let start = |index, dial| Start {
@@ -122,17 +122,17 @@ async fn only_true_frames_arrive(over: Over, class: Class) {
     let source = Node::start(start(0, &[]), |data| data).await;
     let sink = Node::start(start(1, &[]), |data| data).await;
     let dial = [&source, &sink].map(|node| (node.id, node.address.clone()));
-    let meddler = |data| {
+    let tampering = |data| {
         let seen = Arc::clone(&seen);
-        Arc::new(Meddler { data, seen })
+        Arc::new(TamperingRelay { data, seen })
     };
-    let relay = Node::start(start(2, &dial), meddler).await;
-    let stranger = Arc::new(Stranger {
+    let relay = Node::start(start(2, &dial), tampering).await;
+    let replayer = Arc::new(Replayer {
         seen: Arc::clone(&seen),
         wakes: Mutex::default(),
-        said: Mutex::default(),
+        replayed: Mutex::default(),
     });
-    let other = Node::start(start(3, &dial[1..]), |_| Arc::clone(&stranger)).await;
+    let other = Node::start(start(3, &dial[1..]), |_| Arc::clone(&replayer)).await;
     for node in [&source, &sink] {
         node.until_up(relay.id).await;
     }
@@ -145,29 +145,29 @@ async fn only_true_frames_arrive(over: Over, class: Class) {
     for number in 0..FRAMES {
         source.send(number as u64, 100 + number % 1_000).await;
         if number % 10 == 0 {
-            let wakes = stranger.wakes.lock().unwrap();
+            let wakes = replayer.wakes.lock().unwrap();
             wakes.iter().for_each(Wake::wake);
         }
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    until("all frames came", || received.count() >= FRAMES).await;
+    until("all frames arrive", || received.count() >= FRAMES).await;
     tokio::time::sleep(Duration::from_secs(3)).await;
     let numbers: Vec<u64> = {
         let received = received.0.lock().unwrap();
         received.iter().map(|frame| frame.number).collect()
     };
     let sent: Vec<u64> = (0..FRAMES as u64).collect();
-    assert_eq!(numbers, sent, "each once, in order, and no other");
+    assert_eq!(numbers, sent, "exactly once and in order");
     let stats = sink.data.inspect(Forward::flows)[0].1.clone();
     assert!(stats.forged >= FRAMES as u64 && stats.duplicates >= FRAMES as u64 / 2);
-    assert!(*stranger.said.lock().unwrap() >= FRAMES);
+    assert!(*replayer.replayed.lock().unwrap() >= FRAMES);
 }
 
 #[tokio::test(start_paused = true)]
 async fn forged_old_and_foreign_frames_are_not_delivered() {
     let deadline = Duration::from_secs(2);
     for over in [Over::Tcp, Over::Quic] {
-        only_true_frames_arrive(over, Class::Timed { deadline }).await;
-        only_true_frames_arrive(over, Class::Complete).await;
+        assert_only_genuine_frames_arrive(over, Class::Timed { deadline }).await;
+        assert_only_genuine_frames_arrive(over, Class::Complete).await;
     }
 }

@@ -1,4 +1,4 @@
-//! Lost packets: how many frames are late for one that is lost.
+//! Measures how many frames a lost packet delays.
 
 use std::{
     sync::{
@@ -24,15 +24,15 @@ use crate::{
 };
 
 const DELAY: Duration = Duration::from_millis(20);
-/// In time is what comes within half a round trip beyond the delay of the way.
+/// The path's delay plus half a round trip.
 const DEADLINE: Duration = Duration::from_millis(40);
 const FRAMES: u64 = 5_000;
-/// With [`LENGTH`] some 1,300 bytes are under way. With more QUIC would hold frames back after
-/// losses, on all substreams: its congestion window may then be as small as two packets.
+/// Send interval. With [`LENGTH`], about 1,300 bytes are in flight. With more, QUIC would hold back
+/// all substreams after a loss, since its congestion window can shrink to two packets.
 const EVERY: Duration = Duration::from_millis(4);
 const LENGTH: usize = 24;
 
-/// A data plane that counts what comes late, and may have nothing for stripes.
+/// A data plane that counts late frames, and can disable parallel streams.
 struct Watched {
     data: Arc<Data>,
     clock: Clock,
@@ -66,8 +66,7 @@ impl Plane for Watched {
     }
 }
 
-/// Shares of frames that come late, and that the sink does not get in time, when one packet of a
-/// hundred is lost.
+/// The fractions of frames that arrive late and that miss the sink, at 1 % packet loss.
 async fn late(clock: Clock, striped: bool) -> [f64; 2] {
     let start = |index, dial| Start {
         index,
@@ -98,7 +97,7 @@ async fn late(clock: Clock, striped: bool) -> [f64; 2] {
     source.place(class, source.id, Edges::new(None, &[sink.id]));
     sink.place(class, source.id, Edges::new(Some(source.id), &[]));
     let received = sink.receive();
-    // Until all substreams are open.
+    // Warm up until all substreams are open.
     for number in 0..500 {
         source.send(number, LENGTH).await;
         tokio::time::sleep(EVERY).await;
@@ -114,17 +113,17 @@ async fn late(clock: Clock, striped: bool) -> [f64; 2] {
     let missed = FRAMES - (received.count() - before) as u64;
     let late = plane.late.load(Relaxed) - late_before;
     let lost = wire.lost.load(Relaxed);
-    eprintln!("{late} of {FRAMES} frames come late, {missed} are missed; {lost} packets lost");
+    eprintln!("{late} of {FRAMES} frames late, {missed} missed; {lost} packets lost");
     [late, missed].map(|count| count as f64 / FRAMES as f64)
 }
 
 #[tokio::test(start_paused = true)]
-async fn with_stripes_a_lost_packet_makes_a_quarter_as_many_frames_late() {
+async fn parallel_streams_cut_late_frames_to_a_quarter() {
     let clock = keep_pace();
     let one = late(clock, false).await;
     let striped = late(clock, true).await;
     for (one, striped) in one.into_iter().zip(striped) {
-        assert!(one > 0.05, "the test loses something: {one}");
-        assert!(striped <= one / 4.0, "{striped} beside {one}");
+        assert!(one > 0.05, "packet loss must delay some frames: {one}");
+        assert!(striped <= one / 4.0, "{striped} versus {one}");
     }
 }

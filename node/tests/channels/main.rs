@@ -1,9 +1,8 @@
-//! Frames between whole data planes over real sockets, in virtual time.
+//! Tests of complete data planes over real sockets, in virtual time.
 //!
-//! Each node is a swarm with its frame channels and forwarding core; there is nothing beside them.
-//! All run in one thread with a paused clock, and [`time`] lets it go on only when the kernel has
-//! delivered what was sent: so delays and losses are what a [`wire`] makes them, on a busy machine
-//! too.
+//! Each node is only a swarm with its frame channels and forwarding core. All nodes run on one
+//! thread with a paused clock, which [`time`] advances only after the kernel has delivered all
+//! packets. Delays and losses therefore come from a [`wire`] alone, even on a busy machine.
 
 #![cfg(test)]
 

@@ -1,4 +1,4 @@
-//! A node that is nothing but its data plane, and the tree in which it stands.
+//! A node with only a data plane, and helpers that place it in a tree.
 
 use std::{
     sync::{Arc, Mutex},
@@ -29,22 +29,22 @@ use crate::time::until;
 
 pub(crate) const OVERLAY: OverlayId = OverlayId(7);
 const KEY: [u8; 32] = [9; 32];
-/// Of the only sink.
+/// Attachment id of the only sink.
 const ATT: u32 = 1;
 
-/// Over which transport nodes listen.
+/// The transport that nodes listen on.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Over {
     Tcp,
     Quic,
 }
 
-/// What a node is told when it starts.
+/// Parameters of a new node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Start<'a> {
     pub(crate) index: u8,
     pub(crate) over: Over,
-    /// One for all nodes of a test.
+    /// Shared by all nodes of a test.
     pub(crate) clock: Clock,
     pub(crate) dial: &'a [(NodeId, Multiaddr)],
 }
@@ -54,12 +54,12 @@ pub(crate) struct Node {
     clock: Clock,
     pub(crate) data: Arc<Data>,
     pub(crate) address: Multiaddr,
-    /// When told, the node polls none of its connections any more.
+    /// When notified, the node stops polling its connections.
     pub(crate) freeze: Arc<Notify>,
 }
 
 impl Node {
-    /// A node; `plane` stands between its connections and its data plane.
+    /// Starts a node. `plane` can wrap its data plane to intercept frames.
     pub(crate) async fn start<P: Plane>(
         start: Start<'_>,
         plane: impl FnOnce(Arc<Data>) -> Arc<P>,
@@ -75,7 +75,7 @@ impl Node {
         ));
         let guard = Guard::new(Policy::Any, &[]);
         let (transport, _) = transport::real(&keypair, None, false, guard).unwrap();
-        // The swarm itself polls its connections: who stops it stops reading.
+        // Without an executor, stopping the swarm also stops all reads.
         let config =
             swarm::Config::without_executor().with_idle_connection_timeout(Duration::from_hours(1));
         let behaviour = Behaviour::new(plane(Arc::clone(&data)), id);
@@ -117,7 +117,7 @@ impl Node {
         }
     }
 
-    /// Gives the node its place in the tree of an overlay of `class` with source `source`.
+    /// Sets the node's position in the tree of an overlay of `class` with source `source`.
     pub(crate) fn place(&self, class: Class, source: NodeId, edges: Edges<'_>) {
         let overlay = OVERLAY;
         let open = Command::Open {
@@ -142,7 +142,7 @@ impl Node {
         }
     }
 
-    /// Tells the node how far a neighbour is.
+    /// Sets the one-way delay to a neighbour.
     pub(crate) fn measured(&self, peer: NodeId, one_way: Duration) {
         self.data.command(Command::Delay { peer, one_way });
     }
@@ -153,7 +153,7 @@ impl Node {
         until("a channel is up", is_up).await;
     }
 
-    /// Opens a sink; gives what it receives and how long each frame took.
+    /// Opens a sink, which records each frame and its latency.
     pub(crate) fn receive(&self) -> Received {
         self.data.open_queue(ATT);
         self.data.command(Command::Sink {
@@ -199,7 +199,7 @@ impl<'a> Edges<'a> {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Received(pub(crate) Arc<Mutex<Vec<Arrived>>>);
 
-/// A frame whose payload was whole.
+/// A frame with an intact payload.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Arrived {
     pub(crate) number: u64,
@@ -212,7 +212,7 @@ impl Received {
     }
 }
 
-/// Number, time of sending, and bytes that follow from the number.
+/// Encodes the frame's number and send time, padded with bytes derived from the number.
 fn payload(number: u64, now: Time, length: usize) -> Bytes {
     let mut bytes = [number.to_le_bytes(), now.0.to_le_bytes()].concat();
     bytes.resize(length.max(16), u8::try_from(number % 251).unwrap());

@@ -1,5 +1,4 @@
-//! A peer that stops reading: the others get their frames as before, and the node holds no more
-//! than its bounds.
+//! A peer that stops reading neither delays other peers nor increases the node's memory.
 
 use std::time::Duration;
 
@@ -11,15 +10,14 @@ use crate::{
 };
 
 const EVERY: Duration = Duration::from_millis(2);
-/// 8 MB a second: what transports take for a peer that does not read, 15 MB over QUIC, is full
-/// after two seconds.
+/// Frame size for 8 MB/s, which fills the transport's buffers (15 MB with QUIC) in two seconds.
 const LENGTH: usize = 16 << 10;
-/// Long enough that nothing is dropped on the way to those that read.
+/// Long enough that no frame to a reading peer is dropped.
 const DEADLINE: Duration = Duration::from_millis(500);
 
 struct Star {
     source: Node,
-    /// One that reads, and one that will not.
+    /// The first child reads; the second will stop.
     children: [Node; 2],
     received: Received,
     sent: u64,
@@ -57,7 +55,7 @@ impl Star {
         }
     }
 
-    /// Sends for `seconds`; gives the 99th percentile of what the frames took to the first child.
+    /// Sends for `seconds`. Returns the 99th percentile of the latency to the first child.
     async fn run(&mut self, seconds: u64) -> Duration {
         self.received.0.lock().unwrap().clear();
         let frames = seconds * 500;
@@ -93,7 +91,7 @@ fn others_do_not_notice(over: Over) {
     });
     let mut after = Duration::ZERO;
     let memory = allocation_counter::measure(|| after = runtime.block_on(star.run(2)));
-    // Less than a step of the clock is not seen.
+    // Latencies below one clock step cannot be measured.
     assert!(after <= 2 * before.max(STEP), "{after:?} after {before:?}");
     // 16 MB were sent meanwhile.
     assert!(memory.bytes_current < 1 << 20, "{memory:?}");
@@ -101,7 +99,7 @@ fn others_do_not_notice(over: Over) {
         .source
         .data
         .inspect(|core| core.queued(star.children[1].id));
-    assert!(frames > 0, "it is stuck");
+    assert!(frames > 0, "the frozen peer must have a backlog");
     eprintln!(
         "{frames} frames, {bytes} bytes wait; {} more than before",
         memory.bytes_current
@@ -109,11 +107,11 @@ fn others_do_not_notice(over: Over) {
 }
 
 #[test]
-fn a_peer_that_stops_reading_over_tcp_delays_and_costs_nobody_else() {
+fn stalled_tcp_peer_does_not_affect_others() {
     others_do_not_notice(Over::Tcp);
 }
 
 #[test]
-fn a_peer_that_stops_reading_over_quic_delays_and_costs_nobody_else() {
+fn stalled_quic_peer_does_not_affect_others() {
     others_do_not_notice(Over::Quic);
 }

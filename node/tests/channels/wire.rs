@@ -1,4 +1,4 @@
-//! A line for datagrams: it delays them and loses some.
+//! A UDP proxy that delays and drops datagrams.
 
 use std::{
     collections::VecDeque,
@@ -18,49 +18,54 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-/// Between one that dials and one that listens.
+/// Handle to a proxy between a dialer and a listener.
 pub(crate) struct Wire {
-    /// Where to dial instead.
+    /// The address to dial instead of the listener's.
     pub(crate) address: Multiaddr,
-    /// From here on it loses datagrams.
+    /// Enables packet loss.
     pub(crate) lossy: Arc<AtomicBool>,
-    /// How many it lost.
+    /// Number of dropped datagrams.
     pub(crate) lost: Arc<AtomicU64>,
 }
 
-struct Line {
-    /// For the one that dials, and for the one that listens.
+struct Proxy {
+    /// The sockets that face the dialer and the listener.
     ends: [UdpSocket; 2],
-    /// Where they are, as soon as that is known.
-    places: [Option<SocketAddr>; 2],
+    /// Addresses of the dialer and the listener, once known.
+    addresses: [Option<SocketAddr>; 2],
     delay: Duration,
-    /// Of the datagrams that are lost.
-    share: f64,
+    /// Probability that a datagram is dropped.
+    drop_rate: f64,
     rng: Rng,
-    /// On their way: when they arrive, at which end, and what they are.
-    under_way: VecDeque<(Instant, usize, Vec<u8>)>,
+    /// Delayed datagrams: due time, destination and content.
+    in_flight: VecDeque<(Instant, usize, Vec<u8>)>,
     lossy: Arc<AtomicBool>,
     lost: Arc<AtomicU64>,
 }
 
 impl Wire {
-    /// A line to `listener`, an address of QUIC: `delay` each way. Once it is lossy it loses
-    /// `share` of all datagrams.
-    pub(crate) async fn to(listener: &Multiaddr, delay: Duration, share: f64, seed: u64) -> Self {
+    /// Starts a proxy to the QUIC address `listener`, with `delay` in each direction. Once lossy,
+    /// it drops the fraction `drop_rate` of all datagrams.
+    pub(crate) async fn to(
+        listener: &Multiaddr,
+        delay: Duration,
+        drop_rate: f64,
+        seed: u64,
+    ) -> Self {
         let ends = [bind().await, bind().await];
         let front = ends[0].local_addr().unwrap();
         let (lossy, lost) = (Arc::default(), Arc::default());
-        let line = Line {
+        let proxy = Proxy {
             ends,
-            places: [None, Some(place_of(listener))],
+            addresses: [None, Some(socket_addr(listener))],
             delay,
-            share,
+            drop_rate,
             rng: Seed::new(seed).derive("wire", 0).rng(),
-            under_way: VecDeque::new(),
+            in_flight: VecDeque::new(),
             lossy: Arc::clone(&lossy),
             lost: Arc::clone(&lost),
         };
-        tokio::spawn(line.run());
+        tokio::spawn(proxy.run());
         let address = Multiaddr::from(front.ip())
             .with(Protocol::Udp(front.port()))
             .with(Protocol::QuicV1);
@@ -72,12 +77,12 @@ impl Wire {
     }
 }
 
-impl Line {
+impl Proxy {
     async fn run(mut self) {
         let mut buffers = [[0; 2_048]; 2];
         loop {
             let [dialler, listener] = &mut buffers;
-            let next = self.under_way.front().map(|(due, ..)| *due);
+            let next = self.in_flight.front().map(|(due, ..)| *due);
             let due = async {
                 match next {
                     Some(due) => sleep_until(due).await,
@@ -88,7 +93,7 @@ impl Line {
                 () = due => self.deliver().await,
                 got = self.ends[0].recv_from(dialler) => {
                     let (length, from) = got.unwrap();
-                    self.places[0] = Some(from);
+                    self.addresses[0] = Some(from);
                     self.take(1, &dialler[..length]);
                 }
                 got = self.ends[1].recv_from(listener) => {
@@ -99,19 +104,19 @@ impl Line {
     }
 
     fn take(&mut self, to: usize, datagram: &[u8]) {
-        if self.lossy.load(Relaxed) && self.rng.random_bool(self.share) {
+        if self.lossy.load(Relaxed) && self.rng.random_bool(self.drop_rate) {
             self.lost.fetch_add(1, Relaxed);
             return;
         }
         let due = Instant::now() + self.delay;
-        self.under_way.push_back((due, to, datagram.to_vec()));
+        self.in_flight.push_back((due, to, datagram.to_vec()));
     }
 
     async fn deliver(&mut self) {
-        if let Some((_, to, datagram)) = self.under_way.pop_front()
-            && let Some(place) = self.places[to]
+        if let Some((_, to, datagram)) = self.in_flight.pop_front()
+            && let Some(address) = self.addresses[to]
         {
-            self.ends[to].send_to(&datagram, place).await.unwrap();
+            self.ends[to].send_to(&datagram, address).await.unwrap();
         }
     }
 }
@@ -120,10 +125,10 @@ async fn bind() -> UdpSocket {
     UdpSocket::bind("127.0.0.1:0").await.unwrap()
 }
 
-fn place_of(address: &Multiaddr) -> SocketAddr {
+fn socket_addr(address: &Multiaddr) -> SocketAddr {
     let mut parts = address.iter();
     match (parts.next(), parts.next()) {
         (Some(Protocol::Ip4(ip)), Some(Protocol::Udp(port))) => (ip, port).into(),
-        other => panic!("no address of QUIC: {other:?}"),
+        other => panic!("not a QUIC address: {other:?}"),
     }
 }

@@ -1,4 +1,4 @@
-//! A directory, and node processes in it.
+//! Test harness: a temporary directory, and node processes in it.
 
 use std::{
     fs::{self, File},
@@ -23,47 +23,47 @@ use tokio::{
 pub(crate) const TCP: &str = "/ip4/127.0.0.1/tcp/0";
 pub(crate) const QUIC: &str = "/ip4/127.0.0.1/udp/0/quic-v1";
 
-/// Pause between two looks at something that tells no event of itself.
-const LOOK_INTERVAL: Duration = Duration::from_millis(10);
+/// Poll interval for conditions that have no event.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Lines of a node's log that a failed test shows.
 const LOG_LINES: usize = 50;
 
-/// How long anything is waited for: only a hang takes so long.
-pub(crate) fn patience() -> Duration {
+/// Timeout of every wait. Only a hang reaches it.
+pub(crate) fn wait_timeout() -> Duration {
     let factor = std::env::var("OPUS_TIME_FACTOR")
         .ok()
         .and_then(|factor| factor.parse().ok());
     Duration::from_secs(30) * factor.unwrap_or(1)
 }
 
-/// Looks until there is something to see. Panics, naming `what`, when there never is.
-pub(crate) async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
-    let looking = async {
+/// Polls until `check` returns a value. Panics with `what` after the timeout.
+pub(crate) async fn eventually<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
+    let polling = async {
         loop {
-            if let Some(seen) = look().await {
+            if let Some(seen) = check().await {
                 return seen;
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    let seen = tokio::time::timeout(patience(), looking).await;
-    seen.unwrap_or_else(|_| panic!("it never came to this: {what}"))
+    let seen = tokio::time::timeout(wait_timeout(), polling).await;
+    seen.unwrap_or_else(|_| panic!("timed out waiting for: {what}"))
 }
 
-/// Waits for something that ends by itself, unless it hangs.
+/// Awaits `task`. Panics with `what` if it hangs.
 pub(crate) async fn ends<T>(what: &str, task: impl Future<Output = T>) -> T {
-    let ended = tokio::time::timeout(patience() * 4, task).await;
-    ended.unwrap_or_else(|_| panic!("no end: {what}"))
+    let ended = tokio::time::timeout(wait_timeout() * 4, task).await;
+    ended.unwrap_or_else(|_| panic!("timed out: {what}"))
 }
 
-/// Bytes without a pattern that any code here looks for.
+/// Deterministic pseudo-random bytes.
 pub(crate) fn noise(bytes: usize) -> Vec<u8> {
     let word = |n: u32| n.wrapping_mul(2_654_435_761).rotate_left(9).to_le_bytes();
     (1..).flat_map(word).take(bytes).collect()
 }
 
-/// A directory of its own, and the program in it with a clean environment.
+/// A temporary directory, in which the program runs with a clean environment.
 #[derive(Debug)]
 pub(crate) struct Bench(tempfile::TempDir);
 
@@ -88,7 +88,7 @@ impl Bench {
         self.command_of(Path::new(env!("CARGO_BIN_EXE_opus-node")), line)
     }
 
-    /// The same with another version of the program.
+    /// Like [`Self::command`], with another build of the program.
     pub(crate) fn command_of(&self, program: &Path, line: &str) -> Command {
         let mut command = Command::new(program);
         command
@@ -101,17 +101,17 @@ impl Bench {
         command
     }
 
-    /// Runs a verb to its end.
+    /// Runs a subcommand to completion.
     pub(crate) async fn run(&self, line: &str) -> Output {
         ends(line, self.command(line).output()).await.unwrap()
     }
 
-    /// The same, for a verb that must succeed with a JSON document.
+    /// Runs a subcommand that must succeed, and parses its JSON output.
     pub(crate) async fn json(&self, line: &str) -> Value {
         json(line, &self.run(&format!("{line} --json")).await)
     }
 
-    /// Makes the complete application `film`, deployed on the node in the directory `name`.
+    /// Creates the complete application `film`, and deploys it on the node in the directory `name`.
     pub(crate) async fn deploy_film(&self, name: &str) {
         let spec = "name = \"film\"\nkind = \"multicast\"\nversion = 1\n[sla]\nreliability = 1.0\n";
         fs::write(self.path("film.toml"), spec).unwrap();
@@ -122,7 +122,7 @@ impl Bench {
             .await;
     }
 
-    /// Starts a verb whose JSON document is awaited later.
+    /// Starts a subcommand in the background. The task yields its JSON output.
     pub(crate) fn start(&self, line: &str) -> JoinHandle<Value> {
         let mut command = self.command(&format!("{line} --json"));
         let line = line.to_owned();
@@ -136,12 +136,12 @@ impl Bench {
         node
     }
 
-    /// A node that is yet to be started.
+    /// Prepares a node without starting it.
     pub(crate) fn unstarted(&self, name: &str, flags: &str) -> Node {
         self.unstarted_by(Path::new(env!("CARGO_BIN_EXE_opus-node")), name, flags)
     }
 
-    /// The same with another version of the program.
+    /// Like [`Self::unstarted`], with another build of the program.
     pub(crate) fn unstarted_by(&self, program: &Path, name: &str, flags: &str) -> Node {
         let dir = self.path(name);
         fs::create_dir_all(&dir).unwrap();
@@ -185,7 +185,7 @@ impl Node {
         self.answers().await
     }
 
-    /// The node, once it is started.
+    /// Starts the node and returns it.
     pub(crate) async fn started(mut self) -> Self {
         self.start().await;
         self
@@ -197,7 +197,7 @@ impl Node {
         let log = File::options()
             .create(true)
             .append(true)
-            .open(self.log())
+            .open(self.log_path())
             .unwrap();
         self.process = Some(self.command.stderr(log).spawn().unwrap());
     }
@@ -217,7 +217,7 @@ impl Node {
         .await
     }
 
-    /// The same, of a node that somebody else starts.
+    /// Waits until the socket of an externally started node answers.
     pub(crate) async fn answers_elsewhere(&self) -> Status {
         eventually("the socket answers", async || {
             ask(&self.socket, &NodeStatus {}).await.ok()
@@ -234,13 +234,13 @@ impl Node {
         kill_process(pid, signal).unwrap();
     }
 
-    /// `kill -9`, and its end.
+    /// Sends SIGKILL and waits for the exit.
     pub(crate) async fn kill(&mut self) {
         self.signal(Signal::KILL);
         assert!(!self.ended().await.success());
     }
 
-    /// How the process ends by itself.
+    /// Waits for the process to exit.
     pub(crate) async fn ended(&mut self) -> ExitStatus {
         let mut process = self.process.take().unwrap();
         ends("the process", process.wait()).await.unwrap()
@@ -276,7 +276,7 @@ impl Node {
         .await;
     }
 
-    /// The address on which it listens by this protocol, as another node may be told to dial it.
+    /// Waits for a listen address with this protocol.
     pub(crate) async fn address(&self, protocol: &str) -> String {
         eventually(&format!("an address with {protocol}"), async || {
             let listen = self.status().await.listen;
@@ -287,7 +287,7 @@ impl Node {
         .await
     }
 
-    /// Bytes of memory in use, as the system sees it.
+    /// Resident memory, bytes.
     pub(crate) fn rss(&self) -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap();
         let line = status
@@ -297,12 +297,12 @@ impl Node {
         line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() << 10
     }
 
-    /// What it wrote to its standard error over all its lives.
-    pub(crate) fn said(&self) -> String {
-        fs::read_to_string(self.log()).unwrap_or_default()
+    /// The node's standard error from all its runs.
+    pub(crate) fn log(&self) -> String {
+        fs::read_to_string(self.log_path()).unwrap_or_default()
     }
 
-    fn log(&self) -> PathBuf {
+    fn log_path(&self) -> PathBuf {
         self.dir.join("log")
     }
 }
@@ -310,8 +310,8 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let said = self.said();
-            let lines: Vec<&str> = said.lines().collect();
+            let log = self.log();
+            let lines: Vec<&str> = log.lines().collect();
             let last = &lines[lines.len().saturating_sub(LOG_LINES)..];
             eprintln!("-- {}:\n{}", self.dir.display(), last.join("\n"));
         }

@@ -1,4 +1,4 @@
-//! Programs of applications run in the slots that these have, and harm nobody else.
+//! Components run in their slots, isolated from the node and from each other.
 
 use std::{fmt::Write as _, fs, os::unix::fs::PermissionsExt as _, path::PathBuf};
 
@@ -24,7 +24,7 @@ struct Approved<'a> {
     config: String,
 }
 
-/// An application with a program, and users that need a slot of it at the node.
+/// A deployed application, and a client that holds its demand for one slot.
 struct App {
     name: String,
     _users: Client,
@@ -40,11 +40,11 @@ impl<'a> Approved<'a> {
         Self { bench, config }
     }
 
-    /// Approves a program for one owner; gives its digest.
+    /// Approves a program for one owner, and returns its digest.
     async fn program(&mut self, path: &str, key: u8, args: &[&str]) -> String {
-        let told = self.bench.json(&format!("app digest {path}")).await;
-        let digest = told["digest"].as_str().unwrap().to_owned();
-        let (path, owner) = (&told["file"], app_ref("x", key));
+        let output = self.bench.json(&format!("app digest {path}")).await;
+        let digest = output["digest"].as_str().unwrap().to_owned();
+        let (path, owner) = (&output["file"], app_ref("x", key));
         let owner = owner.trim_start_matches("x.");
         writeln!(
             self.config,
@@ -55,7 +55,7 @@ impl<'a> Approved<'a> {
         digest
     }
 
-    /// The same, for a script.
+    /// Writes and approves a shell script.
     async fn script(&mut self, name: &str, key: u8, lines: &str) -> String {
         let path = self.bench.path(name);
         fs::write(&path, format!("#!/bin/sh\n{lines}\n")).unwrap();
@@ -87,7 +87,7 @@ async fn deploy(node: &Node, name: &str, key: u8, digest: &str) -> App {
     deploy_as(node, ("multicast", 1.0), name, key, digest).await
 }
 
-/// The same, of another kind, and worth so much a slot.
+/// Like [`deploy`], with the given kind and utility per slot.
 async fn deploy_as(
     node: &Node,
     (kind, scale): (&str, f64),
@@ -114,7 +114,7 @@ async fn deploy_as(
     }
 }
 
-/// What its component printed so far, and what was said of it.
+/// The log of an application's component so far.
 pub(crate) async fn log(node: &Node, app: &str) -> Option<Vec<String>> {
     let client = Client::connect(std::slice::from_ref(&node.socket), "test");
     let params = AppLogs {
@@ -131,18 +131,18 @@ pub(crate) async fn log(node: &Node, app: &str) -> Option<Vec<String>> {
     Some(lines)
 }
 
-/// Waits for a line with these words, and gives it.
-pub(crate) async fn says(node: &Node, app: &str, words: &str) -> String {
-    eventually(&format!("{app} says {words}"), async || {
+/// Waits for a log line that contains `words`, and returns it.
+pub(crate) async fn wait_for_log(node: &Node, app: &str, words: &str) -> String {
+    eventually(&format!("{app} logs {words}"), async || {
         let lines = log(node, app).await?;
         lines.into_iter().find(|line| line.contains(words))
     })
     .await
 }
 
-/// Where the system tells of the process that runs for an application.
+/// The `/proc` directory of an application's process.
 async fn process(node: &Node, app: &str) -> PathBuf {
-    let line = says(node, app, "started as process ").await;
+    let line = wait_for_log(node, app, "started as process ").await;
     let pid = line.rsplit(' ').next().unwrap();
     PathBuf::from(format!("/proc/{pid}"))
 }
@@ -168,7 +168,7 @@ pub(crate) async fn serves(node: &Node, app: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_component_takes_part_in_its_application_and_in_nothing_else() {
+async fn component_reaches_only_its_own_application() {
     let bench = Bench::new();
     let mut approved = Approved::new(&bench);
     let program = env!("CARGO_BIN_EXE_opus-node");
@@ -176,19 +176,19 @@ async fn a_component_takes_part_in_its_application_and_in_nothing_else() {
     let digest = approved
         .program(program, 1, &["subscribe", &good, "--lines"])
         .await;
-    // Another owner's has the same program look at the node itself, by the operator's socket.
+    // Another owner's component tries to reach the node through the operator's socket.
     let spying = ["--socket", main.to_str().unwrap(), "peers", "--json"];
     approved.program(program, 2, &spying).await;
     let mut node = approved.node().await;
     let good = deploy(&node, "good", 1, &digest).await;
     let spy = deploy(&node, "spy", 2, &digest).await;
-    let stranger = deploy(&node, "stranger", 3, &digest).await;
+    let unapproved = deploy(&node, "stranger", 3, &digest).await;
     serves(&node, &good.name).await;
-    says(&node, &spy.name, "it ended with exit code").await;
+    wait_for_log(&node, &spy.name, "it ended with exit code").await;
     let lines = log(&node, &spy.name).await.unwrap();
     assert!(!lines.iter().any(|line| line.starts_with('[')), "{lines:?}");
     assert_eq!(
-        log(&node, &stranger.name).await,
+        log(&node, &unapproved.name).await,
         None,
         "approved for others only"
     );
@@ -203,20 +203,20 @@ async fn a_component_takes_part_in_its_application_and_in_nothing_else() {
         "{lacks}"
     );
     node.kill().await;
-    eventually("it dies with its node", async || {
+    eventually("the component exits with its node", async || {
         (!process.exists()).then_some(())
     })
     .await;
     assert!(bench.path("a/d/apps").exists());
     node.start().await;
-    eventually("what was left is gone", async || {
+    eventually("leftover files are removed", async || {
         (!bench.path("a/d/apps").exists()).then_some(())
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn components_that_crash_grow_flood_fork_or_hang_harm_nobody_else() {
+async fn misbehaving_components_do_not_affect_others() {
     let bench = Bench::new();
     let mut approved = Approved::new(&bench);
     let good = app_ref("good", 1);
@@ -240,7 +240,7 @@ async fn components_that_crash_grow_flood_fork_or_hang_harm_nobody_else() {
         (
             "write",
             format!("{grow} 1000000 ]; do x=$x$x; done; while :; do i=$((i+1)); echo $x >$i; done"),
-            "files are more than its slots allow",
+            "files exceeded the limit of its slots",
         ),
         ("fork", "(echo forked); echo over".to_owned(), "it ended"),
         ("hang", "echo here; while :; do :; done".to_owned(), "here"),
@@ -256,11 +256,11 @@ async fn components_that_crash_grow_flood_fork_or_hang_harm_nobody_else() {
         apps.push(deploy(&node, name, 2, digest).await);
     }
     for (app, (_, _, words)) in apps.iter().zip(&bad) {
-        says(&node, &app.name, words).await;
+        wait_for_log(&node, &app.name, words).await;
     }
     let forked = log(&node, &apps[4].name).await.unwrap();
     assert!(!forked.iter().any(|line| line == "forked"), "{forked:?}");
-    // All the while, one that does its work is served.
+    // A well-behaved component is still served.
     serves(&node, &good.name).await;
     assert!(node.rss() < 512 << 20);
 
@@ -274,19 +274,19 @@ async fn components_that_crash_grow_flood_fork_or_hang_harm_nobody_else() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_that_is_not_what_was_approved_does_not_run() {
+async fn modified_program_does_not_run() {
     let bench = Bench::new();
     let mut approved = Approved::new(&bench);
     let digest = approved.script("tool", 1, "echo as approved").await;
     fs::write(bench.path("tool"), "#!/bin/sh\necho another\n").unwrap();
     let node = approved.node().await;
     let app = deploy(&node, "tool", 1, &digest).await;
-    says(&node, &app.name, "another digest than was approved").await;
-    says(&node, &app.name, "it starts again in").await;
+    wait_for_log(&node, &app.name, "does not match the approved digest").await;
+    wait_for_log(&node, &app.name, "restarting in").await;
     let lines = log(&node, &app.name).await.unwrap();
     assert!(!lines.iter().any(|line| line == "another"), "{lines:?}");
 
-    // Nor is another program a component because it says so.
+    // An ordinary client cannot pose as a component by naming a lease.
     let client = Client::connect(std::slice::from_ref(&node.socket), "test");
     let attach = AppAttach {
         app: app.name.clone(),
@@ -300,7 +300,7 @@ async fn a_program_that_is_not_what_was_approved_does_not_run() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_service_answers_at_its_port_until_its_lease_is_over() {
+async fn service_answers_until_its_lease_ends() {
     const PYTHON: &str = "/usr/bin/python3";
     let bench = Bench::new();
     let mut approved = Approved::new(&bench);
@@ -317,7 +317,7 @@ async fn a_service_answers_at_its_port_until_its_lease_is_over() {
     let other = approved.script("other", 1, "exec sleep 99").await;
     let node = approved.node().await;
     let app = deploy_as(&node, ("service", 0.25), "door", 1, &digest).await;
-    let line = says(&node, &app.name, "it is asked at port ").await;
+    let line = wait_for_log(&node, &app.name, "listening on port ").await;
     let port: u16 = line.rsplit(' ').next().unwrap().parse().unwrap();
     let mut stream = tokio::net::TcpStream::connect(("127.0.0.1", port))
         .await
@@ -327,14 +327,14 @@ async fn a_service_answers_at_its_port_until_its_lease_is_over() {
         .await
         .unwrap();
     assert_eq!(answer, "here");
-    let place = bench.path("a/d/apps");
-    let files: Vec<_> = fs::read_dir(&place).unwrap().collect();
+    let apps_dir = bench.path("a/d/apps");
+    let files: Vec<_> = fs::read_dir(&apps_dir).unwrap().collect();
     assert_eq!(files.len(), 1);
     let files = files[0].as_ref().unwrap().path();
-    // Others have a better use for all slots.
+    // A more valuable application takes all slots.
     let rival = deploy(&node, "rival", 1, &other).await;
     let _many = users(&node, &rival.name, 99.0).await;
-    says(&node, &app.name, "bye").await;
+    wait_for_log(&node, &app.name, "bye").await;
     eventually("its files are gone", async || {
         (!files.exists()).then_some(())
     })

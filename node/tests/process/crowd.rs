@@ -1,8 +1,7 @@
-//! A crowd comes to a few of many real nodes: slots follow it, and its requests are answered.
+//! A flash crowd at some of the nodes: slots follow the demand, and all requests are answered.
 //!
-//! Six nodes, or as many as `OPUS_CROWD_NODES` says. One of the services is of tier 0, and should
-//! not notice the crowd. How long all took is printed, and not judged: `docs/performance.md` has
-//! the figures.
+//! The test uses six nodes, or `OPUS_CROWD_NODES`. One service is of tier 0 and should be
+//! unaffected. Timings are printed but not asserted; `docs/performance.md` has the figures.
 
 use std::{
     fs, io,
@@ -24,7 +23,7 @@ use tokio::{
 
 use super::bench::{Bench, Node, TCP, eventually};
 
-/// Services: name, what a slot is worth that users need, and how many the users of each node need.
+/// The services: name, utility per slot, and demand in slots at each node.
 const SERVICES: [(&str, f64, f64); 4] = [
     ("web", 1.0, 0.25),
     ("rescue", 1.0, 0.0),
@@ -32,23 +31,23 @@ const SERVICES: [(&str, f64, f64); 4] = [
     ("batch", 0.3, 4.0),
 ];
 
-/// The one that gets its floor before all others. Its users are at one node.
+/// Index of the tier-0 service, whose floor is served first. Its users are at one node.
 const RESCUE: usize = 1;
 const FLOOR: u32 = 2;
-/// Its users want an answer within this time.
+/// Latency target of requests.
 const BOUND: Duration = Duration::from_millis(250);
 
 /// Slots of each node.
 const SLOTS: u32 = 2;
 
-/// How many more the users of `web` are in the crowd.
+/// Factor on the demand for `web` during the crowd.
 const CROWD: f64 = 10.0;
 
-/// Between two looks, and between two requests.
-const LOOK: Duration = Duration::from_millis(100);
+/// Poll interval; requests are sent at half of it.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The nodes, a program at each, and what their users need.
-struct Town {
+/// The nodes, a client at each, and their demand.
+struct Testnet {
     nodes: Vec<Node>,
     programs: Vec<Client>,
     apps: Vec<String>,
@@ -56,14 +55,14 @@ struct Town {
     demand: Vec<[f64; SERVICES.len()]>,
 }
 
-impl Town {
-    async fn found(bench: &Bench, count: usize) -> Self {
+impl Testnet {
+    async fn start(bench: &Bench, count: usize) -> Self {
         let built = Path::new(env!("CARGO_BIN_EXE_opus-node")).with_file_name("kv");
-        let told = bench.json(&format!("app digest {}", built.display())).await;
+        let output = bench.json(&format!("app digest {}", built.display())).await;
         let config = format!(
             "[apps]\nrun = \"approved\"\n[[apps.approved]]\npath = {}\ndigest = {}\n\
              args = [\"serve\"]\n",
-            told["file"], told["digest"]
+            output["file"], output["digest"]
         );
         fs::write(bench.path("apps.toml"), config).unwrap();
         bench.json("id new --out owner.key").await;
@@ -86,7 +85,7 @@ impl Town {
         let mut apps = Vec::new();
         for (of, (name, scale, _)) in SERVICES.into_iter().enumerate() {
             let grant = (of == RESCUE).then_some(grant.as_str());
-            apps.push(deploy(bench, name, scale, grant, &told["digest"].to_string()).await);
+            apps.push(deploy(bench, name, scale, grant, &output["digest"].to_string()).await);
         }
         let mut demand = vec![SERVICES.map(|(_, _, slots)| slots); count];
         demand[0][RESCUE] = f64::from(FLOOR);
@@ -98,7 +97,7 @@ impl Town {
         }
     }
 
-    /// Tells the market what the users of each node need.
+    /// Registers each node's demand with the market.
     async fn want(&self) {
         for (program, demand) in self.programs.iter().zip(&self.demand) {
             for (app, &slots) in self.apps.iter().zip(demand) {
@@ -112,8 +111,8 @@ impl Town {
         }
     }
 
-    /// What users have, as a share of what they could have at best.
-    async fn share(&self) -> f64 {
+    /// The achieved utility as a fraction of the optimum.
+    async fn utility_fraction(&self) -> f64 {
         let mut held = [0.0; SERVICES.len()];
         for program in &self.programs {
             let leases = program.call(&MarketShow {}).await.unwrap().leases;
@@ -123,7 +122,7 @@ impl Town {
             }
         }
         let needed = |of: usize| self.demand.iter().map(|demand| demand[of]).sum::<f64>();
-        // What each slot is worth, the first to the last: a slot serves all nodes alike here.
+        // Marginal utility of each slot. Here a slot serves all nodes equally well.
         let (mut worth, mut steps) = (0.0, Vec::new());
         for (of, (_, scale, _)) in SERVICES.into_iter().enumerate() {
             let mut left = needed(of);
@@ -139,23 +138,23 @@ impl Town {
         worth / best
     }
 
-    /// Waits until slots are where they belong, and says after how long.
+    /// Waits until the allocation is within 1 % of the optimum, and prints the time taken.
     async fn settles(&self, what: &str) {
         let began = Instant::now();
         eventually(what, async || {
-            let share = self.share().await;
-            sleep(LOOK).await;
-            (share >= 0.99).then_some(())
+            let utility_fraction = self.utility_fraction().await;
+            sleep(POLL_INTERVAL).await;
+            (utility_fraction >= 0.99).then_some(())
         })
         .await;
         println!(
-            "{what}: 99 % of the best after {:.1} s",
+            "{what}: 99 % of the optimum after {:.1} s",
             began.elapsed().as_secs_f64()
         );
     }
 }
 
-/// The network's authority, and what lets the rescue service have its floor first.
+/// Returns the network's authority, and its grant of a tier-0 floor for the rescue service.
 async fn grant(bench: &Bench) -> (String, String) {
     let (name, ..) = SERVICES[RESCUE];
     let spec = format!("name = \"{name}\"\nkind = \"service\"\nversion = 1\n");
@@ -195,8 +194,8 @@ async fn deploy(
     deployed["app"].as_str().unwrap().to_owned()
 }
 
-/// Asks one of the replicas that the node names, the next one if that does not answer. Errors: none
-/// does; what became of each.
+/// Sends a request to the resolved replicas in turn, until one replies. Errors: the outcome of each
+/// attempt.
 async fn request(program: &Client, app: &str) -> Result<(), String> {
     let resolve = RouteResolve {
         app: app.to_owned(),
@@ -223,7 +222,7 @@ async fn ask(at: &str) -> io::Result<String> {
     Ok(answer)
 }
 
-/// Clients of a service who ask all the while.
+/// A task that keeps sending requests to a service.
 struct Clients {
     counts: Arc<Mutex<Counts>>,
     task: JoinHandle<()>,
@@ -240,7 +239,7 @@ struct Counts {
 impl Clients {
     fn start(program: Client, app: String) -> Self {
         let counts = Arc::new(Mutex::new(Counts::default()));
-        let told = Arc::clone(&counts);
+        let shared = Arc::clone(&counts);
         let task = tokio::spawn(async move {
             loop {
                 let began = Instant::now();
@@ -250,12 +249,12 @@ impl Clients {
                 }
                 let served = served.is_ok();
                 {
-                    let mut counts = told.lock().unwrap();
+                    let mut counts = shared.lock().unwrap();
                     counts.asked += 1;
                     counts.lost += u64::from(!served);
                     counts.late += u64::from(served && began.elapsed() > BOUND);
                 }
-                sleep(LOOK / 2).await;
+                sleep(POLL_INTERVAL / 2).await;
             }
         });
         Self { counts, task }
@@ -279,10 +278,10 @@ async fn slots_follow_a_crowd_and_its_requests_are_answered() {
     let count = std::env::var("OPUS_CROWD_NODES").ok();
     let count = count.and_then(|count| count.parse().ok()).unwrap_or(6);
     let bench = Bench::new();
-    let mut town = Town::found(&bench, count).await;
-    town.want().await;
-    town.settles("at first").await;
-    let clients = [0, RESCUE].map(|of| (town.programs[0].clone(), town.apps[of].clone()));
+    let mut testnet = Testnet::start(&bench, count).await;
+    testnet.want().await;
+    testnet.settles("initial demand").await;
+    let clients = [0, RESCUE].map(|of| (testnet.programs[0].clone(), testnet.apps[of].clone()));
     for (program, app) in &clients {
         eventually("a client is served", async || {
             request(program, app).await.ok()
@@ -290,17 +289,17 @@ async fn slots_follow_a_crowd_and_its_requests_are_answered() {
         .await;
     }
     let clients = clients.map(|(program, app)| Clients::start(program, app));
-    let struck = count.div_ceil(5);
-    for demand in town.demand.iter_mut().take(struck) {
+    let crowded = count.div_ceil(5);
+    for demand in testnet.demand.iter_mut().take(crowded) {
         demand[0] *= CROWD;
     }
-    town.want().await;
-    town.settles("when the crowd has come").await;
-    for demand in town.demand.iter_mut().take(struck) {
+    testnet.want().await;
+    testnet.settles("during the crowd").await;
+    for demand in testnet.demand.iter_mut().take(crowded) {
         demand[0] /= CROWD;
     }
-    town.want().await;
-    town.settles("when it has gone").await;
+    testnet.want().await;
+    testnet.settles("after the crowd").await;
     for (clients, of) in clients.into_iter().zip([0, RESCUE]) {
         let (name, ..) = SERVICES[of];
         let Counts { asked, lost, late } = clients.end();

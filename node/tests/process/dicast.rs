@@ -1,41 +1,44 @@
-//! Nodes form a tree, tell of it, and miss who dies or leaves.
+//! Nodes form a hierarchy, report it, and detect crashes and departures.
 
 use opus_ipc::message::{DicastShow, DicastView, KeyName};
 use rustix::process::Signal;
 
 use super::bench::{Bench, Node, TCP, ask, code, errors, eventually};
 
-/// Waits until `node` says that the network has so many nodes, and is sure of it.
+/// Waits until `node` reports exactly this number of nodes.
 async fn counts(node: &Node, nodes: f64) {
     let dir = node.dir.display();
     eventually(&format!("{nodes} nodes counted in {dir}"), async || {
-        let said = node.status().await.nodes?;
-        let sure = (said.lo, said.v, said.hi) == (nodes, nodes, nodes);
+        let count = node.status().await.nodes?;
+        let sure = (count.lo, count.v, count.hi) == (nodes, nodes, nodes);
         sure.then_some(())
     })
     .await;
 }
 
-/// Waits until `node` knows of each of the three members of its cluster, itself among them, who it
-/// is and that it has this value; bounds hold it, since a member's value is told roughly.
+/// Waits until `node` lists all three members of its cluster, and checks each member's peer id.
+/// Member values are approximate, so `value` only needs to be within their bounds.
 async fn parts_are_the_members(node: &Node, of: &DicastView, value: f64) {
     let ask_parts = DicastView {
         parts: Some(true),
         ..of.clone()
     };
-    let view = eventually("what each member has", async || {
+    let view = eventually("the values of all members", async || {
         let view = ask(&node.socket, &ask_parts).await.ok()?;
         (view.parts.as_ref()?.len() == 3).then_some(view)
     })
     .await;
     let tree = ask(&node.socket, &DicastShow {}).await.unwrap();
     for part in view.parts.unwrap() {
-        let seat = tree
+        let member = tree
             .members
             .iter()
             .find(|it| u64::from(it.slot) == part.seat);
         assert_eq!(part.level, 0);
-        assert_eq!(part.peer.as_deref(), seat.map(|seat| seat.peer.as_str()));
+        assert_eq!(
+            part.peer.as_deref(),
+            member.map(|member| member.peer.as_str())
+        );
         assert_eq!(part.answer.count, 1);
         let (lo, hi) = (part.answer.lo, part.answer.hi);
         assert!(
@@ -46,7 +49,7 @@ async fn parts_are_the_members(node: &Node, of: &DicastView, value: f64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_count_each_other_and_miss_who_dies_and_who_leaves() {
+async fn node_count_follows_crashes_and_departures() {
     let bench = Bench::new();
     let first = bench.node("a", &format!("--listen {TCP} --no-mdns")).await;
     let address = first.address("tcp").await;
@@ -58,13 +61,13 @@ async fn nodes_count_each_other_and_miss_who_dies_and_who_leaves() {
     }
     let tree = ask(&third.socket, &DicastShow {}).await.unwrap();
     assert_eq!(tree.members.len(), 3);
-    let agents = tree.members.iter().filter(|seat| seat.role == "agent");
+    let agents = tree.members.iter().filter(|member| member.role == "agent");
     assert_eq!(agents.count(), 1);
     let slots = DicastView {
         key: Some(KeyName::Name("slots.offered".to_owned())),
         ..DicastView::default()
     };
-    let view = eventually("what three sites offer", async || {
+    let view = eventually("the offers of three sites", async || {
         let view = ask(&third.socket, &slots).await.ok()?;
         (view.answer.count == 3).then_some(view)
     })
@@ -86,7 +89,7 @@ async fn nodes_count_each_other_and_miss_who_dies_and_who_leaves() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_verb_shows_the_tree_and_says_what_is_not_there() {
+async fn dicast_shows_the_hierarchy_and_rejects_unknown_keys() {
     let bench = Bench::new();
     let node = bench.node("n", &format!("--listen {TCP} --no-mdns")).await;
     counts(&node, 1.0).await;
@@ -105,15 +108,15 @@ async fn the_verb_shows_the_tree_and_says_what_is_not_there() {
     let parts = bench.run("--socket n/s dicast nodes --parts").await;
     let parts = String::from_utf8(parts.stdout).unwrap();
     let row = parts.lines().last().unwrap();
-    assert!(parts.starts_with("nodes of the whole: 1\n"), "{parts}");
+    assert!(parts.starts_with("nodes of the network: 1\n"), "{parts}");
     assert!(
-        row.starts_with("0      0     1 ") && row.ends_with(&peer),
+        row.starts_with("0      0      1 ") && row.ends_with(&peer),
         "{parts}"
     );
     let status = bench.run("--socket n/s status").await;
     let status = String::from_utf8(status.stdout).unwrap();
     assert!(status.contains("  nodes    1, as of "), "{status}");
-    for (line, said) in [
+    for (line, expected) in [
         ("dicast weather", "those of every node are nodes, "),
         ("dicast 62", "no key 62 in this tree"),
         (
@@ -129,7 +132,7 @@ async fn the_verb_shows_the_tree_and_says_what_is_not_there() {
         let refused = bench.run(&format!("--socket n/s {line}")).await;
         assert_eq!(code(&refused), 1, "{line}: {}", errors(&refused));
         assert!(
-            errors(&refused).contains(said),
+            errors(&refused).contains(expected),
             "{line}: {}",
             errors(&refused)
         );

@@ -1,4 +1,4 @@
-//! How nodes find each other, and that a node on loopback bothers nobody else.
+//! Peer discovery, and the isolation of a node that listens on loopback.
 
 use std::{
     fs,
@@ -10,9 +10,9 @@ use tokio::process::{Child, Command};
 
 use super::bench::{Bench, Node, QUIC, TCP, eventually};
 
-/// Two network namespaces with a cable between them, a node in each. Ends, with both nodes, when
-/// its standard input does; killed, it takes them with it, as all share a namespace of processes.
-/// `$0` is the program; the addresses are of the block for such tests.
+/// Runs one node in each of two network namespaces, linked by a veth pair. The script stops both
+/// nodes when its standard input closes. They share its PID namespace, so killing it kills them
+/// too. `$0` is the program; the addresses are from the benchmarking block.
 const TWO_HOSTS: &str = r#"
 set -e
 mkfifo made go
@@ -34,7 +34,7 @@ kill $left $right
 wait
 "#;
 
-/// What [`TWO_HOSTS`] needs and a container may forbid.
+/// Probes for the features that [`TWO_HOSTS`] needs, which a container may forbid.
 const MAY_NAMESPACES: &str =
     "unshare -n true && ip link add left type veth peer name right && ip link set left up";
 
@@ -46,7 +46,7 @@ fn isolated(bench: &Bench, script: &str) -> Command {
             "--map-root-user",
             "--net",
             "--mount",
-            // Whoever ends the outermost process, and however, ends all in it.
+            // With a PID namespace, killing the outermost process kills all others.
             "--pid",
             "--fork",
             "--kill-child",
@@ -63,7 +63,7 @@ fn isolated(bench: &Bench, script: &str) -> Command {
     command
 }
 
-/// Why namespaces are not to be had, if so.
+/// The reason why namespaces are unavailable, if they are.
 async fn forbidden(bench: &Bench) -> Option<String> {
     match isolated(bench, MAY_NAMESPACES).output().await {
         Ok(Output { status, .. }) if status.success() => None,
@@ -74,14 +74,14 @@ async fn forbidden(bench: &Bench) -> Option<String> {
 
 /// The two nodes of [`TWO_HOSTS`].
 struct Hosts {
-    #[expect(dead_code, reason = "its end is the end of the nodes")]
+    #[expect(dead_code, reason = "dropping it stops the nodes")]
     holder: Child,
     nodes: [Node; 2],
     bench: Bench,
 }
 
 impl Hosts {
-    /// `None`, and the reason is printed, where the system does not permit namespaces.
+    /// Prints the reason and returns `None` if the system does not permit namespaces.
     async fn start() -> Option<Self> {
         let bench = Bench::new();
         if let Some(why) = forbidden(&bench).await {
@@ -118,7 +118,7 @@ async fn two_nodes_find_each_other_by_mdns_alone() {
         "both nodes run in the bench: {started:?}"
     );
     drop(hosts);
-    eventually("all that the test started has ended", async || {
+    eventually("all processes of the test have exited", async || {
         let mut pids = started.iter();
         pids.all(|pid| !is_running(*pid)).then_some(())
     })
@@ -135,7 +135,7 @@ fn processes_in(directory: &Path) -> Vec<u32> {
         .collect()
 }
 
-/// Whether the process exists and is no zombie that waits for its parent.
+/// Whether the process exists and is not a zombie.
 fn is_running(pid: u32) -> bool {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let state = status.lines().find(|line| line.starts_with("State:"));
@@ -143,7 +143,7 @@ fn is_running(pid: u32) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_bootstrap_address_is_enough_to_find_the_others() {
+async fn one_bootstrap_address_finds_all_nodes() {
     let bench = Bench::new();
     let flags = format!("--listen {TCP} --no-mdns --set kademlia=server");
     let hub = bench.node("hub", &flags).await;
@@ -161,9 +161,9 @@ async fn a_bootstrap_address_is_enough_to_find_the_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_listens_on_loopback_has_no_socket_elsewhere() {
+async fn loopback_node_opens_only_loopback_sockets() {
     let bench = Bench::new();
-    // The defaults of a home: mDNS and UPnP are on.
+    // The home profile enables mDNS and UPnP.
     let node = bench
         .node("n", &format!("--listen {TCP} --listen {QUIC}"))
         .await;
@@ -177,7 +177,7 @@ async fn a_node_that_listens_on_loopback_has_no_socket_elsewhere() {
         for socket in sockets {
             assert!(
                 socket.starts_with("0100007F:"),
-                "not of 127.0.0.1: {socket}"
+                "not bound to 127.0.0.1: {socket}"
             );
         }
     }

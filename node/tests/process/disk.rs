@@ -1,4 +1,4 @@
-//! `limits.disk`, a full disk, and what `doctor` finds in the data directory.
+//! `limits.disk`, a full disk, and the checks of `doctor` on the data directory.
 
 use std::{
     fs,
@@ -102,7 +102,7 @@ async fn full_disk_is_reported_and_loses_no_spec() {
         assert_eq!(node.start().await.peer_id, first.peer_id);
     }
     assert_eq!(apps(&node).await, [("news".to_owned(), 1, false)]);
-    assert!(!node.said().contains("boot count"));
+    assert!(!node.log().contains("boot count"));
     fs::remove_file(disk.join("filler")).unwrap();
     recovers(&node).await;
     node.kill().await;

@@ -1,5 +1,5 @@
-//! A real file over three nodes, TCP and QUIC: what was sent arrives, once and in order, also when
-//! the node in the middle is killed on the way.
+//! Sends a file across three nodes, over TCP and QUIC. It arrives exactly once and in order, even
+//! if the middle node is killed during the transfer.
 
 use std::{
     fs::{self, File},
@@ -16,21 +16,21 @@ use sha2::{Digest, Sha256};
 
 use super::bench::{Bench, Node, QUIC, TCP, ends};
 
-/// The program itself is the file; a build with debug information is cut here.
+/// The test file is the executable itself, truncated to this size.
 const FILE_BYTES_MAX: u64 = 40 << 20;
 
-/// What the middle node's subscriber has got when its node is killed.
+/// Bytes that the middle node's subscriber receives before its node is killed.
 const BEFORE_KILL_BYTES: usize = 8 << 20;
 
-/// Three nodes in a row, an application on the first, and the file.
-struct Row {
+/// A chain of three nodes, with an application on the first, and the file.
+struct Chain {
     nodes: [Node; 3],
     file: PathBuf,
     /// Last, as its directory must outlive the nodes.
     bench: Bench,
 }
 
-impl Row {
+impl Chain {
     async fn new() -> Self {
         let bench = Bench::new();
         let a = bench.node("a", &format!("--listen {TCP} --no-mdns")).await;
@@ -73,8 +73,7 @@ impl Row {
     }
 }
 
-/// Where B's subscriber writes: as long as its reader has not taken everything, the transfer is
-/// not over.
+/// Creates a FIFO for B's subscriber. The transfer cannot finish until the test has read it.
 fn pipe(bench: &Bench) -> PathBuf {
     let pipe = bench.path("pipe-b");
     mknodat(CWD, &pipe, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).unwrap();
@@ -85,7 +84,7 @@ fn digest(path: &Path) -> [u8; 32] {
     Sha256::digest(fs::read(path).unwrap()).into()
 }
 
-/// Every frame once: a repeated or missing one would change the count or the content.
+/// Checks that each frame arrived exactly once.
 fn assert_whole(received: &Value, sent: &Value) {
     assert_eq!(received["ended"], true, "{received}");
     assert_eq!(
@@ -99,50 +98,53 @@ fn assert_whole(received: &Value, sent: &Value) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_reaches_two_nodes_over_tcp_and_quic() {
-    let row = Row::new().await;
-    let receiving = [row.subscribe("b", "out-b"), row.subscribe("c", "out-c")];
-    let sent = ends("publish", row.publish()).await.unwrap();
-    assert_eq!(sent["bytes"], fs::metadata(&row.file).unwrap().len());
+async fn file_reaches_two_nodes_over_tcp_and_quic() {
+    let chain = Chain::new().await;
+    let receiving = [chain.subscribe("b", "out-b"), chain.subscribe("c", "out-c")];
+    let sent = ends("publish", chain.publish()).await.unwrap();
+    assert_eq!(sent["bytes"], fs::metadata(&chain.file).unwrap().len());
     for (receiving, out) in receiving.into_iter().zip(["out-b", "out-c"]) {
         assert_whole(&ends("subscribe", receiving).await.unwrap(), &sent);
-        assert_eq!(digest(&row.bench.path(out)), digest(&row.file), "{out}");
+        assert_eq!(digest(&chain.bench.path(out)), digest(&chain.file), "{out}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_leaves_in_order_holds_nobody_up() {
-    let mut row = Row::new().await;
-    let pipe = pipe(&row.bench);
-    let leaving = row.subscribe("b", "pipe-b");
-    let receiving = row.subscribe("c", "out-c");
-    let publishing = row.publish();
+async fn graceful_departure_does_not_stall_the_transfer() {
+    let mut chain = Chain::new().await;
+    let pipe = pipe(&chain.bench);
+    let leaving = chain.subscribe("b", "pipe-b");
+    let receiving = chain.subscribe("c", "out-c");
+    let publishing = chain.publish();
     let mut first = tokio::task::spawn_blocking(move || {
         let mut from = File::open(pipe).unwrap();
         from.read_exact(&mut vec![0; BEFORE_KILL_BYTES]).unwrap();
         from
     });
     let _from = ends("the first bytes", &mut first).await.unwrap();
-    row.nodes[1].signal(Signal::TERM);
-    assert!(row.nodes[1].ended().await.success());
+    chain.nodes[1].signal(Signal::TERM);
+    assert!(chain.nodes[1].ended().await.success());
     let sent = ends("publish", publishing).await.unwrap();
     assert_whole(&ends("subscribe", receiving).await.unwrap(), &sent);
-    assert_eq!(digest(&row.bench.path("out-c")), digest(&row.file));
-    let said = row.nodes[0].said();
+    assert_eq!(digest(&chain.bench.path("out-c")), digest(&chain.file));
+    let log = chain.nodes[0].log();
     assert!(
-        !said.contains("no longer waits"),
-        "it was told of the leave: {said}"
+        !log.contains("no longer waits"),
+        "the source must learn of the departure: {log}"
     );
     leaving.abort();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_arrives_though_the_middle_node_is_killed_and_restarted() {
-    let mut row = Row::new().await;
-    let pipe = pipe(&row.bench);
-    let receiving = [row.subscribe("b", "pipe-b"), row.subscribe("c", "out-c")];
-    let publishing = row.publish();
-    let copy = row.bench.path("out-b");
+async fn file_arrives_despite_restart_of_the_middle_node() {
+    let mut chain = Chain::new().await;
+    let pipe = pipe(&chain.bench);
+    let receiving = [
+        chain.subscribe("b", "pipe-b"),
+        chain.subscribe("c", "out-c"),
+    ];
+    let publishing = chain.publish();
+    let copy = chain.bench.path("out-b");
     let mut ends_of_pipe = tokio::task::spawn_blocking(move || {
         let (mut from, mut to) = (File::open(pipe).unwrap(), File::create(copy).unwrap());
         let mut first = vec![0; BEFORE_KILL_BYTES];
@@ -151,9 +153,12 @@ async fn a_file_arrives_though_the_middle_node_is_killed_and_restarted() {
         (from, to)
     });
     let (mut from, mut to) = ends("the first bytes", &mut ends_of_pipe).await.unwrap();
-    assert!(!publishing.is_finished(), "the kill comes in the middle");
-    row.nodes[1].kill().await;
-    row.nodes[1].start().await;
+    assert!(
+        !publishing.is_finished(),
+        "the kill must interrupt the transfer"
+    );
+    chain.nodes[1].kill().await;
+    chain.nodes[1].start().await;
     let rest = tokio::task::spawn_blocking(move || std::io::copy(&mut from, &mut to).unwrap());
     let sent = ends("publish", publishing).await.unwrap();
     for receiving in receiving {
@@ -161,6 +166,6 @@ async fn a_file_arrives_though_the_middle_node_is_killed_and_restarted() {
     }
     ends("the rest", rest).await.unwrap();
     for out in ["out-b", "out-c"] {
-        assert_eq!(digest(&row.bench.path(out)), digest(&row.file), "{out}");
+        assert_eq!(digest(&chain.bench.path(out)), digest(&chain.file), "{out}");
     }
 }

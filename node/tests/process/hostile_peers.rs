@@ -1,5 +1,5 @@
-//! A peer that negotiates each protocol and then breaks it: the node stays up, its memory stays
-//! bounded, and the frames of an honest peer arrive whole meanwhile.
+//! A peer negotiates each protocol and then violates it. The node stays up with bounded memory, and
+//! an honest peer still receives all frames.
 
 use std::{fs, pin::Pin, task::Poll};
 
@@ -21,10 +21,10 @@ use tokio::{
 
 use super::bench::{Bench, Node, TCP, ends, noise};
 
-/// What all attacks together may cost the node.
+/// Maximum memory growth of the node under all attacks, bytes.
 const GROWTH_MAX: u64 = 64 << 20;
 
-/// Ours, then libp2p's. The node must speak them: an attack on nothing proves nothing.
+/// Our protocols, then libp2p's. The test asserts that the node supports each of them.
 const PROTOCOLS: [&str; 8] = [
     "/opus/probe/1",
     "/opus/overlay/1",
@@ -36,24 +36,24 @@ const PROTOCOLS: [&str; 8] = [
     "/ipfs/ping/1.0.0",
 ];
 
-/// Most streams of the trick that opens many; the node's limit on a connection is 128.
+/// Streams opened by [`Attack::ManyStreams`]; the node allows 128 on a connection.
 const STREAMS: usize = 200;
 
-/// What is done to a stream once its protocol was agreed on.
+/// The misbehaviour on a stream after its protocol is negotiated.
 #[derive(Clone, Copy, Debug)]
-enum Trick {
+enum Attack {
     Noise,
-    /// Lengths of all ones, as varint and in each byte order, with much behind them.
+    /// A length of all ones, as varint and in each byte order, followed by a large body.
     HugeLength,
-    /// A lawful length, and an item that announces 2^63 entries.
+    /// A valid length, and an item that announces 2^63 entries.
     Bomb,
-    /// A length, half of what it announces, then the end.
+    /// A length, half of the announced bytes, then end of stream.
     Half,
     Nothing,
     ManyStreams,
 }
 
-impl Trick {
+impl Attack {
     const ALL: [Self; 6] = [
         Self::Noise,
         Self::HugeLength,
@@ -80,7 +80,7 @@ impl Trick {
     }
 }
 
-/// A connection of a peer that speaks no protocol at all.
+/// A raw connection without any protocol handlers.
 struct Attacker {
     opens: mpsc::Sender<oneshot::Sender<SubstreamBox>>,
 }
@@ -103,12 +103,16 @@ impl Attacker {
         Self { opens }
     }
 
-    /// A stream on which `protocol` was agreed; `None` if the node has had enough of this peer.
+    /// Opens a stream and negotiates `protocol`. `None`: the node has disconnected this peer.
     async fn stream(&self, protocol: &str) -> Option<SubstreamBox> {
         let (give, given) = oneshot::channel();
         self.opens.send(give).await.ok()?;
         let mut stream = given.await.ok()?;
-        let hello = [said("/multistream/1.0.0"), said(protocol)].concat();
+        let hello = [
+            multistream_line("/multistream/1.0.0"),
+            multistream_line(protocol),
+        ]
+        .concat();
         stream.write_all(&hello).await.ok()?;
         stream.flush().await.ok()?;
         let mut answer = vec![0; hello.len()];
@@ -117,10 +121,10 @@ impl Attacker {
         Some(stream)
     }
 
-    /// Opens streams and sends what `trick` says. Who does not read keeps the bytes waiting: the
-    /// tasks hold the streams and end with the set.
-    async fn attack(&self, protocol: &str, trick: Trick, tasks: &mut JoinSet<()>) {
-        let count = if matches!(trick, Trick::ManyStreams) {
+    /// Opens streams and sends the bytes of `trick`. Tasks in `tasks` keep the streams open, so
+    /// unread bytes stay buffered.
+    async fn attack(&self, protocol: &str, attack: Attack, tasks: &mut JoinSet<()>) {
+        let count = if matches!(attack, Attack::ManyStreams) {
             STREAMS
         } else {
             1
@@ -130,10 +134,10 @@ impl Attacker {
                 return;
             };
             tasks.spawn(async move {
-                // A node that resets the stream takes no more: that is as it should be.
-                drop(stream.write_all(&trick.bytes()).await);
+                // The node may reset the stream, which is correct.
+                drop(stream.write_all(&attack.bytes()).await);
                 drop(stream.flush().await);
-                if matches!(trick, Trick::Half) {
+                if matches!(attack, Attack::Half) {
                     drop(stream.close().await);
                 }
                 std::future::pending::<()>().await;
@@ -142,14 +146,14 @@ impl Attacker {
     }
 }
 
-/// A line of multistream-select.
-fn said(text: &str) -> Vec<u8> {
+/// Encodes a multistream-select message.
+fn multistream_line(text: &str) -> Vec<u8> {
     let length = u8::try_from(text.len() + 1).unwrap();
     assert!(length < 128, "one byte of varint");
     [&[length], text.as_bytes(), b"\n"].concat()
 }
 
-/// Keeps a connection going: opens streams as asked, takes those of the node and never answers.
+/// Drives a connection: opens streams on request, and accepts the node's without replying.
 async fn drive(
     mut muxer: StreamMuxerBox,
     mut asked: mpsc::Receiver<oneshot::Sender<SubstreamBox>>,
@@ -189,7 +193,7 @@ async fn drive(
     .await;
 }
 
-/// An honest node with a sink, and the node with the source that is attacked.
+/// The target node with the source, and an honest node with a sink.
 struct Pair {
     target: Node,
     honest: Node,
@@ -215,7 +219,7 @@ impl Pair {
         }
     }
 
-    /// A file from the attacked node to the honest one.
+    /// Transfers a file from the target to the honest node.
     async fn transfer(&self) {
         let receiving = self
             .bench
@@ -233,29 +237,29 @@ impl Pair {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_peer_that_breaks_each_protocol_harms_nobody() {
+async fn protocol_violations_do_not_affect_honest_peers() {
     let pair = Pair::new().await;
     pair.transfer().await;
     let before = pair.target.rss();
     let address: Multiaddr = pair.target.address("/tcp/").await.parse().unwrap();
     let address = opus_node::net::addr::without_peer(address);
     let mut number = 0;
-    for trick in Trick::ALL {
-        // The peers of one trick stay, with their streams, until all protocols have had it.
+    for attack in Attack::ALL {
+        // The attackers of one round keep their streams open until all protocols are covered.
         let (mut attackers, mut tasks) = (Vec::new(), JoinSet::new());
         let attacking = async {
             for protocol in PROTOCOLS {
                 number += 1;
                 let attacker = Attacker::connect(number, &address).await;
-                ends(protocol, attacker.attack(protocol, trick, &mut tasks)).await;
+                ends(protocol, attacker.attack(protocol, attack, &mut tasks)).await;
                 attackers.push(attacker);
             }
         };
         tokio::join!(attacking, pair.transfer());
         let grown = pair.target.rss().saturating_sub(before);
-        assert!(grown < GROWTH_MAX, "{trick:?}: {grown} bytes more");
+        assert!(grown < GROWTH_MAX, "{attack:?}: {grown} bytes more");
     }
     pair.transfer().await;
-    let said = pair.target.said() + &pair.honest.said();
-    assert!(!said.contains("panicked"), "{said}");
+    let log = pair.target.log() + &pair.honest.log();
+    assert!(!log.contains("panicked"), "{log}");
 }

@@ -1,5 +1,5 @@
-//! Programs that send rubbish to the socket or do not read from it: they are answered or cut, and
-//! named, while the node and other programs go on.
+//! Programs that send garbage to the socket, or stop reading it, get an error or are disconnected
+//! and reported. The node and other programs are unaffected.
 
 use std::{fs, path::Path};
 
@@ -25,7 +25,7 @@ use tokio::{
 
 use super::bench::{Bench, Node, TCP, ends, noise};
 
-/// What all of a test's rubbish may cost the node.
+/// Maximum memory growth of the node during a test, bytes.
 const GROWTH_MAX: u64 = 64 << 20;
 
 const HELLO: &str = "0000001c8200a36570726f746f686f7075732d69706361768101636170706178";
@@ -42,13 +42,13 @@ struct Malformed {
     code: Code,
 }
 
-/// A connection that speaks bytes.
-struct Bare {
+/// A raw connection to the socket.
+struct RawClient {
     reader: Reader<OwnedReadHalf>,
     write: OwnedWriteHalf,
 }
 
-impl Bare {
+impl RawClient {
     async fn connect(socket: &Path) -> Self {
         let (read, write) = UnixStream::connect(socket).await.unwrap().into_split();
         Self {
@@ -57,15 +57,15 @@ impl Bare {
         }
     }
 
-    /// The same, with HELLO and WELCOME behind it.
+    /// Connects, and completes the HELLO and WELCOME handshake.
     async fn open(socket: &Path) -> Self {
-        let mut bare = Self::connect(socket).await;
-        bare.send(&encode::unhex(HELLO).unwrap()).await;
-        assert!(matches!(bare.frame().await, Some(FromNode::Welcome(_))));
-        bare
+        let mut raw = Self::connect(socket).await;
+        raw.send(&encode::unhex(HELLO).unwrap()).await;
+        assert!(matches!(raw.frame().await, Some(FromNode::Welcome(_))));
+        raw
     }
 
-    /// Bytes may not be taken by a node that closes: no error then.
+    /// Ignores write errors, since the node may have closed the connection.
     async fn send(&mut self, bytes: &[u8]) {
         drop(self.write.write_all(bytes).await);
     }
@@ -120,25 +120,30 @@ async fn malformed_frames_are_refused_with_their_code() {
     let table: Vec<Malformed> = serde_json::from_str(MALFORMED).unwrap();
     assert!(table.len() > 40);
     for case in table {
-        // The owner of the node may do what an ordinary program may not.
+        // The test runs as the node's owner, so admin methods are allowed.
         if case.name == "an admin's method" {
             continue;
         }
         let socket = &node.socket;
-        let mut bare = if case.after_hello {
-            Bare::open(socket).await
+        let mut raw = if case.after_hello {
+            RawClient::open(socket).await
         } else {
-            Bare::connect(socket).await
+            RawClient::connect(socket).await
         };
-        bare.send(&encode::unhex(&case.hex).unwrap()).await;
-        match bare.frame().await {
+        raw.send(&encode::unhex(&case.hex).unwrap()).await;
+        match raw.frame().await {
             Some(FromNode::Err { call, fault }) => {
                 assert_eq!((call, fault.code), (case.call, case.code), "{}", case.name);
             }
             other => panic!("{}: {other:?}", case.name),
         }
         if case.call == 0 {
-            assert_eq!(bare.frame().await, None, "{}: closed after that", case.name);
+            assert_eq!(
+                raw.frame().await,
+                None,
+                "{}: the connection must close",
+                case.name
+            );
         }
     }
     node.status().await;
@@ -146,11 +151,11 @@ async fn malformed_frames_are_refused_with_their_code() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rubbish_bombs_and_halves_cost_the_node_little() {
+async fn garbage_and_partial_frames_use_bounded_memory() {
     let bench = Bench::new();
     let node = one_node(&bench).await;
     let before = node.rss();
-    // A length of 2^31, with much behind it.
+    // A length of 2^31, followed by a large body.
     let mut long = 0x8000_0000_u32.to_be_bytes().to_vec();
     long.resize(4 << 20, 0x41);
     // The deepest and the widest item that fit a frame.
@@ -162,25 +167,25 @@ async fn rubbish_bombs_and_halves_cost_the_node_little() {
     for bytes in [long, item(0x81), item(0x9b), item(0xa1), noise(1 << 20)] {
         for greeted in [false, true] {
             let socket = &node.socket;
-            let mut bare = if greeted {
-                Bare::open(socket).await
+            let mut raw = if greeted {
+                RawClient::open(socket).await
             } else {
-                Bare::connect(socket).await
+                RawClient::connect(socket).await
             };
-            bare.send(&bytes).await;
-            let answer = bare.frame().await;
+            raw.send(&bytes).await;
+            let answer = raw.frame().await;
             assert!(
                 matches!(answer, None | Some(FromNode::Err { call: 0, .. })),
                 "{answer:?}"
             );
         }
     }
-    // Frames that begin and never end: each may hold what it sent, no more.
+    // An incomplete frame may cost only the bytes sent so far.
     let mut halves = Vec::new();
     for _ in 0..64 {
-        let mut bare = Bare::open(&node.socket).await;
-        bare.send(&item(0x40)[..FRAME_MAX / 2]).await;
-        halves.push(bare);
+        let mut raw = RawClient::open(&node.socket).await;
+        raw.send(&item(0x40)[..FRAME_MAX / 2]).await;
+        halves.push(raw);
     }
     node.status().await;
     let grown = node.rss().saturating_sub(before);
@@ -190,7 +195,7 @@ async fn rubbish_bombs_and_halves_cost_the_node_little() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_that_does_not_read_is_named_and_cut_and_others_lose_nothing() {
+async fn slow_consumer_is_disconnected_without_affecting_others() {
     let bench = Bench::new();
     let node = one_node(&bench).await;
     fs::write(bench.path("file"), vec![7; 16 << 20]).unwrap();
@@ -200,11 +205,11 @@ async fn a_program_that_does_not_read_is_named_and_cut_and_others_lose_nothing()
         .unwrap();
     let mut events = watcher.watch(&NodeEvents::default()).await.unwrap();
     let before = node.rss();
-    // One does not read its socket; the other does, but gives no credit.
-    let mut sloth = Bare::open(&node.socket).await;
-    sloth.receive("film", 4_096).await;
-    let mut miser = Bare::open(&node.socket).await;
-    miser.receive("film", 1).await;
+    // One client does not read its socket; the other reads but grants no credit.
+    let mut not_reading = RawClient::open(&node.socket).await;
+    not_reading.receive("film", 4_096).await;
+    let mut without_credit = RawClient::open(&node.socket).await;
+    without_credit.receive("film", 1).await;
     let reader = Client::connect(std::slice::from_ref(&node.socket), "reader")
         .await
         .unwrap();
@@ -223,32 +228,32 @@ async fn a_program_that_does_not_read_is_named_and_cut_and_others_lose_nothing()
     let (file, sent) = ends("the transfer", async { tokio::join!(reading, publishing) }).await;
     assert_eq!(sent.unwrap()["bytes"], file.len());
     assert!(file == fs::read(bench.path("file")).unwrap());
-    while let Some(frame) = miser.frame().await {
+    while let Some(frame) = without_credit.frame().await {
         if let FromNode::End { end, .. } = frame {
             assert!(end.msg.unwrap().contains("slow_consumer"));
             break;
         }
     }
-    while sloth.frame().await.is_some() {}
+    while not_reading.frame().await.is_some() {}
     let pid = format!("pid={}", std::process::id());
     let names = |text: &str| {
         ["slow_consumer", "stream=frames.recv", &pid]
             .iter()
             .all(|part| text.contains(part))
     };
-    let mut events_told = 0;
-    while events_told < 2 {
+    let mut reports = 0;
+    while reports < 2 {
         let event = ends("events name the programs", events.next()).await;
         if let EventItem::Event(line) = event.unwrap().unwrap() {
-            events_told += u32::from(names(&line.msg));
+            reports += u32::from(names(&line.msg));
         }
     }
     let checks = node.doctor().await;
-    let told = checks
+    let is_reported = checks
         .iter()
         .filter_map(|check| check.cause.as_deref())
         .any(names);
-    assert!(told, "{checks:?}");
+    assert!(is_reported, "{checks:?}");
     assert!(node.rss() < before + GROWTH_MAX);
 }
 

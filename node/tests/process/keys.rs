@@ -1,4 +1,4 @@
-//! Programs define keys of their own, set values, and see at another node what is made of them.
+//! Programs define custom keys and set values, and another node reports the aggregates.
 
 use opus_ipc::{
     Code,
@@ -11,12 +11,12 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::bench::{Bench, Node, TCP, ask, code, errors, eventually};
 
-/// Keys that a node's programs may have, as the defaults say.
-const KEYS_OF_A_NODE: u16 = 16;
-/// Keys in the table of all nodes beside the count of members.
-const KEYS_OF_ALL: usize = 63;
-/// Of these, those that every node has.
-const KEYS_OF_EVERY_NODE: usize = 7;
+/// Default limit on the custom keys of one node.
+const NODE_KEYS_MAX: u16 = 16;
+/// Limit on the keys of the network, without the node count.
+const NETWORK_KEYS_MAX: usize = 63;
+/// Built-in keys among these.
+const BUILT_IN_KEYS: usize = 7;
 
 fn definition(name: &str, function: &str) -> DicastDefine {
     DicastDefine {
@@ -44,7 +44,7 @@ async fn program(node: &Node, app: &str) -> Client {
     Client::connect(&sockets, app).await.unwrap()
 }
 
-/// What `node` knows of the whole by the key's name.
+/// The network-wide aggregate of a key at `node`.
 async fn view(node: &Node, key: &str) -> Result<View, CallError> {
     let params = DicastView {
         key: Some(KeyName::Name(key.to_owned())),
@@ -53,22 +53,22 @@ async fn view(node: &Node, key: &str) -> Result<View, CallError> {
     ask(&node.socket, &params).await
 }
 
-/// Waits until `node` says by name that so many nodes make this of a key, exactly.
-async fn makes(node: &Node, key: &str, nodes: u64, value: f64) -> View {
+/// Waits until `node` reports exactly `value` over this number of `nodes`.
+async fn aggregates(node: &Node, key: &str, nodes: u64, value: f64) -> View {
     let what = format!(
         "{key} is {value} of {nodes} nodes in {}",
         node.dir.display()
     );
     eventually(&what, async || {
         let view = view(node, key).await.ok()?;
-        let said = [view.answer.lo, view.answer.v, view.answer.hi];
-        let exact = said.iter().all(|it| (it - value).abs() < 1e-6);
+        let bounds = [view.answer.lo, view.answer.v, view.answer.hi];
+        let exact = bounds.iter().all(|it| (it - value).abs() < 1e-6);
         (exact && view.answer.count == nodes).then_some(view)
     })
     .await
 }
 
-/// Waits until `node` has heard how a key is defined.
+/// Waits until the definition of a key has reached `node`.
 async fn knows(node: &Node, key: &str) {
     eventually(
         &format!("{key} is known in {}", node.dir.display()),
@@ -81,14 +81,14 @@ async fn knows(node: &Node, key: &str) {
 }
 
 #[track_caller]
-fn refused<T: std::fmt::Debug>(answer: Result<T, CallError>, code: Code, said: &str) {
+fn refused<T: std::fmt::Debug>(answer: Result<T, CallError>, code: Code, expected: &str) {
     let error = answer.unwrap_err();
     let fault = error.fault().unwrap_or_else(|| panic!("{error}"));
     assert_eq!(fault.code, code, "{fault}");
-    assert!(fault.msg.contains(said), "{fault}");
+    assert!(fault.msg.contains(expected), "{fault}");
 }
 
-/// Nodes in one tree, each as in the directory of its name.
+/// Starts the named nodes, and waits until they form one hierarchy.
 async fn together(bench: &Bench, names: &[&str]) -> Vec<Node> {
     let mut nodes: Vec<Node> = Vec::new();
     for name in names {
@@ -110,7 +110,7 @@ async fn together(bench: &Bench, names: &[&str]) -> Vec<Node> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_key_that_a_program_defines_is_viewed_by_name_at_another_node() {
+async fn custom_key_is_visible_at_another_node() {
     let bench = Bench::new();
     let nodes = together(&bench, &["a", "b"]).await;
     let [a, b] = &nodes[..] else {
@@ -132,12 +132,12 @@ async fn a_key_that_a_program_defines_is_viewed_by_name_at_another_node() {
     for key in ["demo.queue", "demo.load", "demo.worst"] {
         gauge.call(&value(key, 10.0)).await.unwrap();
     }
-    let view = makes(b, "demo.queue", 1, 10.0).await;
+    let view = aggregates(b, "demo.queue", 1, 10.0).await;
     assert_eq!(
         (view.key, view.name.as_deref()),
         (defined.key, Some("demo.queue"))
     );
-    makes(b, "demo.load", 1, 10.0).await;
+    aggregates(b, "demo.load", 1, 10.0).await;
 
     let other = program(b, "other").await;
     let alike = other.call(&definition("demo.queue", "sum")).await.unwrap();
@@ -152,14 +152,14 @@ async fn a_key_that_a_program_defines_is_viewed_by_name_at_another_node() {
         other.call(&value(key, 30.0)).await.unwrap();
     }
     for node in &nodes {
-        makes(node, "demo.queue", 2, 40.0).await;
-        makes(node, "demo.load", 2, 20.0).await;
+        aggregates(node, "demo.queue", 2, 40.0).await;
+        aggregates(node, "demo.load", 2, 20.0).await;
     }
     worst_are_named(a, b).await;
 
-    // The value is the connection's, and ends with it.
+    // A value expires with its connection.
     drop(gauge);
-    makes(b, "demo.queue", 1, 30.0).await;
+    aggregates(b, "demo.queue", 1, 30.0).await;
     let unset = DicastUnset {
         key: "demo.load".to_owned(),
     };
@@ -169,7 +169,7 @@ async fn a_key_that_a_program_defines_is_viewed_by_name_at_another_node() {
         Code::NotFound,
         "has no value of demo.load",
     );
-    eventually("nobody has a value", async || {
+    eventually("no node has a value", async || {
         view_is_gone(a, "demo.load").await
     })
     .await;
@@ -180,7 +180,7 @@ async fn view_is_gone(node: &Node, key: &str) -> Option<()> {
     (error.fault()?.code == Code::Unavailable).then_some(())
 }
 
-/// The list of the greatest names the nodes by the first bytes of their ids.
+/// Checks that the top list identifies nodes by the first bytes of their ids.
 async fn worst_are_named(a: &Node, b: &Node) {
     let list = eventually("both are in the list", async || {
         let list = view(a, "demo.worst").await.ok()?.top?;
@@ -196,7 +196,7 @@ async fn worst_are_named(a: &Node, b: &Node) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_has_one_value_of_a_key_and_whose_it_is_may_change_it() {
+async fn only_the_holding_connection_may_change_a_value() {
     let bench = Bench::new();
     let node = bench.node("n", &format!("--listen {TCP} --no-mdns")).await;
     let (first, second) = (
@@ -210,9 +210,9 @@ async fn a_node_has_one_value_of_a_key_and_whose_it_is_may_change_it() {
     refused(
         beyond,
         Code::BadRequest,
-        "100.5 is no value of t, which is the mean of 0 to 100",
+        "100.5 is not a valid value of t, which is the mean of 0 to 100",
     );
-    // In the order of the calls, though none is waited for.
+    // Concurrent calls take effect in the order in which they were sent.
     let values = [5.0, 6.0, 7.0, 8.0].map(|it| value("t", it));
     let [a, b, c, d] = &values;
     let all = tokio::join!(first.call(a), first.call(b), first.call(c), first.call(d));
@@ -226,28 +226,28 @@ async fn a_node_has_one_value_of_a_key_and_whose_it_is_may_change_it() {
         first.call(&own).await.unwrap().answer.v.to_bits(),
         8_f64.to_bits()
     );
-    let anew = first.call(&definition("t", "sum")).await;
-    refused(anew, Code::Busy, "once that is withdrawn");
+    let redefined = first.call(&definition("t", "sum")).await;
+    refused(redefined, Code::Busy, "before redefining the key");
     drop(first);
     eventually("the value is free", async || {
         second.call(&value("t", 2.0)).await.ok()
     })
     .await;
     let named = second.call(&definition("load", "sum")).await;
-    refused(named, Code::BadRequest, "load is a key that every node has");
+    refused(named, Code::BadRequest, "load is a built-in key");
     let odd = second.call(&definition("t", "average")).await;
     refused(odd, Code::BadRequest, "no function \"average\"");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_defines_so_many_keys_and_all_nodes_so_many_together() {
+async fn enforces_key_limits_of_node_and_network() {
     let bench = Bench::new();
     let nodes = together(&bench, &["a", "b", "c", "d"]).await;
-    let per_node = usize::from(KEYS_OF_A_NODE);
-    // Those of every node come with the tree.
+    let per_node = usize::from(NODE_KEYS_MAX);
+    // Built-in keys are defined when the hierarchy forms.
     eventually("the keys of every node are defined", async || {
         let known = ask(&nodes[3].socket, &DicastShow {}).await.ok()?.keys.len();
-        (known == 1 + KEYS_OF_EVERY_NODE).then_some(())
+        (known == 1 + BUILT_IN_KEYS).then_some(())
     })
     .await;
     for (number, node) in nodes[..3].iter().enumerate() {
@@ -257,7 +257,7 @@ async fn a_node_defines_so_many_keys_and_all_nodes_so_many_together() {
             program.call(&definition(&name, "sum")).await.unwrap();
         }
         let more = program.call(&definition("more", "sum")).await;
-        refused(more, Code::Quota, "this node has 16 keys of programs");
+        refused(more, Code::Quota, "limit of 16 program keys");
     }
     for number in 0..3 {
         for key in 0..per_node {
@@ -265,17 +265,17 @@ async fn a_node_defines_so_many_keys_and_all_nodes_so_many_together() {
         }
     }
     let program = program(&nodes[3], "late").await;
-    for key in 0..KEYS_OF_ALL - KEYS_OF_EVERY_NODE - 3 * per_node {
+    for key in 0..NETWORK_KEYS_MAX - BUILT_IN_KEYS - 3 * per_node {
         let name = format!("key-3-{key}");
         program.call(&definition(&name, "sum")).await.unwrap();
     }
-    // dicast's own word, which comes as an event.
+    // This refusal comes from dicast itself, as an event.
     let more = program.call(&definition("more", "sum")).await;
     refused(more, Code::Quota, "the network has 63 keys");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_verbs_define_a_key_and_hold_a_value_until_interrupted() {
+async fn subcommands_define_a_key_and_hold_a_value() {
     let bench = Bench::new();
     let node = bench.node("n", &format!("--listen {TCP} --no-mdns")).await;
     let define = "--socket n/s dicast define demo.t --function weighted-mean --min -40 --max 60";
@@ -290,15 +290,15 @@ async fn the_verbs_define_a_key_and_hold_a_value_until_interrupted() {
     let text = String::from_utf8(brief.stdout).unwrap();
     assert_eq!(
         text,
-        "demo.t: -3.5 was taken, and ends with this; --hold keeps it\n"
+        "demo.t: -3.5 accepted; it expires when this command exits, unless you use --hold\n"
     );
-    eventually("it has ended", async || view_is_gone(&node, "demo.t").await).await;
+    eventually("its expiry", async || view_is_gone(&node, "demo.t").await).await;
     let line = "--socket n/s dicast set demo.t -3.5 --weight 0.5 --hold";
     let mut held = bench.command(line).spawn().unwrap();
-    makes(&node, "demo.t", 1, -3.5).await;
+    aggregates(&node, "demo.t", 1, -3.5).await;
     let text = bench.run("--socket n/s dicast demo.t").await;
     let text = String::from_utf8(text.stdout).unwrap();
-    assert!(text.starts_with("demo.t of the whole: -3.5\n"), "{text}");
+    assert!(text.starts_with("demo.t of the network: -3.5\n"), "{text}");
     let second = bench.run("--socket n/s dicast set demo.t 1").await;
     assert_eq!(code(&second), 1);
     assert!(
@@ -309,15 +309,15 @@ async fn the_verbs_define_a_key_and_hold_a_value_until_interrupted() {
     let pid = Pid::from_raw(i32::try_from(held.id().unwrap()).unwrap()).unwrap();
     kill_process(pid, Signal::INT).unwrap();
     held.wait().await.unwrap();
-    eventually("it has ended", async || view_is_gone(&node, "demo.t").await).await;
+    eventually("its expiry", async || view_is_gone(&node, "demo.t").await).await;
     let shown = bench.json("--socket n/s dicast").await;
     let lines = shown["keys"].as_array().unwrap();
     let line = lines.iter().find(|line| line["name"] == "demo.t").unwrap();
     assert_eq!(line["function"], "weighted mean");
-    for (line, said) in [
+    for (line, expected) in [
         (
             "dicast define 7up --function sum --min 0 --max 1",
-            "cannot name a key",
+            "invalid key name",
         ),
         (
             "dicast define t --function sum --min 1 --max 1",
@@ -329,24 +329,24 @@ async fn the_verbs_define_a_key_and_hold_a_value_until_interrupted() {
         ),
         (
             "dicast set demo.t 61",
-            "61 is no value of demo.t, which is the weighted mean of -40 to 60",
+            "61 is not a valid value of demo.t, which is the weighted mean of -40 to 60",
         ),
         ("dicast set nobody.knows 1", "define it first"),
-        ("dicast Weather", "cannot name a key"),
+        ("dicast Weather", "invalid key name"),
     ] {
         let refused = bench.run(&format!("--socket n/s {line}")).await;
         assert_eq!(code(&refused), 1, "{line}: {}", errors(&refused));
         assert!(
-            errors(&refused).contains(said),
+            errors(&refused).contains(expected),
             "{line}: {}",
             errors(&refused)
         );
     }
 }
 
-/// Two programs, each at a node that knows nothing of the other's, define one name otherwise.
+/// Programs at two disconnected nodes define the same name differently.
 #[tokio::test(flavor = "multi_thread")]
-async fn of_two_definitions_one_prevails_and_values_of_the_other_are_withdrawn() {
+async fn conflicting_definition_withdraws_the_losing_values() {
     let bench = Bench::new();
     let port = {
         let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -361,7 +361,7 @@ async fn of_two_definitions_one_prevails_and_values_of_the_other_are_withdrawn()
     let at_b = program(&b, "at b").await;
     at_b.call(&definition("t", "sum")).await.unwrap();
     at_b.call(&value("t", 20.0)).await.unwrap();
-    // It dials again and again; until the other has said what it has to say it shall not.
+    // Stop `b`, so that it cannot reconnect before `a` has defined its key.
     b.signal(Signal::STOP);
     a.start().await;
     let at_a = program(&a, "at a").await;
@@ -390,6 +390,6 @@ async fn of_two_definitions_one_prevails_and_values_of_the_other_are_withdrawn()
         "define it alike",
     );
     for node in [&a, &b] {
-        makes(node, "t", 1, 20.0).await;
+        aggregates(node, "t", 1, 20.0).await;
     }
 }

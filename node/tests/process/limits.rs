@@ -90,7 +90,7 @@ async fn reload_opens_and_closes_a_gateway_whose_bytes_are_accounted() {
     fs::write(bench.path("b.toml"), "gateway = [\"web=127.0.0.1:0\"]").unwrap();
     bench.json("--socket b/s reload").await;
     let gateway = eventually("the gateway is open", async || {
-        let log = b.said();
+        let log = b.log();
         let (_, rest) = log.split_once("clients of web at ")?;
         Some(rest.lines().next()?.trim().to_owned())
     });

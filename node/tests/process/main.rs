@@ -1,7 +1,7 @@
-//! Real `opus-node` processes on loopback: what an operator starts, kills and asks.
+//! Tests of real `opus-node` processes on loopback, as an operator uses them.
 //!
-//! Ports are 0 and each test has a directory of its own. Waiting is for events; its limit, times
-//! `OPUS_TIME_FACTOR`, is for hangs only, and no test asserts how long something took.
+//! Each test uses ephemeral ports and its own directory. Tests wait for conditions and never assert
+//! durations. Their timeouts, scaled by `OPUS_TIME_FACTOR`, only detect hangs.
 
 #![cfg(test)]
 
@@ -16,7 +16,7 @@ mod hostile_peers;
 mod hostile_programs;
 mod invite;
 mod keys;
-mod life;
+mod lifecycle;
 mod limits;
 mod market;
 mod overlays;

@@ -1,5 +1,4 @@
-//! Applications compete for the slots of real nodes, and an agent that dies costs them nothing but
-//! its own.
+//! Applications compete for the slots of real nodes. A crashed agent costs only its own slots.
 
 use std::fs;
 
@@ -10,7 +9,7 @@ use opus_ipc::{
 
 use super::bench::{Bench, Node, TCP, ask, code, errors, eventually};
 
-/// Signs and deploys a service that counts `scale` for each slot that its users need.
+/// Signs and deploys a service with a utility of `scale` for each slot of demand.
 async fn deploy(bench: &Bench, name: &str, scale: f64) {
     deploy_as(bench, name, "service", scale).await;
 }
@@ -27,7 +26,7 @@ async fn deploy_as(bench: &Bench, name: &str, kind: &str, scale: f64) {
     bench.json(&deploy).await;
 }
 
-/// A program whose node's users need so many slots of an application, as long as it is there.
+/// Registers a demand of `slots` for an application, which lasts as long as the returned client.
 pub(crate) async fn users(node: &Node, app: &str, slots: f64) -> Client {
     let program = Client::connect(std::slice::from_ref(&node.socket), "gateway")
         .await
@@ -47,7 +46,7 @@ async fn market(node: &Node) -> Option<MarketView> {
     ask(&node.socket, &MarketShow {}).await.ok()
 }
 
-/// Slots that the application of this name has, over all `nodes`.
+/// The total slots of an application over all `nodes`.
 async fn has(nodes: &[&Node], app: &str) -> Option<u64> {
     let mut slots = 0;
     for node in nodes {
@@ -58,7 +57,7 @@ async fn has(nodes: &[&Node], app: &str) -> Option<u64> {
     Some(slots)
 }
 
-/// Waits until both applications have so many slots.
+/// Waits until the two applications have these numbers of slots.
 async fn settles(nodes: &[&Node], web: u64, db: u64) {
     eventually(&format!("web has {web}, db has {db}"), async || {
         let both = (has(nodes, "web").await?, has(nodes, "db").await?);
@@ -68,7 +67,7 @@ async fn settles(nodes: &[&Node], web: u64, db: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn slots_go_where_they_are_worth_most_and_outlive_the_agent() {
+async fn slots_follow_utility_and_survive_the_agent() {
     let bench = Bench::new();
     let flags = format!("--listen {TCP} --no-mdns --set market.slots=4");
     let mut nodes = vec![bench.node("a", &flags).await];
@@ -81,7 +80,7 @@ async fn slots_go_where_they_are_worth_most_and_outlive_the_agent() {
     deploy(&bench, "web", 1.0).await;
     deploy(&bench, "db", 0.25).await;
     let all: Vec<&Node> = nodes.iter().collect();
-    // Everybody is in one cell, whose agent is one of them.
+    // Wait until all nodes are in one cell.
     eventually("one cell of three", async || {
         let mut cells = Vec::new();
         for node in &all {
@@ -106,13 +105,12 @@ async fn slots_go_where_they_are_worth_most_and_outlive_the_agent() {
     assert_eq!((why.slots, why.demand), (5, 30.0));
     let held = &why.placed[0];
     assert_eq!((held.why.as_str(), held.slots), ("held", Some(5)));
-    let told = bench.run("--socket b/s app why db").await;
-    assert_eq!(code(&told), 0, "{}", errors(&told));
-    let told = String::from_utf8(told.stdout).unwrap();
-    assert!(told.starts_with("5 slots for users here"), "{told}");
+    let output = bench.run("--socket b/s app why db").await;
+    assert_eq!(code(&output), 0, "{}", errors(&output));
+    let output = String::from_utf8(output.stdout).unwrap();
+    assert!(output.starts_with("5 slots for users here"), "{output}");
 
-    // Who of the three is the agent is dicast's choice. One whose users speak is spared, since
-    // their demand would go with it.
+    // Dicast chooses the agent. Kill it only if it holds no demand, which would vanish with it.
     if !market(all[0]).await.unwrap().agent {
         return;
     }
@@ -130,7 +128,7 @@ async fn slots_go_where_they_are_worth_most_and_outlive_the_agent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_serves_one_application_alone_where_its_operator_says_so() {
+async fn apps_only_reserves_a_node_for_one_application() {
     let bench = Bench::new();
     let flags = format!("--listen {TCP} --no-mdns --set market.slots=4");
     let first = bench.node("a", &flags).await;
@@ -160,7 +158,7 @@ async fn a_node_serves_one_application_alone_where_its_operator_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_trial_says_what_a_spec_would_get_and_a_grant_lets_it_claim_more() {
+async fn dry_run_quotes_a_spec_and_honours_its_grant() {
     let bench = Bench::new();
     let flags = format!("--listen {TCP} --no-mdns --set market.slots=8");
     let node = bench.node("a", &flags).await;
@@ -172,10 +170,10 @@ async fn a_trial_says_what_a_spec_would_get_and_a_grant_lets_it_claim_more() {
     bench
         .json("app sign web.toml --key owner.key --out web.app")
         .await;
-    let trial = bench
+    let dry_run = bench
         .json("--socket a/s app deploy web.app --dry-run")
         .await;
-    let quote = &trial["quote"];
+    let quote = &dry_run["quote"];
     assert_eq!(
         (&quote["admitted"], &quote["slots"]),
         (&true.into(), &3.0.into())
@@ -191,7 +189,7 @@ async fn a_trial_says_what_a_spec_would_get_and_a_grant_lets_it_claim_more() {
             .is_empty()
     );
 
-    let app = trial["app"].as_str().unwrap();
+    let app = dry_run["app"].as_str().unwrap();
     bench.json("id new --out authority.key").await;
     let grant = format!("app grant {app} --scale 5 --floor 2 --key authority.key");
     let grant = bench.json(&grant).await;
@@ -208,15 +206,15 @@ async fn a_trial_says_what_a_spec_would_get_and_a_grant_lets_it_claim_more() {
     let flags = format!("{flags} --set market.authority={authority}");
     let other = bench.node("b", &flags).await;
     eventually("a cell", async || market(&other).await?.cell).await;
-    let trial = bench
+    let dry_run = bench
         .json("--socket b/s app deploy web.app --dry-run")
         .await;
-    let why = trial["quote"]["why"].as_str().unwrap();
+    let why = dry_run["quote"]["why"].as_str().unwrap();
     assert!(!why.contains("granted") && !why.contains("times"), "{why}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_hears_ahead_that_its_application_loses_slots() {
+async fn program_gets_notice_before_losing_slots() {
     let bench = Bench::new();
     let flags = format!("--listen {TCP} --no-mdns --set market.slots=4");
     let node = bench.node("a", &flags).await;

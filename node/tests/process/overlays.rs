@@ -1,5 +1,5 @@
-//! An owner turns the knob of a running application; overlays tell about themselves, to people, to
-//! programs and to a scraper.
+//! Tuning the knob of a running application, and overlay statistics in the command line, the IPC
+//! API and the metrics.
 
 use opus_ipc::{
     client::Client,
@@ -37,20 +37,20 @@ async fn program(node: &Node) -> Client {
     Client::connect(&sockets, "film").await.unwrap()
 }
 
-/// Waits until what `node` says of the overlay is as wanted.
-async fn shows(node: &Node, what: &str, wanted: impl Fn(&OverlayView) -> bool) -> OverlayView {
+/// Waits until the overlay's view at `node` satisfies `expected`.
+async fn shows(node: &Node, what: &str, expected: impl Fn(&OverlayView) -> bool) -> OverlayView {
     let show = OverlayShow {
         app: "film".to_owned(),
     };
     eventually(&format!("{what} in {}", node.dir.display()), async || {
         let view = ask(&node.socket, &show).await.ok()?;
-        wanted(&view).then_some(view)
+        expected(&view).then_some(view)
     })
     .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_owner_turns_the_knob_of_a_running_application() {
+async fn owner_tunes_a_running_application() {
     let bench = Bench::new();
     let a = bench.node("a", &format!("--listen {TCP} --no-mdns")).await;
     let address = a.address("tcp").await;
@@ -69,7 +69,7 @@ async fn an_owner_turns_the_knob_of_a_running_application() {
     assert!(!below.line.sums.whole);
     assert_eq!(below.place.path, [a.status().await.peer_id]);
 
-    // Said at the node that is not the root: the spec travels, then the beats.
+    // Tune at the non-root node: the spec reaches the root, whose heartbeats spread the knob.
     let tune = "--socket b/s app tune film --alpha 1.1 --key owner.key";
     let update = bench.json(tune).await;
     assert_eq!(update["version"], 2, "{update}");
@@ -81,7 +81,7 @@ async fn an_owner_turns_the_knob_of_a_running_application() {
     let same = bench.run(tune).await;
     assert_eq!(code(&same), 1);
     assert!(
-        errors(&same).contains("is 1.1 already"),
+        errors(&same).contains("is already 1.1"),
         "{}",
         errors(&same)
     );
@@ -97,7 +97,11 @@ async fn an_owner_turns_the_knob_of_a_running_application() {
 async fn refuses(bench: &Bench) {
     bench.json("id new --out other.key").await;
     for (line, exit, words) in [
-        ("film --alpha 2 --key other.key", 4, "another owner"),
+        (
+            "film --alpha 2 --key other.key",
+            4,
+            "is not owned by the key",
+        ),
         ("none --alpha 2 --key owner.key", 1, "none is not known"),
         ("film --alpha 0.5 --key owner.key", 2, "from 1 to 16"),
         ("film --k 2 --key owner.key", 2, "its knob is --alpha"),
@@ -109,19 +113,19 @@ async fn refuses(bench: &Bench) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_without_overlays_says_so() {
+async fn reports_empty_overlay_list() {
     let bench = Bench::new();
     let _node = bench.node("n", &format!("--listen {TCP} --no-mdns")).await;
     bench.deploy_film("n").await;
     let text = bench.run("--socket n/s overlays").await;
     let text = String::from_utf8(text.stdout).unwrap();
-    assert_eq!(text, "this node is a member of no overlay\n");
+    assert_eq!(text, "this node is not a member of any overlay\n");
     let none = bench.run("--socket n/s overlays film").await;
     assert_eq!(code(&none), 1);
     assert!(errors(&none).contains("no member"), "{}", errors(&none));
 }
 
-/// What the node answers to a `GET` of the metrics at `port` by the name `host`.
+/// The response to `GET /metrics` at `port`, with the Host header `host`.
 async fn scrape(port: u16, host: &str) -> String {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
     let request = format!("GET /metrics HTTP/1.1\r\nHost: {host}\r\n\r\n");

@@ -50,7 +50,7 @@ async fn node(bench: &Bench, name: &str, flags: &str) -> Node {
 
 /// The address in the node's log line `metrics at URL`.
 fn listener(node: &Node) -> SocketAddr {
-    let log = node.said();
+    let log = node.log();
     let (_, rest) = log.split_once("metrics at http://").unwrap();
     rest.split_once("/metrics").unwrap().0.parse().unwrap()
 }
@@ -158,7 +158,7 @@ async fn metrics_of_a_working_node_agree_with_its_status() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn idle_and_slow_clients_lock_nobody_out() {
+async fn idle_and_slow_clients_do_not_block_others() {
     let bench = Bench::new();
     let node = node(&bench, "a", "--set metrics=127.0.0.1:0").await;
     let at = listener(&node);
@@ -198,8 +198,8 @@ async fn refusals_reach_a_client_that_is_still_sending() {
         ),
     ] {
         let response = exchange(Ipv4Addr::LOCALHOST, listener(&node), &request).await;
-        let wanted = format!("HTTP/1.1 {status} ");
-        assert!(response.starts_with(&wanted), "{response}");
+        let expected = format!("HTTP/1.1 {status} ");
+        assert!(response.starts_with(&expected), "{response}");
     }
 }
 
@@ -222,7 +222,7 @@ async fn default_listener_takes_the_next_free_port() {
     get(listener(&last), "/", "").await;
 
     let without = node(&bench, "c", "").await;
-    let (status, log) = (without.status().await, without.said());
+    let (status, log) = (without.status().await, without.log());
     assert_eq!((status.page, status.verdict), (None, Verdict::Ok));
     assert_eq!(log.matches("without page and metrics").count(), 1, "{log}");
     assert!(!log.contains("WARN"), "{log}");

@@ -1,5 +1,4 @@
-//! An operator changes what links cost while the node runs: the overlay goes by it at once, and the
-//! next start has the configuration again.
+//! Link prices set at run time take effect immediately, and last until the node restarts.
 
 use opus_ipc::{
     client::Client,
@@ -8,10 +7,10 @@ use opus_ipc::{
 
 use super::bench::{Bench, Node, TCP, ask, code, errors, eventually};
 
-/// More than any way on loopback costs.
-const DEAR_MS: f64 = 5_000.0;
+/// Higher than the cost of any loopback path.
+const EXPENSIVE_MS: f64 = 5_000.0;
 
-/// A program at `node` that has attached to the film.
+/// Attaches a client at `node` to the application `film`.
 async fn attached(node: &Node, role: As) -> Client {
     let program = Client::connect(std::slice::from_ref(&node.socket), "film")
         .await
@@ -30,18 +29,18 @@ async fn attached(node: &Node, role: As) -> Client {
     program
 }
 
-/// Waits until the root says that the one edge of its tree costs as much as wanted.
-async fn costs(root: &Node, what: &str, wanted: impl Fn(f64) -> bool) {
+/// Waits until the cost of the tree's only edge, as the root reports it, satisfies `expected`.
+async fn costs(root: &Node, what: &str, expected: impl Fn(f64) -> bool) {
     eventually(&format!("the edge costs {what}"), async || {
         let lines = ask(&root.socket, &OverlayList {}).await.ok()?;
         let sums = &lines.first()?.sums;
-        (sums.covered == 2 && wanted(sums.cost)).then_some(())
+        (sums.covered == 2 && expected(sums.cost)).then_some(())
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_price_changed_live_counts_at_once_and_until_the_node_ends() {
+async fn live_price_applies_until_restart() {
     let bench = Bench::new();
     let a = bench.node("a", &format!("--listen {TCP} --no-mdns")).await;
     let address = a.address("tcp").await;
@@ -51,8 +50,8 @@ async fn a_price_changed_live_counts_at_once_and_until_the_node_ends() {
     bench.deploy_film("a").await;
     let _source = attached(&a, As::Source).await;
     let _sink = attached(&b, As::Sink).await;
-    costs(&a, "what the configuration says", |ms| {
-        (1_000.0..DEAR_MS).contains(&ms)
+    costs(&a, "the configured price", |ms| {
+        (1_000.0..EXPENSIVE_MS).contains(&ms)
     })
     .await;
 
@@ -63,23 +62,20 @@ async fn a_price_changed_live_counts_at_once_and_until_the_node_ends() {
         (&set["now"]["link_price_ms"], &set["start"]["link_price_ms"]),
         (&5000.0.into(), &1000.0.into())
     );
-    costs(&a, "the new price", |ms| ms >= DEAR_MS).await;
+    costs(&a, "the new price", |ms| ms >= EXPENSIVE_MS).await;
 
-    // What the other end says of links to this peer goes before all else.
+    // A price for a specific peer overrides all others.
     let peer = b.status().await.peer_id;
     let set = format!("--socket a/s prices set --link {peer}=7.5");
     bench.json(&set).await;
-    costs(&a, "what is said of links to the peer", |ms| {
-        (ms - 7.5).abs() < 1e-9
-    })
-    .await;
+    costs(&a, "the price for the peer", |ms| (ms - 7.5).abs() < 1e-9).await;
     bench.json("--socket a/s prices reset").await;
-    costs(&a, "the new price again", |ms| ms >= DEAR_MS).await;
+    costs(&a, "the new price again", |ms| ms >= EXPENSIVE_MS).await;
 
     let shown = bench.run("--socket b/s prices").await;
     let shown = String::from_utf8(shown.stdout).unwrap();
     assert!(shown.contains("5000  (1000 at the start)"), "{shown}");
-    assert!(shown.contains("until the node ends"), "{shown}");
+    assert!(shown.contains("until the node stops"), "{shown}");
     b.kill().await;
     b.start().await;
     let again = bench.json("--socket b/s prices").await;
@@ -88,11 +84,11 @@ async fn a_price_changed_live_counts_at_once_and_until_the_node_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_price_that_does_not_fit_is_refused_and_changes_nothing() {
+async fn invalid_price_changes_nothing() {
     let bench = Bench::new();
     let _node = bench.node("n", &format!("--listen {TCP} --no-mdns")).await;
     let before = bench.json("--socket n/s prices").await;
-    for (line, exit, said) in [
+    for (line, exit, message) in [
         ("--link-price -1", 1, "must be a number from 0 to 10000"),
         ("--inside 11 --link-price 5", 1, "from 0.001 to 10"),
         ("--link bob=4", 1, "link to \"bob\": no peer id"),
@@ -100,7 +96,7 @@ async fn a_price_that_does_not_fit_is_refused_and_changes_nothing() {
     ] {
         let refused = bench.run(&format!("--socket n/s prices set {line}")).await;
         assert_eq!(code(&refused), exit, "{line}: {}", errors(&refused));
-        assert!(errors(&refused).contains(said), "{}", errors(&refused));
+        assert!(errors(&refused).contains(message), "{}", errors(&refused));
     }
     assert_eq!(bench.json("--socket n/s prices").await, before);
 }

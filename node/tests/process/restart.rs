@@ -1,4 +1,4 @@
-//! What survives `kill -9`: the identity, the socket's place, and the applications.
+//! The identity, the socket path and the applications survive `kill -9`.
 
 use std::fs;
 
@@ -7,7 +7,7 @@ use opus_ipc::message::{AppDeploy, AppList};
 
 use super::bench::{Bench, Node, TCP, ask, ends, eventually, noise};
 
-/// So many sudden ends in a row.
+/// Number of consecutive kills.
 const KILLS: usize = 20;
 
 fn signed(name: &str, version: u64, retired: bool) -> AppDeploy {
@@ -89,7 +89,7 @@ async fn applications_work_again_after_all_nodes_were_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_killed_twenty_times_is_the_same_node_each_time() {
+async fn identity_survives_twenty_kills() {
     let bench = Bench::new();
     let mut node = bench.unstarted("n", &format!("--listen {TCP} --no-mdns"));
     let first = node.start().await;

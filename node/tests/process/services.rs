@@ -1,4 +1,4 @@
-//! Services: their replicas are found from any node, and missed as soon as they die.
+//! Replicas of services are found from any node, and removed promptly after a crash.
 
 use std::{fs, net::SocketAddr, time::Duration};
 
@@ -34,7 +34,7 @@ pub(crate) async fn deploy(bench: &Bench, name: &str) {
     bench.json("--socket a/s app deploy x.app").await;
 }
 
-/// A replica that listens on `port`, or says so.
+/// Attaches a replica that registers `port`, whether or not anything listens there.
 pub(crate) async fn replica(node: &Node, app: &str, port: u16) -> (Client, Attachment) {
     let program = Client::connect(std::slice::from_ref(&node.socket), "replica")
         .await
@@ -56,7 +56,7 @@ pub(crate) async fn replica(node: &Node, app: &str, port: u16) -> (Client, Attac
     (program, attachment)
 }
 
-/// Where a client at `node` is sent, by rising port.
+/// The replica addresses that `node` resolves, ascending.
 async fn routes(node: &Node, app: &str) -> Option<Vec<String>> {
     let params = RouteResolve {
         app: app.to_owned(),
@@ -77,7 +77,7 @@ async fn finds(node: &Node, app: &str, expected: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_of_a_service_find_its_replicas_and_miss_the_dead() {
+async fn resolve_follows_load_and_crashes_of_replicas() {
     let bench = Bench::new();
     let flags = format!("--listen {TCP} --no-mdns");
     let mut nodes = vec![bench.node("a", &flags).await];
@@ -102,7 +102,7 @@ async fn clients_of_a_service_find_its_replicas_and_miss_the_dead() {
         finds(node, "kv", &both).await;
     }
 
-    // Who is busy gets fewer clients.
+    // A busy replica gets fewer clients.
     let busy = AppReport {
         att: attachment.attached().att,
         period_ms: 1_000,
@@ -111,17 +111,17 @@ async fn clients_of_a_service_find_its_replicas_and_miss_the_dead() {
         hist: None,
         load: Some(0.9),
     };
-    // So that clients do not swing from one to the other, that takes longer than other things, and
-    // what a program said once is old by then: it goes on to say so, as programs do.
+    // Weights change slowly to avoid oscillation, so a single report would expire first. Keep
+    // reporting, as real programs do.
     let fewer = async || {
-        let told = bench.json("--socket a/s resolve kv").await;
-        let loaded = told["nodes"].as_array()?.iter().find(|node| {
+        let resolved = bench.json("--socket a/s resolve kv").await;
+        let loaded = resolved["nodes"].as_array()?.iter().find(|node| {
             let why = node["why"].as_str().unwrap_or_default();
             why.contains("load 0.90")
         })?;
         (loaded["weight"].as_f64()? < 0.3).then_some(())
     };
-    ends("who is busy gets fewer clients", async {
+    ends("the busy replica gets fewer clients", async {
         while fewer().await.is_none() {
             one.call(&busy).await.unwrap();
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -149,23 +149,23 @@ async fn clients_of_a_service_find_its_replicas_and_miss_the_dead() {
     }
     finds(&nodes[0], "kv", &both[..1]).await;
     drop((one, attachment));
-    eventually("nobody is left", async || {
+    eventually("no replica is left", async || {
         routes(&nodes[0], "kv").await.is_none().then_some(())
     })
     .await;
 }
 
 /// The address that a node's log names after `what`.
-async fn place(node: &Node, what: &str) -> SocketAddr {
+async fn logged_address(node: &Node, what: &str) -> SocketAddr {
     eventually(&format!("a line with {what}"), async || {
-        let said = node.said();
-        let line = said.lines().find(|line| line.contains(what))?;
+        let log = node.log();
+        let line = log.lines().find(|line| line.contains(what))?;
         line.rsplit(' ').next()?.parse().ok()
     })
     .await
 }
 
-/// A replica of the sample store at a node, until its node or this task ends.
+/// Runs a replica of the sample store, until its node or the task ends.
 async fn store(node: &Node) -> JoinHandle<()> {
     let client = Client::connect(std::slice::from_ref(&node.socket), "kv").await;
     let client = client.unwrap();
@@ -176,12 +176,12 @@ async fn store(node: &Node) -> JoinHandle<()> {
         lag_max: 64,
         lease: None,
     };
-    // It ends with an error when its node dies.
+    // It fails when its node is killed.
     tokio::spawn(async move { drop(kv::serve::serve(&client, listener, options).await) })
 }
 
-/// One line to the store, one back; `None`: nobody answered.
-async fn say(at: SocketAddr, line: &str) -> Option<String> {
+/// Sends one line to the store, and returns the reply if there is one.
+async fn request(at: SocketAddr, line: &str) -> Option<String> {
     let mut stream = BufReader::new(TcpStream::connect(at).await.ok()?);
     stream
         .write_all(format!("{line}\n").as_bytes())
@@ -192,18 +192,21 @@ async fn say(at: SocketAddr, line: &str) -> Option<String> {
     (!answer.is_empty()).then(|| answer.trim_end().to_owned())
 }
 
-/// What a name has, by the node's responder: ports of services, by rising number.
+/// Queries the node's DNS responder. Returns the response code and the ports, ascending.
 async fn ports(at: SocketAddr, name: &str) -> Option<(ResponseCode, Vec<u16>)> {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    let mut question = Message::query();
+    let mut query_message = Message::query();
     let name = Name::from_ascii(name).unwrap();
-    question.add_query(Query::query(name, RecordType::SVCB));
-    socket.send_to(&question.to_vec().unwrap(), at).await.ok()?;
+    query_message.add_query(Query::query(name, RecordType::SVCB));
+    socket
+        .send_to(&query_message.to_vec().unwrap(), at)
+        .await
+        .ok()?;
     let mut bytes = [0; 1_500];
     let received = timeout(Duration::from_secs(5), socket.recv(&mut bytes));
     let length = received.await.ok()?.ok()?;
     let answer = Message::from_vec(&bytes[..length]).unwrap();
-    assert_eq!(answer.metadata.id, question.metadata.id);
+    assert_eq!(answer.metadata.id, query_message.metadata.id);
     let port = |record: &Record| {
         let RData::SVCB(service) = &record.data else {
             return None;
@@ -221,7 +224,7 @@ async fn ports(at: SocketAddr, name: &str) -> Option<(ResponseCode, Vec<u16>)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_who_know_a_port_or_a_name_alone_are_served_while_a_replica_dies() {
+async fn gateway_and_dns_survive_a_replica_crash() {
     let bench = Bench::new();
     let flags = format!("--listen {TCP} --no-mdns");
     let fronts = "--set gateway=kv=127.0.0.1:0 --set names.listen=127.0.0.1:0";
@@ -238,8 +241,8 @@ async fn clients_who_know_a_port_or_a_name_alone_are_served_while_a_replica_dies
         .await;
     bench.json("--socket a/s app deploy kv.app").await;
     let (gate, names) = (
-        place(&nodes[0], "clients of kv").await,
-        place(&nodes[0], "names in opus.").await,
+        logged_address(&nodes[0], "clients of kv").await,
+        logged_address(&nodes[0], "names in opus.").await,
     );
     eventually("the others know the service", async || {
         for name in ["b", "c"] {
@@ -256,31 +259,31 @@ async fn clients_who_know_a_port_or_a_name_alone_are_served_while_a_replica_dies
     })
     .await;
 
-    // What one replica takes, the other tells.
+    // A write to one replica becomes visible at the other.
     eventually("a write", async || {
-        (say(gate, "PUT colour green").await? == "OK").then_some(())
+        (request(gate, "PUT colour green").await? == "OK").then_some(())
     })
     .await;
     let both = routes(&nodes[0], "kv").await.unwrap();
     for at in &both {
         let at = at.parse().unwrap();
         eventually("the write is everywhere", async || {
-            (say(at, "GET colour").await? == "VALUE green").then_some(())
+            (request(at, "GET colour").await? == "VALUE green").then_some(())
         })
         .await;
     }
 
-    // Clients of the gateway notice nothing of a death.
+    // A crash is invisible to clients of the gateway.
     let asking = tokio::spawn(async move {
         let mut lost = 0;
         for _ in 0..300 {
-            lost += u32::from(say(gate, "GET colour").await.is_none());
+            lost += u32::from(request(gate, "GET colour").await.is_none());
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         lost
     });
     nodes[2].kill().await;
-    eventually("the dead are no longer named", async || {
+    eventually("the crashed replica leaves the DNS responses", async || {
         let (_, ports) = ports(names, "kv.opus.").await?;
         (ports.len() == 1).then_some(())
     })
@@ -292,10 +295,10 @@ async fn clients_who_know_a_port_or_a_name_alone_are_served_while_a_replica_dies
     assert_eq!(code, ResponseCode::Refused);
 }
 
-/// The gateway's node refuses the only address that the other one tells, and the program listens at
-/// none that anybody is told: what is left is the connection by which the other node came.
+/// The gateway's node denies the replica node's only address, and the program does not listen on an
+/// advertised one. The only remaining path is the connection that the replica's node opened.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_gateway_reaches_a_replica_that_nobody_can_dial() {
+async fn gateway_reaches_a_replica_that_cannot_be_dialled() {
     let bench = Bench::new();
     let front = "--set gateway=kv=127.0.0.1:0 --set deny=127.0.0.2/32";
     let front = format!("--listen {TCP} --no-mdns {front}");
@@ -306,48 +309,48 @@ async fn a_gateway_reaches_a_replica_that_nobody_can_dial() {
         .node("b", &format!("{hidden} --bootstrap {first}"))
         .await;
     deploy(&bench, "kv").await;
-    let gate = place(&front, "clients of kv").await;
+    let gate = logged_address(&front, "clients of kv").await;
     let _store = store(&back).await;
     eventually("a write through the gateway", async || {
-        (say(gate, "PUT colour green").await? == "OK").then_some(())
+        (request(gate, "PUT colour green").await? == "OK").then_some(())
     })
     .await;
-    let read = say(gate, "GET colour").await;
+    let read = request(gate, "GET colour").await;
     assert_eq!(read.as_deref(), Some("VALUE green"));
     for at in routes(&front, "kv").await.unwrap() {
-        let heard = say(at.parse().unwrap(), "GET colour").await;
-        assert_eq!(heard, None, "there is another way to it");
+        let reply = request(at.parse().unwrap(), "GET colour").await;
+        assert_eq!(reply, None, "the replica must not be directly reachable");
     }
 }
 
-/// Sends each client back what it says, once it has said it all.
+/// Starts a server that echoes each client's data after the client has finished sending.
 async fn echo() -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     tokio::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {
             tokio::spawn(async move {
-                let mut said = Vec::new();
-                client.read_to_end(&mut said).await.unwrap();
-                client.write_all(&said).await.unwrap();
+                let mut data = Vec::new();
+                client.read_to_end(&mut data).await.unwrap();
+                client.write_all(&data).await.unwrap();
             });
         }
     });
     port
 }
 
-/// `clients` at once say `bytes` each, and want them back. How long that took. No more than a
-/// system lets wait for a listener.
-async fn said_back(at: SocketAddr, clients: usize, bytes: usize) -> Duration {
+/// Sends about `bytes` from each of `clients` concurrent clients, and checks the echoes. Returns
+/// the elapsed time. `clients` must fit the listener's backlog.
+async fn echo_time(at: SocketAddr, clients: usize, bytes: usize) -> Duration {
     let begun = Instant::now();
     let client = move |index: usize| async move {
-        let said = noise(bytes + index);
+        let data = noise(bytes + index);
         let mut stream = TcpStream::connect(at).await.unwrap();
-        stream.write_all(&said).await.unwrap();
+        stream.write_all(&data).await.unwrap();
         stream.shutdown().await.unwrap();
-        let mut heard = Vec::new();
-        stream.read_to_end(&mut heard).await.unwrap();
-        assert!(heard == said, "client {index} of {clients}");
+        let mut reply = Vec::new();
+        stream.read_to_end(&mut reply).await.unwrap();
+        assert!(reply == data, "client {index} of {clients}");
     };
     let clients: Vec<_> = (0..clients).map(client).map(tokio::spawn).collect();
     for client in clients {
@@ -356,21 +359,21 @@ async fn said_back(at: SocketAddr, clients: usize, bytes: usize) -> Duration {
     begun.elapsed()
 }
 
-/// Connections that the listener at a port of this machine has now.
-fn taken(port: u16) -> usize {
+/// Number of established connections to a local port.
+fn established(port: u16) -> usize {
     const ESTABLISHED: &str = "01";
     let table = fs::read_to_string("/proc/net/tcp").unwrap();
     let here = format!(":{port:04X}");
-    let is_taken = |line: &&str| {
+    let is_established = |line: &&str| {
         let words: Vec<&str> = line.split_whitespace().collect();
         words[1].ends_with(&here) && words[3] == ESTABLISHED
     };
-    table.lines().skip(1).filter(is_taken).count()
+    table.lines().skip(1).filter(is_established).count()
 }
 
-/// `--nocapture` shows what the way through two nodes costs.
+/// `--nocapture` shows the overhead of the path through two nodes.
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_of_a_gateway_share_a_connection_and_get_their_own_bytes_back() {
+async fn gateway_multiplexes_clients_over_one_connection() {
     let bench = Bench::new();
     let gate = "--set gateway=echo=127.0.0.1:0";
     let front = bench
@@ -382,34 +385,34 @@ async fn clients_of_a_gateway_share_a_connection_and_get_their_own_bytes_back() 
     deploy(&bench, "echo").await;
     let port = echo().await;
     let _replica = replica(&back, "echo", port).await;
-    let gate = place(&front, "clients of echo").await;
+    let gate = logged_address(&front, "clients of echo").await;
     finds(&front, "echo", &[&format!("127.0.0.1:{port}")]).await;
-    // Those that are silent hold up no other.
+    // Idle clients do not block others.
     let mut silent = Vec::new();
     for _ in 0..20 {
         silent.push(TcpStream::connect(gate).await.unwrap());
     }
     eventually("all are at the replica", async || {
-        (taken(port) == silent.len()).then_some(())
+        (established(port) == silent.len()).then_some(())
     })
     .await;
     let between = first.split('/').nth(4).unwrap().parse().unwrap();
-    let between = taken(between);
+    let between = established(between);
     assert!((1..5).contains(&between), "{between} for {}", silent.len());
-    said_back(gate, 1, 10).await;
-    said_back(gate, 1, 10).await;
+    echo_time(gate, 1, 10).await;
+    echo_time(gate, 1, 10).await;
     for (clients, bytes) in [(1, 16 << 20), (100, 256 << 10), (100, 10)] {
-        let direct = said_back(([127, 0, 0, 1], port).into(), clients, bytes).await;
-        let through = said_back(gate, clients, bytes).await;
+        let direct = echo_time(([127, 0, 0, 1], port).into(), clients, bytes).await;
+        let through = echo_time(gate, clients, bytes).await;
         println!("{clients} clients with {bytes} bytes each: {through:?}, directly {direct:?}");
     }
     drop(silent);
 }
 
-/// The gateway's node has room for one application only, and knows another one than its clients
-/// want. It finds the replica by the record that the replica wrote.
+/// The gateway's node can store only one application, and holds a different one. It finds the
+/// replica through the replica's directory record.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_service_that_a_node_does_not_know_is_found_by_its_record() {
+async fn unknown_service_is_found_by_its_record() {
     let bench = Bench::new();
     let flags = format!("--listen {TCP} --no-mdns --set kademlia=server");
     let hub = bench.node("a", &flags).await;

@@ -28,7 +28,7 @@ async fn setting(bench: &Bench, key: &str) -> Value {
 }
 
 async fn logs(node: &Node, text: &str) {
-    eventually(text, async || node.said().contains(text).then_some(())).await;
+    eventually(text, async || node.log().contains(text).then_some(())).await;
 }
 
 fn assert_json_lines(text: &str) {
@@ -162,7 +162,7 @@ async fn commands_find_and_describe_the_named_node() {
     let node = start(&bench, "--network lab --set market.slots=7").await;
     let id = node.status().await.peer_id;
     for target in ["--socket a/s", "--data-dir a/d"] {
-        let ask = async |verb: &str| bench.json(&format!("{verb} {target}")).await;
+        let ask = async |command: &str| bench.json(&format!("{command} {target}")).await;
         assert_eq!(ask("status").await["peer_id"], id);
         assert_eq!(ask("id show").await["peer_id"], id);
         assert_eq!(ask("config show").await["market.slots"], 7);
@@ -197,7 +197,7 @@ async fn first_start_explains_the_lending_without_a_warning() {
     let bench = Bench::new();
     let node = start(&bench, "").await;
     logs(&node, "  ready     a/s").await;
-    let log = node.said();
+    let log = node.log();
     assert!(
         log.contains("home: 100 connections, 10 Mbit/s up, 50 down, 500 GiB a month"),
         "{log}"
@@ -215,8 +215,8 @@ async fn json_log_has_only_json_lines() {
     configure(&bench, "colour = 1\nlog.format = \"json\"");
     let node = start(&bench, "").await;
     logs(&node, "\"ready\"").await;
-    assert!(node.said().contains("unknown key colour"));
-    assert_json_lines(&node.said());
+    assert!(node.log().contains("unknown key colour"));
+    assert_json_lines(&node.log());
     for line in [
         "--data-dir a/d",
         "--profile cloud",
@@ -246,7 +246,7 @@ async fn log_changes_live_and_rejects_invalid_levels() {
     configure(&bench, "log.filter = \"info\"\nlog.format = \"json\"");
     eventually("a JSON line of level info", async || {
         bench.json("--socket a/s reload").await;
-        node.said().contains("\"message\":\"reloaded").then_some(())
+        node.log().contains("\"message\":\"reloaded").then_some(())
     })
     .await;
 }

@@ -13,8 +13,11 @@ async fn two_nodes_never_share_a_port() {
     let line = format!("run --data-dir b/d --socket b/s --no-mdns --listen {address}");
     let second = bench.run(&line).await;
     assert_eq!(code(&second), 1);
-    let told = errors(&second);
-    assert!(told.contains(address) && told.contains("in use"), "{told}");
+    let message = errors(&second);
+    assert!(
+        message.contains(address) && message.contains("in use"),
+        "{message}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -30,11 +33,11 @@ async fn one_of_two_simultaneous_nodes_gets_the_port() {
         node
     });
     eventually("one node gives up", async || {
-        let refused = nodes.iter().filter(|node| node.said().contains("in use"));
+        let refused = nodes.iter().filter(|node| node.log().contains("in use"));
         (refused.count() == 1).then_some(())
     })
     .await;
-    let at = usize::from(nodes[0].said().contains("in use"));
+    let at = usize::from(nodes[0].log().contains("in use"));
     nodes[at].answers().await;
 }
 
@@ -68,9 +71,9 @@ async fn nodes_with_one_psk_form_a_private_network() {
     let to_a = format!("{flags} --bootstrap {}", a.address("/tcp/").await);
     let b = bench.node("b", &format!("{to_a} --psk-file psk")).await;
     b.knows(&a.status().await.peer_id).await;
-    let stranger = bench.node("c", &to_a).await;
-    eventually("the stranger reports a failure", async || {
-        let cause = stranger.status().await.cause?;
+    let outsider = bench.node("c", &to_a).await;
+    eventually("the node without the key reports a failure", async || {
+        let cause = outsider.status().await.cause?;
         cause.contains("does not answer").then_some(())
     })
     .await;

@@ -1,5 +1,5 @@
-//! Damaged state files: the node starts healthy, reports an event, and puts the file aside. The
-//! unit tests try each offset and length; here are samples with a real start.
+//! With a corrupt state file, the node starts healthy, reports an event, and moves the file aside.
+//! The unit tests cover each offset and length; this test starts a real node on samples.
 
 use std::{fs, path::PathBuf};
 
@@ -7,8 +7,8 @@ use rustix::process::Signal;
 
 use super::bench::{Bench, Node, TCP};
 
-/// A node with state of a former life: `boots`, and `anchors` of a peer that it dialled.
-async fn with_a_past(bench: &Bench) -> Node {
+/// A stopped node with state from an earlier run: `boots`, and `anchors` with one peer.
+async fn used_node(bench: &Bench) -> Node {
     let flags = format!("--listen {TCP} --no-mdns");
     let peer = bench.node("peer", &flags).await;
     let id = peer.status().await.peer_id;
@@ -24,33 +24,33 @@ async fn with_a_past(bench: &Bench) -> Node {
     node
 }
 
-/// Kinds of damage to a file of this length: bits flipped, cuts, emptiness, excess.
-fn damages(whole: &[u8]) -> Vec<Vec<u8>> {
+/// Corrupt variants of a file: flipped bits, truncations, zeros and trailing bytes.
+fn corruptions(whole: &[u8]) -> Vec<Vec<u8>> {
     let last = whole.len() - 1;
-    let mut damages = vec![Vec::new(), [whole, b"x"].concat(), vec![0; whole.len()]];
+    let mut corruptions = vec![Vec::new(), [whole, b"x"].concat(), vec![0; whole.len()]];
     for at in [0, 4, 8, last / 2, last] {
         let mut flipped = whole.to_vec();
         flipped[at] ^= 0x10;
-        damages.push(flipped);
-        damages.push(whole[..at].to_vec());
+        corruptions.push(flipped);
+        corruptions.push(whole[..at].to_vec());
     }
-    damages
+    corruptions
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_with_damaged_state_starts_and_tells() {
+async fn starts_with_corrupt_state_and_reports_it() {
     let bench = Bench::new();
-    let mut node = with_a_past(&bench).await;
+    let mut node = used_node(&bench).await;
     let identity = fs::read(node.dir.join("d/identity.key")).unwrap();
     for name in ["boots", "anchors"] {
         let path = node.dir.join("d").join(name);
         let whole = fs::read(&path).unwrap();
-        for damaged in damages(&whole) {
-            fs::write(&path, &damaged).unwrap();
-            let logged = node.said().len();
+        for variant in corruptions(&whole) {
+            fs::write(&path, &variant).unwrap();
+            let logged = node.log().len();
             node.start().await;
-            let log = node.said().split_off(logged);
-            assert!(log.contains(name_of(name)), "{name}, {damaged:x?}: {log}");
+            let log = node.log().split_off(logged);
+            assert!(log.contains(name_of(name)), "{name}, {variant:x?}: {log}");
             let checks = node.doctor().await;
             assert!(
                 checks.iter().all(|check| check.ok || check.name == "peers"),
@@ -64,7 +64,7 @@ async fn a_node_with_damaged_state_starts_and_tells() {
     assert!(corrupt(&node).iter().any(|path| path.ends_with("boots.1")));
 }
 
-/// The word for the file in what is told.
+/// The term by which the log refers to the file.
 fn name_of(file: &str) -> &str {
     if file == "boots" {
         "boot count"

@@ -52,8 +52,12 @@ async fn runs_inside(test: &str, namespace: &str, needs_users: bool) -> bool {
         .arg(env::current_exe().unwrap())
         .args(["--exact", test]);
     let output = ends(test, again.output()).await.unwrap();
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert!(said.contains("ok. 1 passed"), "{said}{}", errors(&output));
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(
+        stdout.contains("ok. 1 passed"),
+        "{stdout}{}",
+        errors(&output)
+    );
     false
 }
 
@@ -124,15 +128,20 @@ async fn groups_of_a_system_service_have_their_roles() {
         ("4242", "drain", 4),
         ("4243", "drain", 0),
     ];
-    for (groups, verb, exit) in cases {
+    for (groups, command, exit) in cases {
         let mut client = as_user(
             4250,
             4250,
             groups,
-            &format!("--socket run/main.sock {verb}"),
+            &format!("--socket run/main.sock {command}"),
         );
-        let output = ends(verb, client.output()).await.unwrap();
-        assert_eq!(code(&output), exit, "{groups} {verb}: {}", errors(&output));
+        let output = ends(command, client.output()).await.unwrap();
+        assert_eq!(
+            code(&output),
+            exit,
+            "{groups} {command}: {}",
+            errors(&output)
+        );
     }
     assert!(ends("the drain", node.wait()).await.unwrap().success());
     Command::new("umount").arg(program).status().await.unwrap();

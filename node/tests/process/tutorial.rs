@@ -1,4 +1,4 @@
-//! The tutorial, as it is written: its files, its commands in their order, and what they print.
+//! Runs the tutorial as written: creates its files, runs its commands and compares their output.
 
 use std::{fs, path::Path, process::Stdio};
 
@@ -14,21 +14,25 @@ fn blocks() -> impl Iterator<Item = (&'static str, &'static str)> {
 }
 
 #[tokio::test]
-async fn the_tutorial_does_what_it_says() {
+async fn tutorial_runs_as_written() {
     let bench = Bench::new();
     let (mut script, mut printed) = ("set -e\n".to_owned(), Vec::new());
     for (language, text) in blocks() {
         match language {
             "sh" => script = format!("{script}{text}\n"),
             "text" => printed.push(text),
-            "rust" => assert_eq!(format!("{text}\n"), EXAMPLE, "the example is another one"),
+            "rust" => assert_eq!(
+                format!("{text}\n"),
+                EXAMPLE,
+                "the page differs from the example"
+            ),
             _ => {
                 let name = text.lines().next().and_then(|line| line.strip_prefix("# "));
                 fs::write(bench.path(name.unwrap()), text).unwrap();
             }
         }
     }
-    // The example was built with the tests, if all of the workspace was.
+    // The example exists only if the whole workspace was built.
     let program = Path::new(env!("CARGO_BIN_EXE_opus-node"));
     let built = program.parent().unwrap();
     let example = built.join("examples/greet");
@@ -58,13 +62,13 @@ async fn the_tutorial_does_what_it_says() {
         .kill_on_drop(true)
         .output();
     let output = ends("the tutorial", output).await.unwrap();
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     let errors = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(output.status.success(), "{said}{errors}");
+    assert!(output.status.success(), "{stdout}{errors}");
     for line in printed {
         assert!(
-            said.lines().any(|said| said == line),
-            "{line}: {said}{errors}"
+            stdout.lines().any(|it| it == line),
+            "{line}: {stdout}{errors}"
         );
     }
 }

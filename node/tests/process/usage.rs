@@ -1,4 +1,4 @@
-//! What leases earned is known after a restart, and damage of it is told.
+//! The earnings of leases survive a restart, and a corrupt ledger is reported.
 
 use std::fs;
 
@@ -15,7 +15,7 @@ use rustix::process::Signal;
 
 use super::bench::{Bench, Node, TCP, ask, code, errors};
 
-/// Two slots for a whole epoch at 0.25 a second.
+/// Two slots for a whole epoch at 0.25 per second.
 fn used(app: OverlayId, lease: u64, epoch: u64) -> Used {
     Used {
         lease,
@@ -38,7 +38,7 @@ fn used(app: OverlayId, lease: u64, epoch: u64) -> Used {
     }
 }
 
-/// Writes what a market would have: three epochs of an application, one of another.
+/// Writes ledger entries in place of a market: three epochs of one application, one of another.
 async fn earn(node: &Node, network: &str, app: OverlayId) {
     let dir = StateDir::open(&node.dir.join("d")).unwrap();
     let identity = Identity::load(&dir.path().join("identity.key")).unwrap();
@@ -59,7 +59,7 @@ async fn earn(node: &Node, network: &str, app: OverlayId) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_slots_earned_is_shown_after_a_restart_and_damage_is_told() {
+async fn usage_survives_restart_and_corruption_is_reported() {
     let bench = Bench::new();
     let mut node = bench.node("n", &format!("--listen {TCP} --no-mdns")).await;
     let nothing = ask(&node.socket, &NodeUsage::default()).await.unwrap();
@@ -86,7 +86,7 @@ async fn what_slots_earned_is_shown_after_a_restart_and_damage_is_told() {
         .map(|line| (line.epoch, line.credits))
         .collect();
     assert_eq!(epochs, [(Some(2), 5.0), (Some(3), 5.0)]);
-    // The specs of the first life are gone; with one the application has its name again.
+    // The ledger stores only overlay ids; the deployed spec provides the name.
     bench.json("--socket n/s app deploy film.app").await;
     let all = bench.json("--socket n/s usage").await;
     assert_eq!(all[0]["app"], "#0000000000000005");
@@ -110,10 +110,10 @@ async fn what_slots_earned_is_shown_after_a_restart_and_damage_is_told() {
     bytes[last] ^= 1;
     fs::write(&path, bytes).unwrap();
     node.start().await;
-    let told = node.said();
+    let log = node.log();
     assert!(
-        told.contains("the ledger was damaged behind record 6"),
-        "{told}"
+        log.contains("the ledger was damaged after record 6"),
+        "{log}"
     );
     let all = bench.json("--socket n/s usage").await;
     assert_eq!(all.as_array().map(Vec::len), Some(2));

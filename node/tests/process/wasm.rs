@@ -1,4 +1,4 @@
-//! Applications bring programs of their own: other nodes fetch them, and run them within bounds.
+//! Nodes fetch the WebAssembly programs of applications, and run them within limits.
 
 use std::{fs, path::Path};
 
@@ -9,12 +9,12 @@ use tokio::{
 
 use super::{
     bench::{Bench, Node, TCP, code, ends, errors, eventually},
-    components::{log, says, serves},
+    components::{log, serves, wait_for_log},
     market::users,
 };
 
-/// Says everything again to whom it came from, in a way that its log shows, and keeps the last
-/// thing that was said.
+/// Echoes requests to their clients, logs frames, and stores the last message. It exits after a
+/// message that begins with `!`.
 const ECHO: &str = r#"(module
   (import "opus" "hear" (func $hear (param i32 i32 i32) (result i32)))
   (import "opus" "from" (func $from (result i64)))
@@ -38,7 +38,7 @@ const ECHO: &str = r#"(module
 const ENDLESS: &str =
     r#"(module (memory (export "memory") 1) (func (export "run") (loop $on (br $on))))"#;
 
-/// Two nodes: the first has the programs, the second runs them. `None`: what runs them is not
+/// Starts two nodes: the first stores programs, the second runs them. `None`: `opus-apphost` is not
 /// built.
 async fn two(bench: &Bench) -> Option<(Node, Node)> {
     let program = Path::new(env!("CARGO_BIN_EXE_opus-node"));
@@ -77,13 +77,13 @@ async fn deploy(
         wat::parse_str(text).unwrap(),
     )
     .unwrap();
-    let told = bench.json(&format!("app digest {name}.wasm")).await;
-    assert_eq!(told["start"], "wasm");
+    let output = bench.json(&format!("app digest {name}.wasm")).await;
+    assert_eq!(output["start"], "wasm");
     let spec = format!(
         "name = \"{name}\"\nkind = \"{kind}\"\nversion = 1\n\
          components = [{{ start = \"wasm\", digest = {} }}]\n[sla]\ncurve = \"linear\"\n\
          drain_ms = 100\nreliability = 1.0\n",
-        told["digest"]
+        output["digest"]
     );
     fs::write(bench.path(&format!("{name}.toml")), spec).unwrap();
     if !bench.path("owner.key").exists() {
@@ -99,7 +99,7 @@ async fn deploy(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_goes_where_its_slots_are_and_serves_there() {
+async fn program_is_fetched_and_runs_in_its_slots() {
     let bench = Bench::new();
     let Some((mut a, b)) = two(&bench).await else {
         return;
@@ -108,7 +108,7 @@ async fn a_program_goes_where_its_slots_are_and_serves_there() {
     serves(&b, &film).await;
 
     let (echo, _users) = deploy(&bench, &b, "echo", "service", ECHO).await;
-    let line = says(&b, &echo, "it is asked at port ").await;
+    let line = wait_for_log(&b, &echo, "listening on port ").await;
     let port: u16 = line.rsplit(' ').next().unwrap().parse().unwrap();
     let ask = async |line: &str| {
         let mut stream = BufReader::new(TcpStream::connect(("127.0.0.1", port)).await.unwrap());
@@ -126,10 +126,10 @@ async fn a_program_goes_where_its_slots_are_and_serves_there() {
         (ask("first").await == "first\n").then_some(())
     })
     .await;
-    // This one ends the program, which finds its state again.
+    // This request makes the program exit. After its restart, it logs the stored state.
     assert_eq!(ask("!last").await, "!last\n");
-    says(&b, &echo, "though nobody asked it to").await;
-    eventually("its state is there again", async || {
+    wait_for_log(&b, &echo, "exited unexpectedly").await;
+    eventually("the state is restored", async || {
         let lines = log(&b, &echo).await?;
         lines
             .iter()
@@ -138,7 +138,7 @@ async fn a_program_goes_where_its_slots_are_and_serves_there() {
     })
     .await;
 
-    // The first node has it also after a restart; whoever has slots next finds it there.
+    // The first node keeps the program across a restart, for other nodes to fetch.
     a.kill().await;
     a.start().await;
     let digest = bench.json("app digest echo.wasm").await["digest"].clone();
@@ -147,15 +147,15 @@ async fn a_program_goes_where_its_slots_are_and_serves_there() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_that_computes_for_ever_is_ended_and_others_go_on() {
+async fn endless_program_is_terminated_without_affecting_others() {
     let bench = Bench::new();
     let Some((_a, b)) = two(&bench).await else {
         return;
     };
     let (film, _users) = deploy(&bench, &b, "film", "multicast", ECHO).await;
     let (endless, _more) = deploy(&bench, &b, "endless", "multicast", ENDLESS).await;
-    says(&b, &endless, "without a word to its world").await;
-    says(&b, &endless, "it starts again in").await;
+    wait_for_log(&b, &endless, "without a host call").await;
+    wait_for_log(&b, &endless, "restarting in").await;
     serves(&b, &film).await;
     let lines = log(&b, &film).await.unwrap();
     let starts = lines
@@ -165,7 +165,7 @@ async fn a_program_that_computes_for_ever_is_ended_and_others_go_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_that_the_spec_does_not_name_is_refused() {
+async fn rejects_program_that_the_spec_does_not_name() {
     let bench = Bench::new();
     let _node = bench.node("a", &format!("--listen {TCP} --no-mdns")).await;
     bench.deploy_film("a").await;

@@ -1,4 +1,4 @@
-//! Programs in a world of the tests' own.
+//! Runs programs against a scripted host.
 
 use std::{
     collections::VecDeque,
@@ -7,36 +7,36 @@ use std::{
 
 use super::*;
 
-/// What a program did.
+/// The recorded host calls of a program.
 #[derive(Clone, Debug, Default)]
-struct Did(Arc<Mutex<Vec<String>>>);
+struct Calls(Arc<Mutex<Vec<String>>>);
 
-/// A world that says these things, and then that it is over.
-struct Told {
-    heard: VecDeque<Heard>,
+/// A host that delivers the given inputs, and then asks the program to exit.
+struct ScriptedHost {
+    inputs: VecDeque<Input>,
     state: Vec<u8>,
-    did: Did,
+    calls: Calls,
 }
 
-impl Told {
-    fn did(&self, what: String) {
-        self.did.0.lock().unwrap().push(what);
+impl ScriptedHost {
+    fn record(&self, what: String) {
+        self.calls.0.lock().unwrap().push(what);
     }
 }
 
-impl World for Told {
-    fn hear(&mut self, wait: Option<Duration>) -> Heard {
-        self.did(format!("hear {wait:?}"));
-        self.heard.pop_front().unwrap_or(Heard::End)
+impl World for ScriptedHost {
+    fn receive(&mut self, wait: Option<Duration>) -> Input {
+        self.record(format!("hear {wait:?}"));
+        self.inputs.pop_front().unwrap_or(Input::End)
     }
 
-    fn say(&mut self, frame: Bytes) -> bool {
-        self.did(format!("say {frame:?}"));
+    fn send(&mut self, frame: Bytes) -> bool {
+        self.record(format!("say {frame:?}"));
         true
     }
 
     fn answer(&mut self, client: i64, answer: Bytes) -> bool {
-        self.did(format!("answer {client} {answer:?}"));
+        self.record(format!("answer {client} {answer:?}"));
         false
     }
 
@@ -46,12 +46,12 @@ impl World for Told {
 
     fn store(&mut self, state: &[u8]) -> bool {
         self.state = state.to_vec();
-        self.did(format!("store {state:?}"));
+        self.record(format!("store {state:?}"));
         true
     }
 
     fn log(&mut self, line: &str) {
-        self.did(format!("log {line}"));
+        self.record(format!("log {line}"));
     }
 
     fn memory(&self) -> usize {
@@ -69,28 +69,28 @@ const IMPORTS: &str = r#"
     (memory (export "memory") 1)
 "#;
 
-/// How a program ends that does this, and what it did.
-fn run(body: &str, heard: Vec<Heard>) -> (Result<(), String>, Vec<String>) {
+/// Runs a program with this body. Returns its result and its host calls.
+fn run(body: &str, inputs: Vec<Input>) -> (Result<(), String>, Vec<String>) {
     let text = format!("(module {IMPORTS} (func (export \"run\") {body}))");
-    let did = Did::default();
-    let world = Told {
-        heard: heard.into(),
+    let calls = Calls::default();
+    let world = ScriptedHost {
+        inputs: inputs.into(),
         state: b"old".to_vec(),
-        did: did.clone(),
+        calls: calls.clone(),
     };
     let program = Program::compile(&wat::parse_str(text).unwrap()).unwrap();
     let ended = program.run(world).map_err(|error| format!("{error:#}"));
-    (ended, did.0.lock().unwrap().clone())
+    (ended, calls.0.lock().unwrap().clone())
 }
 
 #[test]
-fn what_it_hears_it_can_say_again_to_whom_it_came_from() {
-    let heard = vec![
-        Heard::Frame("abc".into()),
-        Heard::Nothing,
-        Heard::Request(7, "who?".into()),
+fn echoes_messages_to_their_senders() {
+    let inputs = vec![
+        Input::Frame("abc".into()),
+        Input::Timeout,
+        Input::Request(7, "who?".into()),
     ];
-    let (ended, did) = run(
+    let (ended, calls) = run(
         "(local $n i32)
          (loop $next
            (local.set $n (call $hear (i32.const 8) (i32.const 64) (i32.const 250)))
@@ -98,17 +98,17 @@ fn what_it_hears_it_can_say_again_to_whom_it_came_from() {
            (if (i32.ge_s (local.get $n) (i32.const 0))
              (then (drop (call $say (call $from) (i32.const 8) (local.get $n)))))
            (br $next))",
-        heard,
+        inputs,
     );
     assert_eq!(ended, Ok(()));
-    let said: Vec<_> = did.iter().filter(|it| !it.starts_with("hear")).collect();
-    assert_eq!(said, ["say b\"abc\"", "answer 7 b\"who?\""]);
-    assert_eq!(did[0], "hear Some(250ms)");
+    let sent: Vec<_> = calls.iter().filter(|it| !it.starts_with("hear")).collect();
+    assert_eq!(sent, ["say b\"abc\"", "answer 7 b\"who?\""]);
+    assert_eq!(calls[0], "hear Some(250ms)");
 }
 
 #[test]
-fn its_state_is_there_again_and_the_log_has_its_lines() {
-    let (ended, did) = run(
+fn loads_and_stores_state_and_writes_the_log() {
+    let (ended, calls) = run(
         "(local $n i32)
          (local.set $n (call $load (i32.const 0) (i32.const 2)))
          (call $log (i32.const 0) (local.get $n))
@@ -116,15 +116,15 @@ fn its_state_is_there_again_and_the_log_has_its_lines() {
         Vec::new(),
     );
     assert_eq!(ended, Ok(()));
-    // Two bytes had room; the length is that of all.
-    assert_eq!(did, ["log ol\0", "store [111, 108]"]);
+    // Only two bytes fit, but the call returns the full length.
+    assert_eq!(calls, ["log ol\0", "store [111, 108]"]);
 }
 
 #[test]
-fn who_computes_for_ever_is_ended_and_who_asks_for_too_much_memory_gets_none() {
+fn enforces_cpu_and_memory_limits() {
     let (ended, _) = run("(loop $on (br $on))", Vec::new());
-    assert!(ended.unwrap_err().contains("without a word"));
-    let (ended, did) = run(
+    assert!(ended.unwrap_err().contains("without a host call"));
+    let (ended, calls) = run(
         "(loop $on
            (br_if $on (i32.ge_s (memory.grow (i32.const 4)) (i32.const 0))))
          (loop $on
@@ -133,21 +133,18 @@ fn who_computes_for_ever_is_ended_and_who_asks_for_too_much_memory_gets_none() {
         Vec::new(),
     );
     assert_eq!(ended, Ok(()));
-    assert!(did[0].contains("1048576 bytes of memory"), "{did:?}");
-    assert_eq!(did.len(), 2);
+    assert!(calls[0].contains("1048576 bytes of memory"), "{calls:?}");
+    assert_eq!(calls.len(), 2);
 }
 
 #[test]
-fn what_is_not_its_own_is_refused_with_the_reason() {
+fn reports_traps_and_invalid_imports() {
     for (body, why) in [
         (
             "(call $log (i32.const 65535) (i32.const 2))",
-            "not its memory",
+            "out of bounds",
         ),
-        (
-            "(call $log (i32.const -1) (i32.const -1))",
-            "not its memory",
-        ),
+        ("(call $log (i32.const -1) (i32.const -1))", "out of bounds"),
         ("unreachable", "unreachable"),
     ] {
         let (ended, _) = run(body, Vec::new());
@@ -155,10 +152,10 @@ fn what_is_not_its_own_is_refused_with_the_reason() {
     }
     let refused = |text: &str| {
         let program = Program::compile(&wat::parse_str(text).unwrap());
-        let world = Told {
-            heard: VecDeque::new(),
+        let world = ScriptedHost {
+            inputs: VecDeque::new(),
             state: Vec::new(),
-            did: Did::default(),
+            calls: Calls::default(),
         };
         let ended = program.and_then(|program| program.run(world));
         format!("{:#}", ended.unwrap_err())

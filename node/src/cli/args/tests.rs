@@ -5,12 +5,12 @@ use clap::CommandFactory;
 use super::*;
 
 #[test]
-fn the_definition_is_sound() {
+fn clap_definition_is_valid() {
     Cli::command().debug_assert();
 }
 
 #[test]
-fn lines_that_scripts_rely_on_are_understood() {
+fn accepts_command_lines_that_scripts_use() {
     for line in [
         "run --data-dir D --socket S --listen /ip4/127.0.0.1/tcp/0 \
          --listen /ip4/127.0.0.1/udp/0/quic-v1 --bootstrap A --no-mdns",
@@ -56,7 +56,7 @@ fn lines_that_scripts_rely_on_are_understood() {
 }
 
 #[test]
-fn numbers_that_are_none_are_refused() {
+fn rejects_invalid_numbers_and_missing_options() {
     for line in [
         "dicast set t nan",
         "app tune ticker --key owner.key",

@@ -10,7 +10,7 @@ use std::{
 
 use crate::{
     cli::exit::{Exit, Failure},
-    config::Places,
+    config::BaseDirectories,
     systemd::{SYSUSERS, Scope, UNIT, Unit},
 };
 
@@ -46,7 +46,9 @@ impl Manager {
                 let mut lines = shown.lines();
                 let own = lines.find_map(|line| line.strip_prefix("XDG_CONFIG_HOME=/"));
                 let own = own.map(|dir| Path::new("/").join(dir));
-                let usual = Places::of_process().home.map(|home| home.join(".config"));
+                let usual = BaseDirectories::of_process()
+                    .home
+                    .map(|home| home.join(".config"));
                 let config_home = own.or(usual).ok_or_else(no_home)?;
                 config_home.join("systemd/user")
             }
@@ -150,7 +152,7 @@ impl Manager {
 
     /// Stops and disables the service, and removes its files. `false`: it was not installed.
     pub(super) fn remove(&self) -> Result<bool, Failure> {
-        // Fails if this instance of systemd does not run.
+        // Fails if this instance of systemd is not running.
         let state = self.systemctl(&["show", "--property=ActiveState", "--value", UNIT]);
         let was_active = state.as_ref().is_ok_and(|state| state != "inactive");
         let was_enabled = self.systemctl(&["is-enabled", UNIT]).is_ok();

@@ -3,7 +3,7 @@
 use std::net::{TcpListener, UdpSocket};
 
 use super::*;
-use crate::config::{Places, Sources};
+use crate::config::{BaseDirectories, Sources};
 
 fn config(listen: &[String], psk: bool) -> Config {
     let mut flags = crate::config::layers::Values::new();
@@ -13,9 +13,9 @@ fn config(listen: &[String], psk: bool) -> Config {
     if psk {
         flags.insert("psk_file", "key".into());
     }
-    let places = Places {
+    let places = BaseDirectories {
         data_home: Some("/nowhere".into()),
-        ..Places::default()
+        ..BaseDirectories::default()
     };
     let sources = Sources {
         places,
@@ -86,7 +86,7 @@ fn closed_connections_leave_the_port_usable() {
 }
 
 #[test]
-fn one_address_may_take_in_another() {
+fn wildcard_address_may_cover_another() {
     let free = TcpListener::bind("0.0.0.0:0").unwrap();
     let port = free.local_addr().unwrap().port();
     drop(free);
@@ -115,7 +115,7 @@ fn missing_family_and_foreign_address_differ() {
         let address: Multiaddr = address.parse().unwrap();
         explain(&address, endpoint_of(&address).unwrap(), error).to_string()
     };
-    let told = explained("/ip6/::/tcp/4801", Errno::AFNOSUPPORT);
-    assert!(told.contains("does not support IPv6"), "{told}");
+    let message = explained("/ip6/::/tcp/4801", Errno::AFNOSUPPORT);
+    assert!(message.contains("does not support IPv6"), "{message}");
     assert!(refusal("/ip4/192.0.2.1/tcp/0").contains("no network interface"));
 }

@@ -11,17 +11,17 @@ use std::{
     time::Duration,
 };
 
-/// Most bytes of waiting lines. [`Urgency::Vital`] lines may use as much again.
+/// Maximum bytes of queued lines. [`Urgency::Vital`] lines may use as much again.
 const QUEUE_BYTES_MAX: usize = 1 << 20;
 
-/// Most bytes of short lines in one write. A pipe does not mix such a write with another process's.
+/// Maximum bytes of short lines in one write. Pipes keep writes of this size atomic.
 const WRITE_BYTES_MAX: usize = 4_096;
 
-/// Longest wait for one line. After it, nobody waits until the reader has caught up.
-const LINE_PATIENCE: Duration = Duration::from_millis(50);
+/// Maximum wait for one line. After a timeout, callers stop waiting until the reader has caught up.
+const LINE_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// [`Queue::flush`] gives up after this time without progress.
-const FLUSH_PATIENCE: Duration = Duration::from_secs(2);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How much a line matters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,16 +37,16 @@ pub(super) enum Urgency {
 /// The lines that are not written yet.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
-    state: Mutex<State>,
+    state: Mutex<QueueState>,
     has_work: Condvar,
     has_progressed: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct QueueState {
     lines: VecDeque<Vec<u8>>,
     bytes: usize,
-    /// Lines that were ever queued, and those of them that are written.
+    /// Total lines queued, and total lines written.
     queued: u64,
     written: u64,
     /// Dropped lines that no notice has reported yet.
@@ -64,7 +64,7 @@ impl Queue {
         let queue = Arc::new(Self::default());
         let shared = Arc::clone(&queue);
         let builder = thread::Builder::new().name("log".to_owned());
-        builder.spawn(move || shared.write_for_ever(&mut sink, notice))?;
+        builder.spawn(move || shared.run_writer(&mut sink, notice))?;
         Ok(queue)
     }
 
@@ -86,7 +86,7 @@ impl Queue {
             let own = state.queued;
             let waited = self
                 .has_progressed
-                .wait_timeout_while(state, LINE_PATIENCE, |it| it.written < own);
+                .wait_timeout_while(state, LINE_TIMEOUT, |it| it.written < own);
             let (mut state, wait) = waited.unwrap_or_else(PoisonError::into_inner);
             state.is_behind |= wait.timed_out();
         }
@@ -100,7 +100,7 @@ impl Queue {
             let before = state.written;
             let waited = self
                 .has_progressed
-                .wait_timeout_while(state, FLUSH_PATIENCE, |it| it.written == before);
+                .wait_timeout_while(state, FLUSH_TIMEOUT, |it| it.written == before);
             (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
             if state.written == before {
                 return;
@@ -108,9 +108,9 @@ impl Queue {
         }
     }
 
-    fn write_for_ever(&self, sink: &mut impl Write, notice: fn(u64) -> String) -> ! {
+    fn run_writer(&self, sink: &mut impl Write, notice: fn(u64) -> String) -> ! {
         loop {
-            let is_idle = |it: &mut State| it.lines.is_empty() && it.dropped == 0;
+            let is_idle = |it: &mut QueueState| it.lines.is_empty() && it.dropped == 0;
             let waited = self.has_work.wait_while(self.lock(), is_idle);
             let mut state = waited.unwrap_or_else(PoisonError::into_inner);
             if state.lines.is_empty() {
@@ -128,12 +128,12 @@ impl Queue {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, QueueState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
+impl QueueState {
     fn add(&mut self, line: Vec<u8>) {
         self.bytes += line.len();
         self.queued += 1;

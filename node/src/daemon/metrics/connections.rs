@@ -16,7 +16,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-/// Most open connections. Overflow: see [`Connections::spawn`].
+/// Maximum open connections. Overflow: see [`Connections::spawn`].
 const CONNECTIONS_MAX: usize = 64;
 
 /// Time that an admitted client has for its request, even if the table is full.

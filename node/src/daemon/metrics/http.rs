@@ -1,4 +1,4 @@
-//! The HTTP of the listener, without I/O: which request gets what, and the bytes of a response.
+//! HTTP for the listener, without I/O: routes requests and encodes responses.
 //!
 //! A web page could read the listener under a name of its own that resolves to this machine (DNS
 //! rebinding). So `Host` must name this machine, and responses have no CORS header.
@@ -12,7 +12,7 @@ use crate::page::{self, metrics::Format};
 /// Longest head of a request. Browsers add the cookies of all other programs on localhost.
 pub(super) const HEAD_BYTES_MAX: usize = 32 << 10;
 
-/// Most headers of a request.
+/// Maximum headers of a request.
 const HEADERS_MAX: usize = 64;
 
 /// The paths that a client may read.
@@ -28,7 +28,7 @@ pub(super) enum Access {
 
 /// The target of a valid request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Route {
+pub(super) enum Resource {
     Page,
     Metrics(Format),
 }
@@ -36,7 +36,9 @@ pub(super) enum Route {
 /// Why a request is refused. The message is the body of the response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Refusal {
-    #[error("this is no complete HTTP/1 request with one Host header; use http://, not https://")]
+    #[error(
+        "this is not a complete HTTP/1 request with one Host header; use http://, not https://"
+    )]
     Malformed,
     #[error(
         "{0} may not read the metrics of this node; add the address to `metrics_allow` in the \
@@ -59,7 +61,7 @@ pub(super) enum Refusal {
 }
 
 /// Decides on the bytes that a client has sent so far. `None`: the head is incomplete.
-pub(super) fn route(head: &[u8], access: Access) -> Option<Result<Route, Refusal>> {
+pub(super) fn route(head: &[u8], access: Access) -> Option<Result<Resource, Refusal>> {
     let mut headers = [EMPTY_HEADER; HEADERS_MAX];
     let mut request = Request::new(&mut headers);
     Some(match request.parse(head) {
@@ -70,7 +72,7 @@ pub(super) fn route(head: &[u8], access: Access) -> Option<Result<Route, Refusal
     })
 }
 
-fn decide(request: &Request<'_, '_>, access: Access) -> Result<Route, Refusal> {
+fn decide(request: &Request<'_, '_>, access: Access) -> Result<Resource, Refusal> {
     if let Access::Denied(client) = access {
         return Err(Refusal::Denied(client));
     }
@@ -87,10 +89,10 @@ fn decide(request: &Request<'_, '_>, access: Access) -> Result<Route, Refusal> {
     match request.path.and_then(|path| path.split('?').next()) {
         Some("/metrics") => {
             let accept = values(request.headers, "accept").join(",");
-            Ok(Route::Metrics(Format::accepted(&accept)))
+            Ok(Resource::Metrics(Format::accepted(&accept)))
         }
         _ if access != Access::Local => Err(Refusal::OnlyMetrics),
-        Some("/") => Ok(Route::Page),
+        Some("/") => Ok(Resource::Page),
         _ => Err(Refusal::NotFound),
     }
 }
@@ -194,10 +196,10 @@ impl From<Refusal> for Response {
 mod tests {
     use super::*;
 
-    const METRICS: Result<Route, Refusal> = Ok(Route::Metrics(Format::Classic));
+    const METRICS: Result<Resource, Refusal> = Ok(Resource::Metrics(Format::Classic));
 
     /// `rest`: the value of `Host`, and any further headers.
-    fn routed(line: &str, rest: &str, access: Access) -> Result<Route, Refusal> {
+    fn routed(line: &str, rest: &str, access: Access) -> Result<Resource, Refusal> {
         let head = format!("{line} HTTP/1.1\r\nHost: {rest}\r\n\r\n");
         route(head.as_bytes(), access).unwrap()
     }
@@ -212,7 +214,7 @@ mod tests {
             "[::1]:1",
             "[::1]",
         ] {
-            assert_eq!(by(host), Ok(Route::Page), "{host}");
+            assert_eq!(by(host), Ok(Resource::Page), "{host}");
         }
         for host in ["evil.example", "127.0.0.1.example:1", "10.0.0.1", "", "::1"] {
             assert_eq!(by(host), Err(Refusal::Host), "{host}");

@@ -1,4 +1,4 @@
-//! Processes that are killed while they append, and one whose disk is full.
+//! Tests in child processes: kills during appends, and a full disk.
 
 use std::{
     io::{BufRead, BufReader},
@@ -7,10 +7,10 @@ use std::{
 
 use super::*;
 
-/// Where the process of a test has its ledger.
+/// Environment variable with the ledger directory of a child process.
 const DIR: &str = "OPUS_TEST_LEDGER";
 
-/// Runs a test of this file in a process of its own: it is ignored otherwise.
+/// Arguments that run one ignored test of this file in a child process.
 fn arguments(test: &str) -> [String; 4] {
     let name = format!("ledger::tests::processes::{test}");
     [
@@ -22,12 +22,12 @@ fn arguments(test: &str) -> [String; 4] {
 }
 
 fn dir_of_parent() -> StateDir {
-    let dir = std::env::var_os(DIR).expect("another test starts this one");
+    let dir = std::env::var_os(DIR).expect("the parent test sets the directory");
     StateDir::open(Path::new(&dir)).unwrap()
 }
 
 #[tokio::test]
-#[ignore = "a process for `what_was_told_to_be_on_disk_survives_any_kill`"]
+#[ignore = "a process for `confirmed_epochs_survive_any_kill`"]
 async fn appends_until_it_is_killed() {
     let (ledger, _) = Ledger::open(&dir_of_parent(), &SECRET, NET);
     let by_epoch = Filter {
@@ -45,9 +45,9 @@ async fn appends_until_it_is_killed() {
 }
 
 #[test]
-fn what_was_told_to_be_on_disk_survives_any_kill() {
+fn confirmed_epochs_survive_any_kill() {
     let (_temp, dir) = dir();
-    let mut told = 0;
+    let mut confirmed = 0;
     for round in 0..20 {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(arguments("appends_until_it_is_killed"))
@@ -66,27 +66,30 @@ fn what_was_told_to_be_on_disk_survives_any_kill() {
             )
         });
         let mut numbers = numbers.flatten();
-        told = numbers.by_ref().nth(round * 7 % 11).expect("it appends");
+        confirmed = numbers
+            .by_ref()
+            .nth(round * 7 % 11)
+            .expect("the child must append");
         child.kill().unwrap();
-        told = numbers.last().unwrap_or(told);
+        confirmed = numbers.last().unwrap_or(confirmed);
         child.wait().unwrap();
         let (writer, _) = open::open(&dir, signer());
         let found = epochs(&writer);
         let last = *found.last().unwrap();
         assert!(
-            found.iter().copied().eq(1..=last) && last >= told,
-            "{told}: {found:?}"
+            found.iter().copied().eq(1..=last) && last >= confirmed,
+            "{confirmed}: {found:?}"
         );
         assert_eq!(earned(&writer), 1_000_000 * last);
     }
     assert!(
-        told > 20,
-        "each process went on where the one before was killed"
+        confirmed > 20,
+        "each process must continue after its killed predecessor"
     );
 }
 
 #[tokio::test]
-#[ignore = "a process for `a_full_disk_loses_nothing_and_is_told_until_there_is_room`"]
+#[ignore = "a process for `full_disk_is_reported_and_loses_nothing`"]
 async fn appends_to_a_full_disk() {
     let dir = dir_of_parent();
     let (ledger, _) = Ledger::open(&dir, &SECRET, NET);
@@ -97,7 +100,7 @@ async fn appends_to_a_full_disk() {
     for epoch in 2..=100 {
         ledger.append(epoch, vec![used(1, epoch)]).unwrap();
         let why = ledger.flush().await;
-        // The page that was begun has room for some more.
+        // The last allocated page still has space for a few records.
         assert!(epoch < 40 || why.unwrap().contains("No space left"));
     }
     assert!(ledger.trouble().is_some());
@@ -112,12 +115,12 @@ async fn appends_to_a_full_disk() {
     assert!(epochs(&writer).into_iter().eq(1..=101));
 }
 
-/// A small disk of its own for a process: only in namespaces may anybody mount one.
+/// Mounts a small tmpfs and runs a command. Unprivileged mounts need a user namespace.
 const SMALL_DISK: &str =
     r#"mount -t tmpfs -o size=128k none "$OPUS_TEST_LEDGER" && exec "$0" "$@""#;
 
 #[test]
-fn a_full_disk_loses_nothing_and_is_told_until_there_is_room() {
+fn full_disk_is_reported_and_loses_nothing() {
     let (_temp, dir) = dir();
     let on_small_disk = |program: &Path, arguments: &[String]| {
         let mut command = Command::new("unshare");
@@ -142,9 +145,10 @@ fn a_full_disk_loses_nothing_and_is_told_until_there_is_room() {
     }
     let program = std::env::current_exe().unwrap();
     let done = on_small_disk(&program, &arguments("appends_to_a_full_disk"));
-    let [said, why] = [&done.stdout, &done.stderr].map(|text| String::from_utf8_lossy(text));
+    let [read_failure, why] =
+        [&done.stdout, &done.stderr].map(|text| String::from_utf8_lossy(text));
     assert!(
-        done.status.success() && said.contains("1 passed"),
-        "{said}{why}"
+        done.status.success() && read_failure.contains("1 passed"),
+        "{read_failure}{why}"
     );
 }

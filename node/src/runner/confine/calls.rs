@@ -1,8 +1,7 @@
-//! Which calls of the kernel a component may make: files, memory, threads, time, Unix sockets.
+//! The seccomp filter: a component may use files, memory, threads, time and Unix sockets.
 //!
-//! All others are answered as by a kernel that does not know them (`ENOSYS`), which programs are
-//! prepared for. So there are no other processes, no sockets of the network but those that the node
-//! opened, and no memory that limits do not count.
+//! All other system calls fail with `ENOSYS`, which programs already handle for older kernels. A
+//! component therefore cannot fork, open network sockets, or map memory that escapes its limits.
 
 use std::collections::BTreeMap;
 
@@ -64,7 +63,7 @@ const EVENTS: &[c_long] = &[
     sys::SYS_getpeername, sys::SYS_setsockopt, sys::SYS_getsockopt,
 ];
 
-/// What newer processors have under other names only.
+/// Legacy calls, which newer architectures provide only under other names.
 #[cfg(target_arch = "x86_64")]
 #[rustfmt::skip]
 const OLD: &[c_long] = &[
@@ -82,12 +81,12 @@ const OLD: &[c_long] = &[38, 163];
 #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
 const OLD: &[c_long] = &[];
 
-/// Who may say to whom a file's signals go can send any signal to others: `F_SETOWN`, `F_SETSIG`
-/// and `F_SETOWN_EX`; `FIOSETOWN` and `SIOCSPGRP`.
+/// Commands that direct a file's signals, and could thereby signal other processes: `F_SETOWN`,
+/// `F_SETSIG` and `F_SETOWN_EX`; `FIOSETOWN` and `SIOCSPGRP`.
 const SIGNAL_FCNTL: [u64; 3] = [8, 10, 15];
 const SIGNAL_IOCTL: [u64; 2] = [0x8901, 0x8902];
 
-/// Keeps this process to these calls. Errors: the kernel has no seccomp.
+/// Installs the filter for this process. Errors: the kernel lacks seccomp.
 pub(super) fn confine() -> Result<(), Error> {
     Ok(apply_filter(&filter(std::process::id().into())?)?)
 }
@@ -103,13 +102,13 @@ fn filter(own: u64) -> Result<BpfProgram, Error> {
     Ok(filter.try_into()?)
 }
 
-/// Calls that depend on what is asked for; each rule is one way to be allowed.
+/// Calls that are allowed only with certain arguments. Any matching rule allows the call.
 fn conditional(own: u64) -> Result<Vec<(i64, Vec<SeccompRule>)>, Error> {
     let rule = |argument, width, operator, value: u64| -> Result<SeccompRule, Error> {
         let condition = SeccompCondition::new(argument, width, operator, value)?;
         Ok(SeccompRule::new(vec![condition])?)
     };
-    // The kernel looks at the lower half of an `int` only, and so must we.
+    // The kernel reads only the lower 32 bits of an `int`, so the filter must too.
     let int = |argument, operator, value| rule(argument, Dword, operator, value);
     let masked = |argument, mask, value| {
         let operator = SeccompCmpOp::MaskedEq(mask);
@@ -124,12 +123,12 @@ fn conditional(own: u64) -> Result<Vec<(i64, Vec<SeccompRule>)>, Error> {
     let unix = || int(0, SeccompCmpOp::Eq, bits(libc::AF_UNIX));
     let itself = || int(0, SeccompCmpOp::Eq, own);
     let thread = bits(libc::CLONE_THREAD);
-    // Memory that is shared and of no file is not counted as a process's own.
+    // Shared anonymous memory would not count towards the process's limit.
     let of_a_file = masked(3, bits(libc::MAP_ANONYMOUS), 0)?;
     let private = masked(3, bits(libc::MAP_TYPE), bits(libc::MAP_PRIVATE))?;
-    // It may not outlive the node.
+    // Clearing the parent-death signal would let it outlive the node.
     let other = int(0, SeccompCmpOp::Ne, bits(libc::PR_SET_PDEATHSIG))?;
-    // It may read its limits.
+    // It may read its limits, but not set them.
     let sets_none = rule(2, Qword, SeccompCmpOp::Eq, 0)?;
     Ok(vec![
         (sys::SYS_socket, vec![unix()?]),

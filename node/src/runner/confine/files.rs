@@ -1,5 +1,5 @@
-//! Which files a component sees: its own, its program, and those that programs of this machine
-//! share. By landlock; kernels that lack a right of it do without.
+//! Restricts a component to its own files, its program and the system's libraries, using landlock.
+//! Older kernels enforce the subset of rights that they support.
 
 use std::path::Path;
 
@@ -8,10 +8,10 @@ use landlock::{
     RulesetCreatedAttr as _, RulesetError, RulesetStatus, Scope, path_beneath_rules,
 };
 
-/// The rights that are known here. From the ninth on a component reaches no sockets but its own.
+/// The newest supported landlock ABI. Version 9 also restricts access to Unix sockets.
 const ABI_KNOWN: ABI = ABI::V9;
 
-/// Programs and libraries, to read and to run.
+/// Readable and executable: system programs and libraries.
 const SHARED: [&str; 7] = [
     "/usr",
     "/bin",
@@ -22,7 +22,7 @@ const SHARED: [&str; 7] = [
     "/nix/store",
 ];
 
-/// To read alone.
+/// Readable only.
 const READ: [&str; 5] = [
     "/etc/localtime",
     "/dev/zero",
@@ -31,8 +31,8 @@ const READ: [&str; 5] = [
     "/sys/devices/system/cpu",
 ];
 
-/// Keeps this process to `programs`, the file `extra` and `dir`, and from opening TCP.
-/// `false`: nothing is enforced.
+/// Restricts this process to `programs`, the file `extra` and `dir`, and denies TCP. Returns
+/// `false` if the kernel enforces nothing.
 pub(super) fn confine(
     programs: &[&Path],
     extra: Option<&Path>,
@@ -40,7 +40,7 @@ pub(super) fn confine(
 ) -> Result<bool, RulesetError> {
     let read: BitFlags<AccessFs> = AccessFs::ReadFile | AccessFs::ReadDir;
     let run = read | AccessFs::Execute;
-    // What it writes it cannot run.
+    // Writable files are not executable.
     let own = AccessFs::from_all(ABI_KNOWN) & !BitFlags::from(AccessFs::Execute);
     let null = AccessFs::ReadFile | AccessFs::WriteFile;
     let status = Ruleset::default()

@@ -1,4 +1,4 @@
-//! What a component may use, by the slots that it has.
+//! Resource limits of a component, in proportion to its slots.
 
 use std::{fs, io};
 
@@ -8,11 +8,11 @@ use crate::runner::{
     DISK_PER_SLOT, MEMORY_PER_SLOT, STACK_BYTES, THREADS_PER_SLOT, launch::Launch,
 };
 
-/// Open files and connections of a slot.
+/// File descriptors for each slot.
 const HANDLES_PER_SLOT: u64 = 128;
 
-/// Limits that grow with the slots: memory of its own, the largest file, open files.
-fn by(slots: u32) -> [(Resource, u64); 3] {
+/// The limits that scale with the slots: private memory, file size and open files.
+fn scaled_limits(slots: u32) -> [(Resource, u64); 3] {
     let slots = u64::from(slots.max(1));
     // The kernel counts a whole stack as data, and the C library gives each thread a stack of
     // this limit. The node measures the memory that is really in use.
@@ -28,7 +28,7 @@ fn by(slots: u32) -> [(Resource, u64); 3] {
     ]
 }
 
-/// Limits this process to its slots, and for ever to `slots_max`.
+/// Sets the soft limits of this process for its slots, and the hard limits for `slots_max`.
 pub(super) fn set(launch: &Launch) -> io::Result<()> {
     let slots_max = launch.slots_max;
     for (resource, limit) in limits(launch.slots, slots_max, launch.disk_bytes) {
@@ -37,10 +37,10 @@ pub(super) fn set(launch: &Launch) -> io::Result<()> {
     for resource in [Resource::Core, Resource::Memlock, Resource::Msgqueue] {
         setrlimit(resource, within(resource, 0, 0))?;
     }
-    // The kernel counts all threads of a user together, and those of root not at all.
+    // The kernel counts all threads of a user together, and exempts root.
     if !geteuid().is_root() {
-        let most = tasks_of_user() + THREADS_PER_SLOT * u64::from(slots_max.max(1));
-        setrlimit(Resource::Nproc, within(Resource::Nproc, most, most))?;
+        let hard = tasks_of_user() + THREADS_PER_SLOT * u64::from(slots_max.max(1));
+        setrlimit(Resource::Nproc, within(Resource::Nproc, hard, hard))?;
     }
     Ok(())
 }
@@ -56,22 +56,24 @@ pub(crate) fn adjust(pid: i32, slots: u32, slots_max: u32, disk_bytes: u64) -> i
 }
 
 fn limits(slots: u32, slots_max: u32, disk_bytes: u64) -> impl Iterator<Item = (Resource, Rlimit)> {
-    let both = by(slots).into_iter().zip(by(slots_max));
-    both.map(move |((resource, now), (_, most))| {
+    let both = scaled_limits(slots)
+        .into_iter()
+        .zip(scaled_limits(slots_max));
+    both.map(move |((resource, soft), (_, hard))| {
         let is_file = resource == Resource::Fsize;
-        let now = if is_file { now.min(disk_bytes) } else { now };
-        (resource, within(resource, now, most))
+        let soft = if is_file { soft.min(disk_bytes) } else { soft };
+        (resource, within(resource, soft, hard))
     })
 }
 
-/// What the system allows the node is not raised.
-fn within(resource: Resource, now: u64, most: u64) -> Rlimit {
-    let most = getrlimit(resource)
+/// Clamps a soft and a hard limit to the node's own hard limit.
+fn within(resource: Resource, soft: u64, hard: u64) -> Rlimit {
+    let hard = getrlimit(resource)
         .maximum
-        .map_or(most, |max| max.min(most));
+        .map_or(hard, |max| max.min(hard));
     Rlimit {
-        current: Some(now.min(most)),
-        maximum: Some(most),
+        current: Some(soft.min(hard)),
+        maximum: Some(hard),
     }
 }
 
@@ -96,7 +98,7 @@ fn tasks_of_user() -> u64 {
     ours.filter_map(|status| number(&status, "Threads:")).sum()
 }
 
-/// The first number of the line of `/proc/PID/status` that begins so.
+/// The first number on the line of `/proc/PID/status` that starts with `name`.
 fn number(status: &str, name: &str) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix(name))?;
     line.split_whitespace().next()?.parse().ok()

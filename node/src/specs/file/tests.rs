@@ -1,4 +1,4 @@
-//! The journal of specs under crashes, damage and limits.
+//! The journal of specs under crashes, corruption and limits.
 
 use std::fs;
 
@@ -21,10 +21,10 @@ fn open() -> (tempfile::TempDir, StateDir, SpecFile) {
 
 /// One round of the node, whose only local owner has the key 1.
 fn store(file: &mut SpecFile, apps: &[App]) -> Option<Trouble> {
-    let known = apps.iter().map(Known::of).collect();
+    let known = apps.iter().map(SpecSummary::of).collect();
     let plan = file.plan(known, [owner_of(&[1; 32])].into());
-    let wanted = plan.overlays();
-    let signed = apps.iter().filter(|app| wanted.contains(&app.overlay));
+    let needed = plan.overlays();
+    let signed = apps.iter().filter(|app| needed.contains(&app.overlay));
     let signed = signed.map(|app| (app.overlay, (app.spec.version, app.signed.encode())));
     file.write(&plan, signed.collect()).unwrap();
     plan.trouble()
@@ -59,7 +59,7 @@ fn torn_tail_is_overwritten_without_a_report() {
     store(&mut file, &apps);
     let path = dir.path().join(KIND.name);
     let whole = fs::read(&path).unwrap();
-    assert!(whole.len() - first <= Known::of(&apps[1]).bytes);
+    assert!(whole.len() - first <= SpecSummary::of(&apps[1]).bytes);
     for end in (first..whole.len()).step_by(13) {
         fs::write(&path, &whole[..end]).unwrap();
         let (mut file, contents) = SpecFile::open(&dir, "main").unwrap();
@@ -70,7 +70,7 @@ fn torn_tail_is_overwritten_without_a_report() {
 }
 
 #[test]
-fn damaged_and_forged_records_cost_only_themselves() {
+fn skips_only_corrupt_and_forged_records() {
     let (_temp, dir, _) = open();
     let [a, mut forged, c] = ["a", "b", "c"].map(|name| app(name, 1, 1).signed.encode());
     *forged.last_mut().unwrap() ^= 1;
@@ -139,7 +139,7 @@ fn old_versions_never_return_under_a_tight_limit() {
 #[test]
 fn file_of_a_newer_release_is_refused() {
     let (_temp, dir, _) = open();
-    dir.save(&Kind { version: 2, ..KIND }, b"x").unwrap();
+    dir.save(&FileKind { version: 2, ..KIND }, b"x").unwrap();
     let refused = SpecFile::open(&dir, "main").unwrap_err();
     assert!(refused.cause.contains("newer version 2"));
 }

@@ -1,10 +1,10 @@
-//! Components under the owner's settings, and what the owner learns about them.
+//! Components under the owner's settings, and their status reports.
 
 use std::{fs, net::Ipv4Addr, path::Path};
 
 use rustix::process::Signal;
 
-use super::{Approved, deploy, deploy_as, log, process, says};
+use super::{Approved, deploy, deploy_as, log, process, wait_for_log};
 use crate::{
     bench::{Bench, eventually},
     disk::bytes_below,
@@ -44,11 +44,11 @@ async fn documented_threads_fit_and_further_memory_does_not() {
     let digest = approved.script("many", 1, &script).await;
     let node = approved.node_with("market.slots = 1").await;
     let app = deploy(&node, "many", 1, &digest).await;
-    says(&node, &app.name, "threads 65 ['c']").await;
+    wait_for_log(&node, &app.name, "threads 65 ['c']").await;
     let stack = rustix::process::getrlimit(rustix::process::Resource::Stack).current;
     let stack = stack.map_or_else(|| "-1".to_owned(), |bytes| bytes.to_string());
-    says(&node, &app.name, &format!("stack {stack}")).await;
-    says(&node, &app.name, "more memory than its slots allow").await;
+    wait_for_log(&node, &app.name, &format!("stack {stack}")).await;
+    wait_for_log(&node, &app.name, "more memory than its slots allow").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -59,13 +59,13 @@ async fn why_shows_the_last_line_of_a_failing_program() {
     let digest = approved.script("crash", 1, script).await;
     let node = approved.node().await;
     let _app = deploy(&node, "crash", 1, &digest).await;
-    let said = eventually("app why reports the failures", async || {
+    let output = eventually("app why reports the failures", async || {
         let output = bench.run("--socket a/s app why crash").await;
         Some(String::from_utf8(output.stdout).unwrap()).filter(|it| it.contains("keeps failing"))
     })
     .await;
-    assert!(said.contains("exit code 3"), "{said}");
-    assert!(said.contains("no \u{fffd}[2Jtable"), "{said}");
+    assert!(output.contains("exit code 3"), "{output}");
+    assert!(output.contains("no \u{fffd}[2Jtable"), "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -99,7 +99,9 @@ async fn component_gets_at_most_half_of_the_disk_limit() {
     eventually("the component is stopped", async || {
         assert!(bytes_below(&node.dir.join("d")) <= 2 << 20);
         let lines = log(&node, &app.name).await?;
-        lines.into_iter().find(|line| line.contains("starts again"))
+        lines
+            .into_iter()
+            .find(|line| line.contains("restarting in"))
     })
     .await;
     assert!(bytes_below(&node.dir.join("d")) <= 2 << 20);
@@ -113,7 +115,7 @@ async fn component_with_too_many_bytes_gets_the_longest_pause() {
     let digest = approved.script("hog", 1, script).await;
     let node = approved.node_with("limits.disk = \"2 MiB\"").await;
     let app = deploy(&node, "hog", 1, &digest).await;
-    says(&node, &app.name, "are removed; it starts again in 60 s").await;
+    wait_for_log(&node, &app.name, "were removed; restarting in 60 s").await;
     assert!(bytes_below(&node.dir.join("d/apps")) < 100_000);
 }
 
@@ -130,7 +132,7 @@ async fn traffic_limit_moves_a_services_port_to_loopback() {
     let flags = "--listen /ip4/0.0.0.0/tcp/0 --no-mdns --no-upnp --config apps.toml";
     let node = bench.node("a", flags).await;
     let app = deploy_as(&node, ("service", 1.0), "door", 1, &digest).await;
-    let line = says(&node, &app.name, "it is asked at port ").await;
+    let line = wait_for_log(&node, &app.name, "listening on port ").await;
     let port: u16 = line.rsplit(' ').next().unwrap().parse().unwrap();
     let accepts = |last: u8| std::net::TcpStream::connect((Ipv4Addr::new(127, 0, 0, last), port));
     // A listener on 127.0.0.1 does not serve 127.0.0.2, which stands for all other addresses.

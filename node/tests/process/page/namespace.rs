@@ -40,7 +40,7 @@ pub(super) fn outer_user() -> Option<u32> {
     env::var(OUTER_USER).ok()?.parse().ok()
 }
 
-/// Whether `program` is on the path. If not, the test is skipped.
+/// Whether `program` is on the path. A missing program skips the test.
 pub(super) fn is_installed(program: &str) -> bool {
     let path = env::var_os("PATH").unwrap_or_default();
     let found = env::split_paths(&path).any(|dir| dir.join(program).is_file());

@@ -1,4 +1,4 @@
-//! Measurements of nodes that are no neighbours, over real sockets.
+//! Delay measurements between unconnected nodes, over real sockets.
 
 #![cfg(test)]
 
@@ -18,10 +18,10 @@ use opus_node::{
 };
 use opus_probe::Command;
 
-/// A running node that keeps no neighbours: what is dialled is by the probe.
+/// A running node without a mesh, so that only the probe dials.
 struct Node {
     handle: Handle,
-    /// Where it hears datagrams.
+    /// UDP port for pings.
     port: Option<u16>,
 }
 
@@ -63,7 +63,7 @@ impl Node {
         Self { handle, port }
     }
 
-    /// As others pass it on, once it listens.
+    /// Waits until the node listens, and returns its contact.
     async fn contact(&self) -> Contact {
         loop {
             let listening = self.handle.ask(|core| core.listening()).await.unwrap();
@@ -78,12 +78,12 @@ impl Node {
     }
 }
 
-/// Has `from` measure `to`; gives the round trip in microseconds, and the connections of both.
+/// Lets `from` measure `to`. Returns the round trip in microseconds, and both connection counts.
 async fn measured(from: &Node, to: &Node) -> (u32, [usize; 2]) {
     let target = to.contact().await;
     let id = target.id;
-    let order = from.handle.ask(move |core| {
-        // As when the overlay asks: first the address, then the measurement.
+    let request = from.handle.ask(move |core| {
+        // Like the overlay, provide the address before requesting the measurement.
         core.learn_hint(&target);
         core.behaviour().opus.probe.command(Command::Measure {
             id: 1,
@@ -91,7 +91,7 @@ async fn measured(from: &Node, to: &Node) -> (u32, [usize; 2]) {
             age_max: Duration::ZERO,
         });
     });
-    order.await.unwrap();
+    request.await.unwrap();
     loop {
         let path = from
             .handle
@@ -106,17 +106,17 @@ async fn measured(from: &Node, to: &Node) -> (u32, [usize; 2]) {
 }
 
 #[tokio::test]
-async fn a_stranger_is_measured_over_real_sockets_without_a_connection() {
-    // However busy the machine is, nobody gives up and dials.
-    let patience = Duration::from_secs(600);
-    let [a, b] = [1, 2].map(|key| Node::start(key, true, patience));
+async fn measures_by_datagrams_without_connecting() {
+    // A long timeout prevents the fallback to dialling on a busy machine.
+    let timeout = Duration::from_secs(600);
+    let [a, b] = [1, 2].map(|key| Node::start(key, true, timeout));
     let (rtt_us, connections) = measured(&a, &b).await;
     assert!(rtt_us > 0);
     assert_eq!(connections, [0, 0]);
 }
 
 #[tokio::test]
-async fn a_stranger_without_datagrams_is_dialled() {
+async fn dials_a_node_without_datagrams() {
     let soon = Duration::from_millis(100);
     let (a, b) = (Node::start(3, true, soon), Node::start(4, false, soon));
     let (_, connections) = measured(&a, &b).await;

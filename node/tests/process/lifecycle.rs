@@ -7,7 +7,7 @@ use rustix::process::Signal;
 use super::bench::{Bench, TCP, code, errors};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_first_signal_drains_and_exits_well() {
+async fn first_signal_drains_and_exits_with_0() {
     let bench = Bench::new();
     for signal in [Signal::TERM, Signal::INT] {
         let mut node = bench.node("n", &format!("--listen {TCP} --no-mdns")).await;
@@ -17,7 +17,7 @@ async fn a_first_signal_drains_and_exits_well() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_signals_at_once_end_the_node_well() {
+async fn second_signal_exits_immediately() {
     let bench = Bench::new();
     let flags = format!("--listen {TCP} --no-mdns --set drain_ms=3600000");
     let mut node = bench.node("n", &flags).await;
@@ -51,7 +51,7 @@ async fn the_origin_of_each_value_is_shown() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_second_node_on_the_same_files_names_the_first() {
+async fn second_node_on_the_same_files_names_the_first() {
     let bench = Bench::new();
     let node = bench.node("n", &format!("--listen {TCP} --no-mdns")).await;
     let pid = node.pid().to_string();
@@ -73,7 +73,7 @@ async fn a_second_node_on_the_same_files_names_the_first() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn exit_codes_tell_usage_no_node_and_an_answer() {
+async fn exit_codes_distinguish_usage_missing_node_and_success() {
     let bench = Bench::new();
     assert_eq!(code(&bench.run("run --no-such-flag").await), 2);
     assert_eq!(code(&bench.run("run --listen nowhere").await), 2);
@@ -87,7 +87,7 @@ async fn exit_codes_tell_usage_no_node_and_an_answer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_identity_that_others_may_read_is_refused_with_the_command_that_mends_it() {
+async fn readable_identity_is_rejected_with_a_remedy() {
     let bench = Bench::new();
     let mut node = bench.node("n", &format!("--listen {TCP} --no-mdns")).await;
     node.kill().await;

@@ -10,7 +10,7 @@ use opus_ipc::message::{AppTraffic, Status};
 use super::{printable, table};
 use crate::page::words::{self, Budget, Outlook, Unit};
 
-/// Most applications in the table. Overflow: a line counts the others.
+/// Maximum applications in the table. Overflow: a line counts the others.
 const ROWS_MAX: usize = 20;
 
 /// Writes nothing for an older node, which reports no traffic. `now_s`: seconds since 1970.
@@ -65,7 +65,7 @@ fn show_outlook(to: &mut dyn Write, status: &Status, now_s: u64) -> io::Result<(
     }
 }
 
-/// The applications with receivers first, then those that sent most.
+/// Lists applications with receivers first, then by bytes sent, descending.
 fn show_apps(to: &mut dyn Write, status: &Status) -> io::Result<()> {
     let mut apps = words::sorted_apps(status);
     if apps.is_empty() {

@@ -1,18 +1,18 @@
-//! Which components shall run here: those of applications that have slots, and whose program the
-//! operator approved or whose owner may bring WebAssembly.
+//! The components that should run here. An application needs slots, and either an approved program
+//! or an owner whose WebAssembly is trusted.
 
 use opus_apps::{Component, Kind};
 use opus_core::OverlayId;
 
 use super::DISK_PER_SLOT;
 use crate::{
-    config::{Apps, Program, Run},
+    config::{Apps, Program, RunPolicy},
     runtime::{Core, Stands},
 };
 
-/// An application that has slots here and a program of its own.
+/// An application that has slots here and its own program.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Wanted {
+pub(super) struct DesiredComponent {
     pub(super) overlay: OverlayId,
     /// `name.owner`.
     pub(super) app: String,
@@ -21,17 +21,17 @@ pub(super) struct Wanted {
     /// Its programs, the preferred one first.
     pub(super) components: Vec<Component>,
     pub(super) lease: u64,
-    /// Also those that it has for a while yet.
+    /// Leased slots, including draining ones.
     pub(super) slots: u32,
 }
 
-/// What a component may do now.
+/// The program and the resources that a component may currently use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Grant {
     pub(super) program: Program,
     /// The digest of the WebAssembly that it runs.
     pub(super) wasm: Option<[u8; 32]>,
-    /// The lease that has most slots.
+    /// The lease with the most slots.
     pub(super) lease: u64,
     pub(super) slots: u32,
     /// Limit on its files, bytes.
@@ -41,16 +41,16 @@ pub(super) struct Grant {
 }
 
 impl Grant {
-    /// Whether a process of the one may go on under the other.
+    /// Whether a running process can continue under `other`.
     pub(super) fn runs_the_same(&self, other: &Self) -> bool {
         self.program == other.program && self.wasm == other.wasm
     }
 }
 
-/// All of them, as the node knows them.
-pub(super) fn read(core: &mut Core) -> Vec<Wanted> {
+/// Reads the desired components from the node.
+pub(super) fn read(core: &mut Core) -> Vec<DesiredComponent> {
     let apps = core.site().apps().filter(|row| !row.app.spec.retired);
-    let wanted = apps.filter_map(|row| {
+    let desired = apps.filter_map(|row| {
         let spec = &row.app.spec;
         let components = spec.components.iter().copied();
         let components = components.filter(|component| *component != Component::Relay);
@@ -59,27 +59,26 @@ pub(super) fn read(core: &mut Core) -> Vec<Wanted> {
             return None;
         }
         let leases = core.leases_of(row.app.overlay);
-        let held = leases.iter().filter(|news| news.stands != Stands::Ended);
-        let slots = held.clone().map(|news| news.slots).sum();
-        let most = held.max_by_key(|news| (news.slots, news.lease))?;
-        Some(Wanted {
+        let held = leases.iter().filter(|lease| lease.stands != Stands::Ended);
+        let slots = held.clone().map(|lease| lease.slots).sum();
+        let largest = held.max_by_key(|lease| (lease.slots, lease.lease))?;
+        Some(DesiredComponent {
             overlay: row.app.overlay,
             app: row.app.app.to_string(),
             owner: *row.app.signed.owner(),
             kind: spec.kind,
             components,
-            lease: most.lease,
+            lease: largest.lease,
             slots,
         })
     });
-    wanted.collect()
+    desired.collect()
 }
 
-impl Wanted {
-    /// What it gets of an operator who approved these programs; `None`: none of them is its own.
-    /// `host` runs WebAssembly.
+impl DesiredComponent {
+    /// The grant for the first program that `apps` permits, if any. `host` runs WebAssembly.
     pub(super) fn grant(&self, apps: &Apps, host: Option<&Program>) -> Option<Grant> {
-        if apps.run != Run::Approved {
+        if apps.run != RunPolicy::Approved {
             return None;
         }
         let of = |component: &Component| match component {
@@ -116,8 +115,8 @@ mod tests {
         }
     }
 
-    fn wanted(components: Vec<Component>) -> Wanted {
-        Wanted {
+    fn desired(components: Vec<Component>) -> DesiredComponent {
+        DesiredComponent {
             overlay: OverlayId(1),
             app: "kv".to_owned(),
             owner: [9; 32],
@@ -129,15 +128,15 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_approved_for_the_owner_runs_and_the_first_of_these() {
-        let wanted = wanted([1, 2, 3].map(|of| Component::Native([of; 32])).to_vec());
+    fn runs_the_first_program_approved_for_the_owner() {
+        let desired = desired([1, 2, 3].map(|of| Component::Native([of; 32])).to_vec());
         let runs = |approved: &[Program]| {
             let apps = Apps {
-                run: Run::Approved,
+                run: RunPolicy::Approved,
                 approved: approved.to_vec(),
                 ..Apps::default()
             };
-            let grant = wanted.grant(&apps, None)?;
+            let grant = desired.grant(&apps, None)?;
             Some(grant.program.digest[0])
         };
         assert_eq!(runs(&[]), None);
@@ -146,17 +145,17 @@ mod tests {
     }
 
     #[test]
-    fn webassembly_runs_of_who_is_trusted_where_there_is_what_runs_it() {
-        let wanted = wanted(vec![Component::Wasm([5; 32])]);
+    fn webassembly_needs_a_trusted_owner_and_a_host() {
+        let desired = desired(vec![Component::Wasm([5; 32])]);
         let host = program(6, &[]);
         let runs = |wasm, host| {
             let apps = Apps {
-                run: Run::Approved,
+                run: RunPolicy::Approved,
                 wasm,
                 approved: vec![program(5, &[])],
                 ..Apps::default()
             };
-            let grant = wanted.grant(&apps, host)?;
+            let grant = desired.grant(&apps, host)?;
             Some((grant.program.digest[0], grant.wasm.unwrap()[0]))
         };
         assert_eq!(runs(Trusted::Anybody, Some(&host)), Some((6, 5)));

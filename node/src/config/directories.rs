@@ -1,4 +1,4 @@
-//! Where files live by default: of a user, of a system service.
+//! Default locations of files, for a user and for a system service.
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +14,7 @@ const CONFIG_FILE: &str = "opus.toml";
 
 /// The directories that the environment names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Places {
+pub struct BaseDirectories {
     /// The user's home directory, for `~`.
     pub home: Option<PathBuf>,
     /// Data of the user: `~/.local/share`.
@@ -29,7 +29,7 @@ pub struct Places {
     pub service_runtime: Option<PathBuf>,
 }
 
-impl Places {
+impl BaseDirectories {
     /// The directories of this process.
     pub fn of_process() -> Self {
         let base = BaseDirs::new();
@@ -53,7 +53,7 @@ impl Places {
         }
     }
 
-    /// Where a node of `network` keeps its state.
+    /// The data directory of a node of `network`.
     pub fn data_dir(&self, network: &str) -> Option<PathBuf> {
         let of_user = self
             .data_home
@@ -62,7 +62,7 @@ impl Places {
         self.service_state.clone().or(of_user)
     }
 
-    /// Where a node of `network` with its state in `data_dir` binds its socket.
+    /// The socket path of a node of `network` with its state in `data_dir`.
     pub fn socket(&self, network: &str, data_dir: &Path) -> PathBuf {
         if let Some(runtime) = &self.service_runtime {
             return socket_in(runtime, network);
@@ -105,17 +105,17 @@ pub fn socket_in(directory: &Path, network: &str) -> PathBuf {
 mod tests {
     use super::*;
 
-    fn user() -> Places {
-        Places {
+    fn user() -> BaseDirectories {
+        BaseDirectories {
             data_home: Some("/home/a/.local/share".into()),
             config_home: Some("/home/a/.config".into()),
             runtime: Some("/run/user/7".into()),
-            ..Places::default()
+            ..BaseDirectories::default()
         }
     }
 
     #[test]
-    fn a_user_keeps_state_in_the_home_and_sockets_in_the_session() {
+    fn user_paths_follow_xdg_directories() {
         let data_dir = user().data_dir("main").unwrap();
         assert_eq!(data_dir, Path::new("/home/a/.local/share/opus/main"));
         let socket = user().socket("main", &data_dir);
@@ -123,8 +123,8 @@ mod tests {
     }
 
     #[test]
-    fn without_a_session_the_socket_is_beside_the_state() {
-        let places = Places {
+    fn socket_falls_back_to_the_data_directory() {
+        let places = BaseDirectories {
             runtime: None,
             ..user()
         };
@@ -133,8 +133,8 @@ mod tests {
     }
 
     #[test]
-    fn a_system_service_uses_what_systemd_gave_it() {
-        let places = Places {
+    fn system_service_uses_systemd_directories() {
+        let places = BaseDirectories {
             service_state: Some("/var/lib/opus".into()),
             service_runtime: Some("/run/opus".into()),
             ..user()

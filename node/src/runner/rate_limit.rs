@@ -1,5 +1,5 @@
-//! What a component may ask its node: to carry frames, as fast as that goes; all else now and then,
-//! since it costs the node's loop time that others need.
+//! Rate limit on a component's requests, which take time in the node's loop. Frame transfers are
+//! exempt.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -11,39 +11,39 @@ use opus_ipc::{
 };
 use opus_swarm::Clock;
 
-/// Questions a second, and at once.
-const ASKS_PER_S: u32 = 100;
-const ASKS_AT_ONCE: u32 = 200;
+/// Rate and burst of requests.
+const REQUESTS_PER_S: u32 = 100;
+const REQUESTS_BURST: u32 = 200;
 
-/// When it may ask again.
+/// Suggested retry delay, milliseconds.
 const RETRY_MS: u64 = 100;
 
-/// The node's service, for one component.
-pub(super) struct Paced {
+/// Wraps the node's service with the rate limit of one component.
+pub(super) struct RateLimited {
     service: Arc<dyn Service>,
     clock: Clock,
     bucket: Mutex<Bucket>,
 }
 
-impl Paced {
+impl RateLimited {
     pub(super) fn new(service: Arc<dyn Service>, clock: Clock) -> Self {
         Self {
             service,
             clock,
-            bucket: Mutex::new(Bucket::new(ASKS_PER_S, ASKS_AT_ONCE)),
+            bucket: Mutex::new(Bucket::new(REQUESTS_PER_S, REQUESTS_BURST)),
         }
     }
 }
 
-impl Service for Paced {
+impl Service for RateLimited {
     fn call(&self, conn: &Arc<Conn>, request: Request) {
-        let carries = [Method::FramesSend, Method::FramesRecv, Method::FramesFlush];
+        let exempt = [Method::FramesSend, Method::FramesRecv, Method::FramesFlush];
         let mut bucket = self.bucket.lock().unwrap_or_else(PoisonError::into_inner);
-        if carries.contains(&request.method()) || bucket.take(self.clock.now()) {
+        if exempt.contains(&request.method()) || bucket.take(self.clock.now()) {
             drop(bucket);
             return self.service.call(conn, request);
         }
-        let msg = format!("a component may ask {ASKS_PER_S} times a second");
+        let msg = format!("a component may make at most {REQUESTS_PER_S} requests per second");
         request.refuse(Fault::new(Code::Busy, msg).retry_ms(RETRY_MS));
     }
 
@@ -69,10 +69,10 @@ mod tests {
 
     use super::*;
 
-    /// Says yes.
-    struct Willing;
+    /// A service that accepts the test's requests.
+    struct AcceptAll;
 
-    impl Service for Willing {
+    impl Service for AcceptAll {
         #[expect(
             clippy::wildcard_enum_match_arm,
             reason = "the test asks for these two only"
@@ -87,10 +87,10 @@ mod tests {
         }
     }
 
-    /// How many of so many questions are answered.
-    async fn answered(client: &Client, asks: usize) -> usize {
+    /// Sends `requests` requests, and returns how many succeed.
+    async fn answered(client: &Client, requests: usize) -> usize {
         let mut answered = 0;
-        for _ in 0..asks {
+        for _ in 0..requests {
             let answer = client.call(&AppDetach { att: 1 }).await;
             answered += usize::from(answer.is_ok());
         }
@@ -98,15 +98,15 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_component_asks_now_and_then_but_carries_frames_all_the_time() {
+    async fn limits_requests_but_not_frame_transfers() {
         let about = About {
             node: "12D3KooW".to_owned(),
             id: NodeId([1; 32]),
             version: "1".to_owned(),
             network: "main".to_owned(),
         };
-        let paced = Paced::new(Arc::new(Willing), Clock::new());
-        let server = Server::new(Arc::new(paced), about);
+        let rate_limit = RateLimited::new(Arc::new(AcceptAll), Clock::new());
+        let server = Server::new(Arc::new(rate_limit), about);
         let dial = Box::new(Local::new(server, Peer::component("ticker")));
         let client = Client::with(dial, client::Config::new("test"))
             .await

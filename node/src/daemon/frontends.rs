@@ -1,4 +1,4 @@
-//! What clients of services see of a node: names, gateways, and the tunnels to its replicas.
+//! The entry points for clients of services: DNS, gateways, and tunnels to local replicas.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -19,9 +19,9 @@ use crate::{
 /// Time between two attempts to open a gateway.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Answers clients until it is dropped.
+/// Serves clients until dropped.
 #[derive(Debug)]
-pub(super) struct Fronts {
+pub(super) struct Frontends {
     _names: Option<Server>,
     _tasks: JoinSet<()>,
 }
@@ -34,10 +34,10 @@ struct Gateways {
     open: Vec<(Gate, SocketAddr, JoinHandle<()>)>,
 }
 
-/// Opens them all. The gateways then follow the configuration.
+/// Opens all entry points. The gateways then follow the configuration.
 ///
 /// Errors: an address cannot be bound.
-pub(super) async fn open(settings: &Settings, handle: &Handle) -> Result<Fronts, RunError> {
+pub(super) async fn open(settings: &Settings, handle: &Handle) -> Result<Frontends, RunError> {
     let mut changes = settings.watch();
     let config = changes.borrow_and_update().clone();
     let names = match &config.names {
@@ -52,10 +52,10 @@ pub(super) async fn open(settings: &Settings, handle: &Handle) -> Result<Fronts,
     let tunnels = Tunnels::new(handle.clone());
     let mut tasks = JoinSet::new();
     tasks.spawn(tunnel::serve(handle.clone()));
-    tasks.spawn(tunnel::seek(tunnels.clone()));
+    tasks.spawn(tunnel::verify(tunnels.clone()));
     let mut gateways = Gateways {
         tunnels,
-        clients: gateway::places_for_clients(),
+        clients: gateway::client_permits(),
         open: Vec::new(),
     };
     gateways.set(&config.gateway).await?;
@@ -76,7 +76,7 @@ pub(super) async fn open(settings: &Settings, handle: &Handle) -> Result<Fronts,
             failure = latest;
         }
     });
-    Ok(Fronts {
+    Ok(Frontends {
         _names: names,
         _tasks: tasks,
     })

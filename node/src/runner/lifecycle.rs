@@ -1,4 +1,4 @@
-//! The life of one application's component at this node: started, watched, started again, ended.
+//! The lifecycle of one application's component: start, monitoring, restart and shutdown.
 
 use std::{
     fmt::Write as _, io, net::TcpListener, os::fd::OwnedFd, process::Stdio, sync::Arc,
@@ -19,43 +19,43 @@ use tokio::{
 
 use super::{
     Runner, THREADS_PER_SLOT, confine,
+    desired::{DesiredComponent, Grant},
+    directory::{self, ComponentDir, ENTRIES_MAX},
     group::Group,
     health::Backoff,
     logs::Log,
-    paced::Paced,
-    place::{self, ENTRIES_MAX, Place},
     ports, process,
+    rate_limit::RateLimited,
     usage::{self, Excess},
-    wanted::{Grant, Wanted},
 };
 use crate::{
     service::NodeService,
     state::{self, Priority},
 };
 
-/// Between two looks at what a component uses and does.
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval between two checks of a component's limits and health.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What is in its pipes when it ends is read within this time.
-const LAST_WORDS: Duration = Duration::from_secs(1);
+/// Timeout for reading the remaining output after the process exits.
+const OUTPUT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Connections to the node; one is enough for a program that knows its trade.
+/// Maximum connections to the node. A well-behaved program needs only one.
 const CONNECTIONS_MAX: usize = 8;
-/// Bytes that the node holds for it.
+/// Maximum bytes that the node buffers for a component.
 const UNSENT_BYTES_MAX: usize = 8 << 20;
 
-/// Everything that a component's life needs.
-pub(super) struct Life {
+/// The task that runs one application's component.
+pub(super) struct Lifecycle {
     pub(super) runner: Runner,
-    pub(super) app: Wanted,
+    pub(super) app: DesiredComponent,
     pub(super) log: Arc<Log>,
     pub(super) service: NodeService,
     pub(super) about: About,
 }
 
-/// What stays the same over all processes of a lease.
-struct Ground {
-    place: Place,
+/// Resources that persist across the processes of a lease.
+struct Workspace {
+    directory: ComponentDir,
     port: Option<TcpListener>,
     is_service: bool,
     /// Whether the open port is on loopback. `None`: no port is open.
@@ -63,10 +63,10 @@ struct Ground {
     group: Option<Group>,
 }
 
-/// Why a process ended, or must.
+/// Why a process exited or must be killed.
 struct Failed(String);
 
-impl Ground {
+impl Workspace {
     /// Whether `grant` requires the port of a service at another address.
     fn must_move(&self, grant: &Grant) -> bool {
         self.is_service && self.loopback != Some(grant.loopback)
@@ -79,22 +79,24 @@ impl From<io::Error> for Failed {
     }
 }
 
-impl Life {
-    /// Runs the component as long as there is a grant.
-    pub(super) async fn live(self, mut grants: watch::Receiver<Option<Grant>>) {
-        let mut ground: Option<Ground> = None;
+impl Lifecycle {
+    /// Runs the component for as long as it has a grant.
+    pub(super) async fn supervise(self, mut grants: watch::Receiver<Option<Grant>>) {
+        let mut workspace: Option<Workspace> = None;
         let mut backoff = Backoff::default();
         loop {
             let Some(grant) = grants.borrow_and_update().clone() else {
                 break;
             };
             let started = self.runner.now();
-            let over = match &mut ground {
-                Some(ground) if ground.must_move(&grant) => self.open_port(&grant, ground),
-                Some(ground) => self.run(&grant, &mut grants, ground).await,
-                None => self.ground(&grant).map(|made| ground = Some(made)),
+            let outcome = match &mut workspace {
+                Some(workspace) if workspace.must_move(&grant) => self.open_port(&grant, workspace),
+                Some(workspace) => self.run(&grant, &mut grants, workspace).await,
+                None => self
+                    .create_workspace(&grant)
+                    .map(|made| workspace = Some(made)),
             };
-            let Err(Failed(why)) = over else {
+            let Err(Failed(why)) = outcome else {
                 continue;
             };
             self.runner.fail(self.app.overlay, &why);
@@ -103,27 +105,29 @@ impl Life {
                 backoff.escalate();
             }
             let pause = backoff.next(self.runner.now() - started);
-            self.say(&format!("{why}; it starts again in {} s", pause.as_secs()));
-            let port = ground.as_ref().and_then(|ground| ground.port.as_ref());
+            self.report(&format!("{why}; restarting in {} s", pause.as_secs()));
+            let port = workspace
+                .as_ref()
+                .and_then(|workspace| workspace.port.as_ref());
             tokio::select! {
                 () = sleep(pause) => {}
-                // Clients are to try another replica, and not to wait for this one.
-                () = ports::turn_away(port) => {}
-                // An error says that the runner is gone, and with it all grants.
+                // Reject clients, so that they try another replica instead of waiting.
+                () = ports::reject_clients(port) => {}
+                // An error means that the runner is gone, which revokes the grant too.
                 _ = grants.wait_for(Option::is_none) => break,
             }
         }
         self.runner.leave(self.app.overlay);
     }
 
-    /// A directory, and a control group.
-    fn ground(&self, grant: &Grant) -> Result<Ground, Failed> {
-        let place = Place::make(self.runner.root(), self.app.overlay)?;
+    /// Creates the component's directory and control group.
+    fn create_workspace(&self, grant: &Grant) -> Result<Workspace, Failed> {
+        let directory = ComponentDir::make(self.runner.root(), self.app.overlay)?;
         // A group that cannot be created is omitted, as on systems without groups.
         let home = self.runner.groups();
         let group = home.and_then(|home| Group::make(home, self.app.overlay, grant.slots).ok());
-        Ok(Ground {
-            place,
+        Ok(Workspace {
+            directory,
             port: None,
             is_service: self.app.kind == Kind::Service,
             loopback: None,
@@ -132,10 +136,10 @@ impl Life {
     }
 
     /// Opens the port of a service. A port that moves to or from loopback keeps its number.
-    fn open_port(&self, grant: &Grant, ground: &mut Ground) -> Result<(), Failed> {
+    fn open_port(&self, grant: &Grant, workspace: &mut Workspace) -> Result<(), Failed> {
         let config = self.runner.0.settings.current();
-        ground.loopback = None;
-        let old = ground.port.take().and_then(|old| old.local_addr().ok());
+        workspace.loopback = None;
+        let old = workspace.port.take().and_then(|old| old.local_addr().ok());
         let same = old.and_then(|old| ports::open((old.port(), old.port()), grant.loopback).ok());
         let listener = same.map_or_else(|| ports::open(config.apps.ports, grant.loopback), Ok)?;
         let number = listener.local_addr()?.port();
@@ -143,25 +147,25 @@ impl Life {
         self.runner
             .set_port(self.app.overlay, number, is_behind_gateways);
         if is_behind_gateways {
-            self.say("it listens on loopback because of a traffic limit; clients use gateways");
+            self.report("it listens on loopback because of a traffic limit; clients use gateways");
         }
-        self.say(&format!("it is asked at port {number}"));
-        (ground.port, ground.loopback) = (Some(listener), Some(grant.loopback));
+        self.report(&format!("listening on port {number}"));
+        (workspace.port, workspace.loopback) = (Some(listener), Some(grant.loopback));
         Ok(())
     }
 
-    /// One process, from its start to its end.
+    /// Runs one process until it exits or must stop.
     async fn run(
         &self,
         grant: &Grant,
         grants: &mut watch::Receiver<Option<Grant>>,
-        ground: &Ground,
+        workspace: &Workspace,
     ) -> Result<(), Failed> {
-        let place = &ground.place;
-        if !self.fits(grant, place).await {
-            place.clear()?;
+        let directory = &workspace.directory;
+        if !self.fits(grant, directory).await {
+            directory.clear()?;
         }
-        ground
+        workspace
             .group
             .iter()
             .try_for_each(|it| it.adjust(grant.slots))?;
@@ -175,7 +179,7 @@ impl Life {
             .max(grant.slots);
         if let Some(digest) = grant.wasm {
             tokio::select! {
-                brought = self.bring(digest, place) => brought?,
+                fetched = self.fetch_program(digest, directory) => fetched?,
                 _ = grants.wait_for(Option::is_none) => return Ok(()),
             }
             // Another program, or other slots, may have been granted meanwhile.
@@ -183,27 +187,27 @@ impl Life {
                 return Ok(());
             }
         }
-        place.free_socket()?;
-        let listener = UnixListener::bind(place.socket())?;
-        let command = self.command(grant, slots_max, ground)?;
+        directory.free_socket()?;
+        let listener = UnixListener::bind(directory.socket())?;
+        let command = self.command(grant, slots_max, workspace)?;
         let mut child = self.runner.spawner()?.spawn(command).await?;
         let pid = process::pid(&child);
-        self.say(&format!("started as process {}", pid.unwrap_or_default()));
+        self.report(&format!("started as process {}", pid.unwrap_or_default()));
         let config = Config {
             connections_max: CONNECTIONS_MAX,
             ..Config::default()
         };
         let service = Arc::new(self.service.clone());
-        let service = Arc::new(Paced::new(service, self.runner.clock()));
+        let service = Arc::new(RateLimited::new(service, self.runner.clock()));
         let budget = Budget::new(UNSENT_BYTES_MAX);
         let server = Server::with(service, self.about.clone(), config, budget);
         let mut accepting = JoinSet::new();
         accepting.spawn(accept(listener, server.clone(), pid, self.app.app.clone()));
-        let mut words = self.listen(&mut child);
-        let over = self
-            .watch(&mut child, (grant, slots_max), grants, ground, &server)
+        let mut readers = self.capture_output(&mut child);
+        let outcome = self
+            .watch(&mut child, (grant, slots_max), grants, workspace, &server)
             .await;
-        if over.is_ok() {
+        if outcome.is_ok() {
             server.goaway("the lease is over", 0);
             process::end(&mut child).await;
         } else {
@@ -213,20 +217,24 @@ impl Life {
             self.runner.barred().end(pid);
         }
         server.close();
-        let silence = async { while words.join_next().await.is_some() {} };
-        // Who holds the pipe open beyond the end of the process is not listened to.
-        drop(timeout(LAST_WORDS, silence).await);
+        let drained = async { while readers.join_next().await.is_some() {} };
+        // Another process may hold the pipes open, so limit the wait.
+        drop(timeout(OUTPUT_TIMEOUT, drained).await);
         // At once: the files count towards `limits.disk` during the pause too.
         let last = grants.borrow().clone();
-        if over.is_err() && !self.fits(last.as_ref().unwrap_or(grant), place).await {
-            place.clear()?;
+        if outcome.is_err() && !self.fits(last.as_ref().unwrap_or(grant), directory).await {
+            directory.clear()?;
             return Err(Failed(Excess::Files.cause().to_owned()));
         }
-        over
+        outcome
     }
 
-    /// Puts its WebAssembly where the process may read it; from other nodes, if this one lacks it.
-    async fn bring(&self, digest: [u8; 32], place: &Place) -> Result<(), Failed> {
+    /// Writes the WebAssembly program to the component's directory, fetching it if necessary.
+    async fn fetch_program(
+        &self,
+        digest: [u8; 32],
+        directory: &ComponentDir,
+    ) -> Result<(), Failed> {
         let stopping = |_| Failed("the node is stopping".to_owned());
         let asked = self
             .runner
@@ -236,10 +244,10 @@ impl Life {
         let answer = asked.await.map_err(stopping)?;
         let Some(program) = answer.await.ok().flatten() else {
             let digest = HEXLOWER.encode(&digest);
-            let why = format!("no node that was asked has its program {digest}");
+            let why = format!("cannot fetch its program {digest} from any node");
             return Err(Failed(why));
         };
-        let (dir, path) = (self.runner.0.dir.clone(), place.program());
+        let (dir, path) = (self.runner.0.dir.clone(), directory.program());
         let write = move || {
             dir.with_room(program.len(), Priority::Ordinary, || {
                 state::write(&path, &program)
@@ -250,27 +258,31 @@ impl Life {
         written.map_err(|error| Failed(format!("cannot store its program: {error}")))
     }
 
-    /// Keeps what it prints.
-    fn listen(&self, child: &mut Child) -> JoinSet<()> {
-        let mut words = JoinSet::new();
+    /// Copies the process's output to the log.
+    fn capture_output(&self, child: &mut Child) -> JoinSet<()> {
+        let mut readers = JoinSet::new();
         let clock = self.runner.clock();
         if let Some(output) = child.stdout.take() {
             let log = Arc::clone(&self.log);
-            words.spawn(async move { log.follow(output, clock).await });
+            readers.spawn(async move { log.follow(output, clock).await });
         }
         if let Some(errors) = child.stderr.take() {
             let log = Arc::clone(&self.log);
-            words.spawn(async move { log.follow(errors, clock).await });
+            readers.spawn(async move { log.follow(errors, clock).await });
         }
-        words
+        readers
     }
 
-    /// The node itself, which becomes the program.
-    fn command(&self, grant: &Grant, slots_max: u32, ground: &Ground) -> io::Result<Command> {
-        let Ground {
-            place, port, group, ..
-        } = ground;
-        let wasm = grant.wasm.map(|_| place.program());
+    /// The command that starts the node's own executable, which enters the sandbox and runs the
+    /// program.
+    fn command(&self, grant: &Grant, slots_max: u32, workspace: &Workspace) -> io::Result<Command> {
+        let Workspace {
+            directory,
+            port,
+            group,
+            ..
+        } = workspace;
+        let wasm = grant.wasm.map(|_| directory.program());
         let mut command = Command::new("/proc/self/exe");
         command
             .arg("component")
@@ -294,11 +306,11 @@ impl Life {
             .args(&grant.program.args)
             .args(&wasm)
             .env_clear()
-            .env("OPUS_SOCKET", place.socket())
+            .env("OPUS_SOCKET", directory.socket())
             .env("OPUS_APP", &self.app.app)
             .env("OPUS_LEASE", HEXLOWER.encode(&grant.lease.to_be_bytes()))
             .env("OPUS_SLOTS", grant.slots.to_string())
-            .current_dir(place.files())
+            .current_dir(directory.files())
             .stdin(match port {
                 Some(listener) => Stdio::from(OwnedFd::from(listener.try_clone()?)),
                 None => Stdio::null(),
@@ -310,23 +322,23 @@ impl Life {
         Ok(command)
     }
 
-    /// Returns when the process has ended, or must: well, if its grant did.
+    /// Waits until the process exits or must stop. Returns `Ok` if its grant ended or changed.
     async fn watch(
         &self,
         child: &mut Child,
         (grant, slots_max): (&Grant, u32),
         grants: &mut watch::Receiver<Option<Grant>>,
-        ground: &Ground,
+        workspace: &Workspace,
         server: &Server,
     ) -> Result<(), Failed> {
         let pid = process::pid(child);
         let mut current = grant.clone();
-        let mut look = interval(LOOK_INTERVAL);
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = interval(CHECK_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         self.runner.begin(self.app.overlay, grant.wasm.is_some());
         let exceeded = usage::exceeded(
             pid,
-            ground.place.files(),
+            workspace.directory.files(),
             grants.clone(),
             self.runner.clock(),
         );
@@ -341,19 +353,19 @@ impl Life {
                         return Ok(());
                     };
                     // A running process can neither raise its hard limits nor change its port.
-                    if changed.is_err() || now.slots > slots_max || ground.must_move(&now) {
+                    if changed.is_err() || now.slots > slots_max || workspace.must_move(&now) {
                         return Ok(());
                     }
-                    ground.group.iter().try_for_each(|group| group.adjust(now.slots))?;
+                    workspace.group.iter().try_for_each(|group| group.adjust(now.slots))?;
                     current = now;
                 }
-                _ = look.tick() => self.look(pid, &current, slots_max, server)?,
+                _ = ticks.tick() => self.check(pid, &current, slots_max, server)?,
             }
         }
     }
 
-    /// Errors: it uses more than it may, or does not do its work.
-    fn look(
+    /// Applies the current limits. Errors: the process has too many threads, or is unhealthy.
+    fn check(
         &self,
         pid: Option<i32>,
         grant: &Grant,
@@ -361,40 +373,41 @@ impl Life {
         server: &Server,
     ) -> Result<(), Failed> {
         let slots = grant.slots;
-        // Each time, since a process that is just starting sets its first limits itself. One that
-        // has ended meanwhile needs none.
+        // Repeat this each time, since a starting process overwrites its limits. It fails
+        // harmlessly if the process has exited.
         let adjust = |pid| confine::adjust(pid, slots, slots_max, grant.disk_bytes);
         if let Some(Err(error)) = pid.map(adjust) {
-            tracing::debug!(%error, "limits of a component are not set");
+            tracing::debug!(%error, "failed to set the limits of a component");
         }
         let threads = pid.and_then(confine::threads).unwrap_or(0);
         if threads > THREADS_PER_SLOT * u64::from(slots.max(1)) + 1 {
-            return Err(Failed(format!("{threads} threads are too many")));
+            return Err(Failed(format!("it has too many threads ({threads})")));
         }
         let programs = server.connections().into_iter().map(|(conn, _)| conn.id);
         let attached = self.service.is_attached(&programs.collect::<Vec<_>>());
-        match self.runner.look(self.app.overlay, attached) {
+        match self.runner.check_health(self.app.overlay, attached) {
             Some(why) => Err(Failed(why.to_owned())),
             None => Ok(()),
         }
     }
 
-    /// Whether its files are within what its slots allow.
-    async fn fits(&self, grant: &Grant, place: &Place) -> bool {
+    /// Whether the component's files are within its limits.
+    async fn fits(&self, grant: &Grant, directory: &ComponentDir) -> bool {
         let (slots, bytes) = (u64::from(grant.slots.max(1)), grant.disk_bytes);
-        let files = place.files();
-        let fits = move || place::fits(&files, bytes, ENTRIES_MAX * slots);
+        let files = directory.files();
+        let fits = move || directory::fits(&files, bytes, ENTRIES_MAX * slots);
         tokio::task::spawn_blocking(fits).await.unwrap_or(true)
     }
 
-    /// Tells the operator, and who reads the component's log.
-    fn say(&self, what: &str) {
-        self.runner.tell(format!("{}: {what}", self.app.app));
+    /// Reports a message as an event and in the component's log.
+    fn report(&self, what: &str) {
+        self.runner
+            .report_event(format!("{}: {what}", self.app.app));
         self.log.push(self.runner.now(), &format!("opus: {what}"));
     }
 }
 
-/// Serves the component's process, and nobody else, whatever their user.
+/// Accepts connections only from the component's process, regardless of the user.
 #[expect(clippy::infinite_loop, reason = "until its task is dropped")]
 async fn accept(listener: UnixListener, server: Server, pid: Option<i32>, app: String) {
     loop {
@@ -416,7 +429,7 @@ async fn accept(listener: UnixListener, server: Server, pid: Option<i32>, app: S
     }
 }
 
-/// How a process ended, in words.
+/// Describes an exit status.
 fn ended(status: std::process::ExitStatus) -> String {
     use std::os::unix::process::ExitStatusExt as _;
     let mut why = "it ended".to_owned();
@@ -425,6 +438,6 @@ fn ended(status: std::process::ExitStatus) -> String {
         (None, Some(signal)) => write!(why, " by signal {signal}"),
         (None, None) => Ok(()),
     };
-    written.expect("a text takes what is written");
+    written.expect("writing to a String cannot fail");
     why
 }

@@ -6,50 +6,50 @@ use clap::{Args, Subcommand};
 
 use super::args::finite;
 
-/// `app grant`
+/// Options of `app grant`.
 #[derive(Args, Clone, Debug)]
 pub(super) struct GrantArgs {
-    /// name.owner
+    /// Application, as name.owner
     pub(super) app: String,
-    /// What serving a slot's worth of its demand may count a second; 1 without a grant
+    /// Maximum utility per second for one slot's worth of demand; 1 without a grant
     #[arg(long, default_value_t = 1.0, value_parser = finite)]
     pub(super) scale: f64,
-    /// The strongest tier of its floor: 0 must stay up, to 3
+    /// Highest priority tier of the floor, from 0 (must stay up) to 3
     #[arg(long, default_value_t = 2)]
     pub(super) tier: u8,
-    /// The largest floor, slots
+    /// Maximum floor, in slots
     #[arg(long, default_value_t = 0)]
     pub(super) floor: u32,
-    /// For how long
+    /// Validity of the grant, in days
     #[arg(long, default_value_t = 90)]
     pub(super) days: u32,
-    /// The authority's key file
+    /// Key file of the authority
     #[arg(long, value_name = "FILE")]
     pub(super) key: PathBuf,
 }
 
-/// `market`
+/// Options of `market`.
 #[derive(Args, Clone, Debug, Default)]
 pub(super) struct MarketArgs {
-    /// What to do, if not to look.
+    /// Without a subcommand, shows the market.
     #[command(subcommand)]
-    pub(super) verb: Option<MarketVerb>,
+    pub(super) command: Option<MarketCommand>,
 }
 
-/// The verbs of `market`.
+/// The subcommands of `market`.
 #[derive(Clone, Debug, Subcommand)]
-pub(super) enum MarketVerb {
+pub(super) enum MarketCommand {
     /// Print a line whenever the price or the free slots of the cell change
     Watch {
-        /// Stop after so many
+        /// Exit after N changes
         #[arg(long, value_name = "N")]
         count: Option<u64>,
     },
-    /// Say how many slots the users of an application at this node need, until interrupted
+    /// Register an application's demand at this node, until interrupted
     Want {
-        /// name, or name.owner
+        /// Application, as name or name.owner
         app: String,
-        /// How many; a slot serves as many requests as one of its programs can
+        /// Demand, in slots; one slot's worth is the load that a program can serve in it
         #[arg(value_parser = finite)]
         slots: f64,
     },

@@ -12,7 +12,7 @@ use opus_ipc::message::{
 use super::{
     args::{DrainArgs, EventsArgs, Global, StatusArgs},
     connect::connect,
-    dicast::counted,
+    dicast::node_count,
     exit::{Exit, Failure},
     output::{Output, duration, table},
 };
@@ -20,10 +20,10 @@ use crate::{daemon::since_1970, page::words::Unit};
 
 mod activity;
 
-/// Time between two lines of `status --watch`.
+/// Refresh interval of `status --watch`.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The verdict first; if it is not ok, the cause and the fix.
+/// Prints the node's status. The first lines give the verdict, and any cause and fix.
 pub(super) async fn status(
     global: &Global,
     args: &StatusArgs,
@@ -45,7 +45,7 @@ pub(super) async fn status(
     }
 }
 
-/// One line for each connected peer.
+/// Prints one line for each connected peer.
 pub(super) async fn peers(global: &Global, output: &mut Output) -> Result<Exit, Failure> {
     let client = connect(global).await?;
     let peers = client.call(&NodePeers {}).await?;
@@ -53,7 +53,7 @@ pub(super) async fn peers(global: &Global, output: &mut Output) -> Result<Exit, 
     Ok(Exit::Done)
 }
 
-/// Events as they happen.
+/// Prints events as they happen.
 pub(super) async fn events(
     global: &Global,
     args: &EventsArgs,
@@ -76,14 +76,14 @@ pub(super) async fn events(
                 let (level, kind) = (&line.level, &line.kind);
                 writeln!(to, "{level:<5}  {kind:<8}  {}", line.msg)
             }
-            EventItem::Lost(n) => writeln!(to, "..     {n} events were left out"),
+            EventItem::Lost(n) => writeln!(to, "..     {n} events skipped"),
         })?;
         left -= 1;
     }
     Ok(Exit::Done)
 }
 
-/// Tells the node to leave in order.
+/// Asks the node to shut down gracefully.
 pub(super) async fn drain(
     global: &Global,
     args: &DrainArgs,
@@ -92,7 +92,7 @@ pub(super) async fn drain(
     let client = connect(global).await?;
     let answer = client.call(&NodeDrain { ms: args.ms }).await?;
     output.result(&answer, |to| {
-        writeln!(to, "the node leaves its overlays, then stops")
+        writeln!(to, "draining: the node will leave its overlays, then stop")
     })?;
     Ok(Exit::Done)
 }
@@ -145,7 +145,7 @@ fn show_status(to: &mut dyn Write, status: &Status, now_s: u64) -> io::Result<()
     }
     writeln!(to, "  network  {} ({})", status.network, status.profile)?;
     if let Some(nodes) = &status.nodes {
-        writeln!(to, "  nodes    {}", counted(nodes))?;
+        writeln!(to, "  nodes    {}", node_count(nodes))?;
     }
     writeln!(to, "  socket   {}", printable(&status.socket))?;
     if let Some(page) = &status.page {
@@ -162,7 +162,7 @@ fn show_status(to: &mut dyn Write, status: &Status, now_s: u64) -> io::Result<()
 
 fn show_peers(to: &mut dyn Write, peers: &[PeerLine]) -> io::Result<()> {
     if peers.is_empty() {
-        return writeln!(to, "no peer is connected");
+        return writeln!(to, "no connected peers");
     }
     let head = ["PEER", "VIA", "RTT", "LOSS", "VERSION", "ADDRESS"].map(str::to_owned);
     let rows = peers.iter().map(|line| {
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_was_not_measured_shows_no_figures() {
+    fn unmeasured_peer_shows_no_round_trip() {
         let line = PeerLine {
             peer: "12D3".to_owned(),
             addr: "/a".to_owned(),

@@ -1,7 +1,7 @@
-//! The place of an application's component on the disk: its socket, and a directory of its own.
+//! The directory of a component, with its socket and its writable files.
 //!
-//! A hostile program may leave anything in that directory. Nothing here follows a link, descends
-//! deeper than one level at a time, or looks at more entries than are allowed.
+//! A hostile program may leave anything in that directory. The code here never follows links,
+//! descends one level at a time, and bounds the number of entries that it visits.
 
 use std::{
     fs::{self, DirBuilder},
@@ -15,53 +15,56 @@ use opus_ipc::endpoint::PATH_MAX;
 
 use crate::state;
 
-/// Files and directories of a slot.
+/// Maximum files and directories for each slot.
 pub(super) const ENTRIES_MAX: u64 = 1_024;
 
-/// See the module. Gone when dropped.
+/// A component's directory. Dropping it deletes the directory.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct ComponentDir {
     dir: PathBuf,
 }
 
-impl Place {
-    /// Makes the place of an application below `root`, or finds it as it was left.
+impl ComponentDir {
+    /// Creates the directory of an application below `root`, or reuses an existing one.
     pub(super) fn make(root: &Path, app: OverlayId) -> io::Result<Self> {
-        let place = Self {
+        let directory = Self {
             dir: root.join(format!("{:016x}", app.0)),
         };
-        let length = place.socket().as_os_str().len();
+        let length = directory.socket().as_os_str().len();
         if length > PATH_MAX {
-            let why = format!("{length} bytes are too long a path of a socket: {PATH_MAX} at most");
+            let why = format!("the socket path has {length} bytes, but the maximum is {PATH_MAX}");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
         }
         let mut builder = DirBuilder::new();
-        builder.recursive(true).mode(0o700).create(place.files())?;
-        Ok(place)
+        builder
+            .recursive(true)
+            .mode(0o700)
+            .create(directory.files())?;
+        Ok(directory)
     }
 
-    /// Where the component finds its node.
+    /// Path of the component's socket to the node.
     pub(super) fn socket(&self) -> PathBuf {
         self.dir.join("s")
     }
 
-    /// Where it may write.
+    /// The component's writable directory.
     pub(super) fn files(&self) -> PathBuf {
         self.dir.join("files")
     }
 
-    /// What it brought to run, which it may read.
+    /// Path of the component's WebAssembly program, which it may read.
     pub(super) fn program(&self) -> PathBuf {
         self.dir.join("program.wasm")
     }
 
-    /// Begins with no files again.
+    /// Deletes all of the component's files.
     pub(super) fn clear(&self) -> io::Result<()> {
         remove(&self.files())?;
         DirBuilder::new().mode(0o700).create(self.files())
     }
 
-    /// Makes way for a new socket.
+    /// Removes a stale socket.
     pub(super) fn free_socket(&self) -> io::Result<()> {
         match fs::remove_file(self.socket()) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -70,54 +73,54 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for ComponentDir {
     fn drop(&mut self) {
         if let Err(error) = remove(&self.dir) {
-            tracing::warn!(%error, dir = %self.dir.display(), "files of a component are left");
+            tracing::warn!(%error, dir = %self.dir.display(), "failed to remove component files");
         }
     }
 }
 
-/// Removes a directory with all that is in it. Each directory within is first brought up into an
-/// empty one, so that no depth costs more than another, and no name in it matters.
+/// Removes a directory tree. Each subdirectory is first moved to a flat temporary directory, so
+/// depth and names have no effect on the cost or the path length.
 pub(super) fn remove(top: &Path) -> io::Result<()> {
     let parent = top.parent().unwrap_or(top);
     if !top.exists() {
         return Ok(());
     }
-    let heap = tempfile::tempdir_in(parent)?;
-    let place = |n: u64| heap.path().join(n.to_string());
-    bring(top, &place(0))?;
-    let (mut seen, mut brought) = (0, 1);
-    while seen < brought {
-        for entry in fs::read_dir(place(seen))? {
+    let staging = tempfile::tempdir_in(parent)?;
+    let numbered = |n: u64| staging.path().join(n.to_string());
+    move_dir(top, &numbered(0))?;
+    let (mut seen, mut moved) = (0, 1);
+    while seen < moved {
+        for entry in fs::read_dir(numbered(seen))? {
             let entry = entry?;
             if entry.file_type()?.is_dir() {
-                bring(&entry.path(), &place(brought))?;
-                brought += 1;
+                move_dir(&entry.path(), &numbered(moved))?;
+                moved += 1;
             } else {
                 fs::remove_file(entry.path())?;
             }
         }
-        fs::remove_dir(place(seen))?;
+        fs::remove_dir(numbered(seen))?;
         seen += 1;
     }
-    heap.close()
+    staging.close()
 }
 
-/// Moves a directory, and opens it to us.
-fn bring(from: &Path, to: &Path) -> io::Result<()> {
+/// Makes a directory accessible, and moves it.
+fn move_dir(from: &Path, to: &Path) -> io::Result<()> {
     fs::set_permissions(from, fs::Permissions::from_mode(0o700))?;
     fs::rename(from, to)
 }
 
-/// Whether all below `top` has at most so many bytes and entries. What cannot be looked at is too
-/// much.
+/// Whether the tree at `top` is within both limits. An unreadable directory counts as exceeding
+/// them.
 pub(super) fn fits(top: &Path, bytes_max: u64, entries_max: u64) -> bool {
     bytes_within(top, bytes_max, entries_max).is_some()
 }
 
-/// The bytes below `top`, if they fit: see [`fits`].
+/// The size of the tree at `top`, if it [`fits`].
 pub(super) fn bytes_within(top: &Path, bytes_max: u64, entries_max: u64) -> Option<u64> {
     let mut unseen = vec![top.to_owned()];
     let (mut bytes, mut entries) = (0_u64, 0_u64);
@@ -152,28 +155,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_and_all_that_was_left_in_it_goes() {
+    fn drop_removes_everything_without_following_links() {
         let root = tempfile::tempdir().unwrap();
         let outside = root.path().join("outside");
         fs::create_dir(&outside).unwrap();
         fs::write(outside.join("kept"), "x").unwrap();
-        let place = Place::make(root.path(), OverlayId(7)).unwrap();
-        let mut deep = place.files();
+        let directory = ComponentDir::make(root.path(), OverlayId(7)).unwrap();
+        let mut deep = directory.files();
         for _ in 0..200 {
             deep = deep.join("d");
             fs::create_dir(&deep).unwrap();
             fs::write(deep.join("f"), "x").unwrap();
         }
-        symlink(&outside, place.files().join("link")).unwrap();
+        symlink(&outside, directory.files().join("link")).unwrap();
         symlink(&outside, deep.join("link")).unwrap();
-        fs::set_permissions(place.files().join("d"), fs::Permissions::from_mode(0o000)).unwrap();
-        drop(place);
+        fs::set_permissions(
+            directory.files().join("d"),
+            fs::Permissions::from_mode(0o000),
+        )
+        .unwrap();
+        drop(directory);
         assert!(outside.join("kept").exists());
         assert_eq!(fs::read_dir(root.path()).unwrap().count(), 1);
     }
 
     #[test]
-    fn bytes_and_entries_count_at_any_depth_but_not_behind_links() {
+    fn counts_nested_files_without_following_links() {
         let root = tempfile::tempdir().unwrap();
         let top = root.path().join("top");
         fs::create_dir_all(top.join("a/b")).unwrap();
