@@ -1,35 +1,35 @@
-//! Reads the text form of GT-ITM graphs (`sgb2alt`): the topologies of the overlay literature.
+//! Parses GT-ITM graphs in text form (`sgb2alt`), the usual topologies of the overlay literature.
 //!
-//! A header line with the numbers of nodes and of arcs, then `VERTICES`, a line per node that
-//! begins with its number, then `EDGES`, a line `from to length ..` per link. Everything else on a
-//! line is ignored, as are blank lines. A length is milliseconds of round trip, at least 1; of
-//! parallel links the shortest counts.
+//! The file starts with a header line that gives the numbers of nodes and arcs. `VERTICES` is
+//! followed by one line per node, starting with its index. `EDGES` is followed by one line `from to
+//! length ..` per link. Further fields and blank lines are ignored. Lengths are round-trip
+//! milliseconds, raised to at least 1. Of parallel links, the shortest is used.
 
 use opus_model::{Graph, graph::NODES_MAX};
 use thiserror::Error;
 
-/// Why a text is no connected GT-ITM graph. Lines count from 1. Nothing is kept.
+/// The text is not a connected GT-ITM graph. Line numbers start at 1.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum AltError {
-    /// The text ends before a part begins.
+    /// A section is missing.
     #[error("no {0}: not a GT-ITM graph in alt form")]
     Missing(&'static str),
     /// A field is absent or not a number.
-    #[error("line {line}: no {field}")]
+    #[error("line {line}: missing or invalid {field}")]
     Field {
         /// Line in the text.
         line: usize,
-        /// What should stand there.
+        /// Name of the expected field.
         field: &'static str,
     },
-    /// A node beyond the number in the header, or out of order.
-    #[error("line {line}: node {node} of {nodes}")]
+    /// A node index exceeds the header's count or is out of order.
+    #[error("line {line}: node {node} is out of order or not below {nodes}")]
     NoSuchNode {
         /// Line in the text.
         line: usize,
-        /// The node named.
+        /// The invalid index.
         node: usize,
-        /// Nodes by the header.
+        /// Number of nodes according to the header.
         nodes: usize,
     },
     /// A length is negative, infinite or not a number.
@@ -38,8 +38,8 @@ pub enum AltError {
         /// Line in the text.
         line: usize,
     },
-    /// The header promises other numbers than the text holds.
-    #[error("{found} {what} where the header says {expected}")]
+    /// A count in the header does not match the content.
+    #[error("found {found} {what}, but the header declares {expected}")]
     Count {
         /// Nodes or arcs.
         what: &'static str,
@@ -48,14 +48,15 @@ pub enum AltError {
         /// In the header.
         expected: usize,
     },
-    /// More nodes than a graph has.
+    /// The graph has too many nodes.
     #[error("{0} nodes: at most {NODES_MAX}")]
     TooMany(usize),
-    /// Some node has no way to another.
+    /// The graph is not connected.
     #[error("the graph is not connected")]
     NotConnected,
 }
 
+// RENAME Part Section
 enum Part {
     Header,
     Vertices,
@@ -106,7 +107,7 @@ pub fn parse(text: &str) -> Result<Graph, AltError> {
             expected: nodes,
         });
     }
-    // GT-ITM counts both directions of a link and lists one; some converters count as they list.
+    // GT-ITM lists each link once but counts both directions. Some converters count each link once.
     if arcs != 2 * links.len() && arcs != links.len() {
         return Err(AltError::Count {
             what: "arcs",
@@ -126,7 +127,7 @@ fn graph_of(nodes: usize, links: &[(usize, usize, f64)]) -> Graph {
     Graph::new(nodes, links).expect("ends and lengths were checked line by line")
 }
 
-/// Numbers of nodes and arcs, if this is the line that begins with them.
+/// Parses the numbers of nodes and arcs, if the line starts with them.
 fn header<'a>(
     first: &str,
     mut fields: impl Iterator<Item = &'a str>,
@@ -198,9 +199,9 @@ mod tests {
             assert!(SMALL.contains(from));
             parse(&SMALL.replace(from, to)).unwrap_err().to_string()
         };
-        assert_eq!(error("1 2 0 1", "1 3 0 1"), "line 11: node 3 of 3");
-        assert_eq!(error("1 2 0 1", "1 2"), "line 11: no length");
-        assert_eq!(error("1 2 0 1", "1 x 0"), "line 11: no second node");
+        assert_eq!(error("1 2 0 1", "1 3 0 1"), "line 11: node 3 is out of order or not below 3");
+        assert_eq!(error("1 2 0 1", "1 2"), "line 11: missing or invalid length");
+        assert_eq!(error("1 2 0 1", "1 x 0"), "line 11: missing or invalid second node");
         assert_eq!(
             error("1 2 0 1", "1 2 -4"),
             "line 11: a length is not a positive number"
@@ -209,9 +210,9 @@ mod tests {
             error("1 2 0 1", "1 2 NaN"),
             "line 11: a length is not a positive number"
         );
-        assert_eq!(error("1 T:0.1", "2 T:0.1"), "line 6: node 2 of 3");
-        assert_eq!(error("2 S:0 1 1 \n", ""), "2 nodes where the header says 3");
-        assert_eq!(error("0 1 5 2\n", ""), "4 arcs where the header says 6");
+        assert_eq!(error("1 T:0.1", "2 T:0.1"), "line 6: node 2 is out of order or not below 3");
+        assert_eq!(error("2 S:0 1 1 \n", ""), "found 2 nodes, but the header declares 3");
+        assert_eq!(error("0 1 5 2\n", ""), "found 4 arcs, but the header declares 6");
         assert_eq!(error("1 2 0 1", "0 1 4 4"), "the graph is not connected");
         assert_eq!(
             error("3 6 transtub", "x"),
@@ -226,7 +227,7 @@ mod tests {
 
     /// Figure 2 of the paper at alpha = 1.5, within the tolerance that the design gives.
     #[test]
-    fn the_graphs_of_the_literature_give_its_ratio_of_last_to_mst() {
+    fn published_graphs_reproduce_the_last_to_mst_ratio() {
         let mut ratios = Vec::new();
         for file in 0..6 {
             let Some(text) = data(&format!("ts600/ts600-{file}.alt")) else {
@@ -246,8 +247,8 @@ mod tests {
         assert!((mean - 1.088).abs() < 0.02, "{mean}");
     }
 
-    /// A file beside the project: `OPUS_DATA` says where. Prints SKIP where it is missing, fails
-    /// then under `OPUS_REQUIRE_DATA=1`.
+    /// Reads a data file from `OPUS_DATA`. If it is missing, prints SKIP, or fails under
+    /// `OPUS_REQUIRE_DATA=1`.
     fn data(name: &str) -> Option<String> {
         let root = env::var_os("OPUS_DATA").map_or_else(
             || PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../shared/data")),
@@ -267,7 +268,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_damaged_text_is_an_error_or_a_graph(
+        fn corrupt_text_gives_an_error_or_a_connected_graph(
             at in 0..SMALL.len(), length in 0..12_usize, with in "[0-9A-Z. \n-]{0,6}",
         ) {
             let mut text = SMALL.to_owned();

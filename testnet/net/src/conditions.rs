@@ -1,28 +1,28 @@
-//! What a link does to frames beside delaying them.
+//! Link conditions: jitter, loss, duplication, reordering and capacity.
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-/// A jitter above this is no jitter but another topology.
+/// Maximum jitter, as a multiple of the delay. A larger value would amount to a different topology.
 pub const JITTER_MAX: f64 = 10.0;
 
-/// Conditions of a link, the same in a scenario file. The default is a perfect link.
+/// Conditions of a link, as written in a scenario file. The default is a perfect link.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Conditions {
-    /// Each frame takes up to this fraction of the delay longer, uniformly: the delay of the
-    /// topology is the floor. 0 to [`JITTER_MAX`].
+    /// Maximum extra delay as a fraction of the topology's delay, sampled uniformly. 0 to
+    /// [`JITTER_MAX`].
     pub jitter: f64,
-    /// Which frames are lost.
+    /// The loss model.
     pub loss: Loss,
-    /// Probability that a frame arrives twice, each copy with a jitter of its own.
+    /// Probability that a frame arrives twice. Each copy has its own jitter.
     pub duplicate: f64,
     /// Probability that a frame is held up by up to one more delay, so that later ones overtake it.
     pub reorder: f64,
-    /// Capacity in bytes per second; none: a frame takes no time to send.
+    /// Capacity in bytes per second, or `None` for unlimited.
     pub bytes_per_s: Option<u64>,
-    /// Bytes that may wait for the capacity. A frame beyond is lost, unless nothing waits; a
-    /// stream's writer waits instead.
+    /// Queue size in bytes. Overflow: a datagram is dropped unless the queue is empty, and a
+    /// stream's writer waits.
     pub queue_bytes: u64,
 }
 
@@ -33,27 +33,27 @@ pub enum Loss {
     /// Nothing is lost.
     #[default]
     None,
-    /// Each frame alone, with probability `rate`.
+    /// Each frame is lost independently with probability `rate`.
     Bernoulli {
         /// 0 to 1.
         rate: f64,
     },
-    /// In bursts: a chain of two states, of which the bad one loses every frame.
-    /// Source: Gilbert 1960, "Capacity of a burst-noise channel".
+    /// Bursty loss from a two-state Markov chain whose bad state loses every frame. Source: Gilbert
+    /// 1960, "Capacity of a burst-noise channel".
     Gilbert {
         /// Fraction of all frames that is lost in the long run, 0 to below 1.
         rate: f64,
-        /// Mean length of a burst in frames, at least 1; also at least `rate / (1 - rate)`, for a
-        /// good state lasts one frame or more.
+        /// Mean burst length in frames. It must be at least 1 and at least `rate / (1 - rate)`,
+        /// because the good state lasts at least one frame.
         burst_frames: f64,
     },
 }
 
-/// A condition out of its range. Nothing is kept.
+/// A link condition is out of range.
 #[derive(Clone, Copy, Debug, PartialEq, Error)]
 pub enum BadConditions {
     /// A probability is not within 0 and 1.
-    #[error("{name} {value} is no probability")]
+    #[error("{name} {value} is not a probability between 0 and 1")]
     Probability {
         /// The field.
         name: &'static str,
@@ -66,13 +66,13 @@ pub enum BadConditions {
     /// Bursts are shorter than one frame, or too short for the rate.
     #[error("bursts of {burst_frames} frames cannot lose {rate} of all")]
     Burst {
-        /// The rate asked for.
+        /// The requested loss rate.
         rate: f64,
-        /// The mean length asked for.
+        /// The requested mean burst length.
         burst_frames: f64,
     },
-    /// Nothing passes.
-    #[error("a capacity of 0 bytes per second carries nothing")]
+    /// The capacity is zero.
+    #[error("bytes_per_s must be positive")]
     NoCapacity,
 }
 
@@ -84,14 +84,14 @@ impl Default for Conditions {
             duplicate: 0.0,
             reorder: 0.0,
             bytes_per_s: None,
-            // A fifth of a second at 10 Mbit/s: what home routers are known to buffer.
+            // A fifth of a second at 10 Mbit/s, which is typical of home routers.
             queue_bytes: 256 * 1024,
         }
     }
 }
 
 impl Conditions {
-    /// These conditions, if each is within its range.
+    /// Returns the conditions if all values are in range.
     pub fn checked(self) -> Result<Self, BadConditions> {
         let rate = match self.loss {
             Loss::None => 0.0,
@@ -122,7 +122,8 @@ impl Conditions {
         Ok(self)
     }
 
-    /// Whether a frame needs neither a draw nor a queue: it arrives once, after the delay.
+    /// Whether every frame arrives exactly once after the base delay, so that the link needs no
+    /// state.
     pub(crate) fn is_perfect(&self) -> bool {
         let sum = self.jitter + self.duplicate + self.reorder;
         sum <= 0.0 && self.loss == Loss::None && self.bytes_per_s.is_none()

@@ -1,12 +1,11 @@
-//! The four dissemination graphs of Spines, anew: a yardstick for plans.
+//! A reimplementation of the four dissemination graphs of Spines, as a baseline for plans.
 //!
-//! Spines sends each frame over all links of a graph, each node forwarding the first copy. It has
-//! four graphs for a flow: two disjoint paths; those and ways through many neighbours of the
-//! source, for when the trouble is there; the same at the destination; and both together. It goes
-//! from one to another as it sees trouble. Here trouble is a matter of chance that the graphs are
-//! told beforehand, so each flow keeps the one that suits it best.
+//! Spines sends each frame over all links of a graph, and each node forwards the first copy. A flow
+//! has four graphs: two disjoint paths, extra paths at the source, extra paths at the destination,
+//! and both. Spines switches between them when it detects problems. Here the failure probabilities
+//! are known in advance, so each flow keeps its best graph.
 //!
-//! Weaknesses: Spines also sends lost frames again once on each link; that is left out.
+//! Spines also retransmits a lost frame once per link. That is not modelled.
 //!
 //! Source: Babay, Wagner, Dinitz, Amir 2017, "Timely, reliable, and cost-effective internet
 //! transport service using dissemination graphs".
@@ -18,13 +17,15 @@ use opus_model::{
     rule::{Prediction, predict},
 };
 
-/// What a millisecond weighs beside a miss when two disjoint paths are sought: from surest to
-/// fastest.
+/// Weights of one millisecond relative to the miss probability, from most reliable to fastest
+/// paths.
+// RENAME MS DELAY_WEIGHTS
 const MS: [f64; 5] = [0.0, 1e-5, 1e-4, 1e-3, 1.0];
-/// And a hop.
+/// Weight of one hop relative to the miss probability.
+// RENAME HOP HOP_WEIGHT
 const HOP: f64 = 1e-5;
 
-/// The surest single path in time that is found; none if there is none.
+/// Returns the most reliable single path found within the deadline, if any.
 pub fn best_path(reach: &Reach<'_>) -> Option<(Plan, Prediction)> {
     let (source, limit_ms) = (reach.flow.source, reach.flow.deadline_ms);
     let path = lightest_in_time(reach, source, limit_ms, |link| {
@@ -33,7 +34,7 @@ pub fn best_path(reach: &Reach<'_>) -> Option<(Plan, Prediction)> {
     Some(predicted(reach, path))
 }
 
-/// Two disjoint paths in time, the surest that are found; none if there are none.
+/// Returns the most reliable pair of disjoint paths found within the deadline, if any.
 pub fn two_paths(reach: &Reach<'_>) -> Option<(Plan, Prediction)> {
     let (network, flow) = (reach.network, reach.flow);
     let links = network.links();
@@ -50,8 +51,8 @@ pub fn two_paths(reach: &Reach<'_>) -> Option<(Plan, Prediction)> {
     plans.max_by(|a, b| a.1.reliability.total_cmp(&b.1.reliability))
 }
 
-/// The four graphs, and what comes of each: two disjoint paths, more ways at the source, more at
-/// the destination, more at both.
+/// Returns the four graphs with their predictions: two disjoint paths, then extra paths at the
+/// source, at the destination, and at both.
 pub fn four_graphs(reach: &Reach<'_>) -> [(Plan, Prediction); 4] {
     let two = two_paths(reach).map_or_else(Vec::new, |(plan, _)| {
         plan.hot.iter().map(|hot| hot.link).collect()
@@ -70,7 +71,7 @@ pub fn four_graphs(reach: &Reach<'_>) -> [(Plan, Prediction); 4] {
     })
 }
 
-/// The cheapest graph that meets `target`; the surest if none does.
+/// Returns the cheapest graph that meets `target`, or the most reliable one if none does.
 pub fn cheapest(graphs: &[(Plan, Prediction); 4], target: f64) -> Prediction {
     let all = || graphs.iter().map(|graph| graph.1);
     let meets = all().filter(|graph| graph.reliability >= target);
@@ -79,7 +80,8 @@ pub fn cheapest(graphs: &[(Plan, Prediction); 4], target: f64) -> Prediction {
     cheapest.or_else(surest).expect("there are four")
 }
 
-/// The fastest way through each neighbour of the source that is in time.
+/// Returns the links of the fastest path through each neighbour of the source, if it meets the
+/// deadline.
 fn at_source(reach: &Reach<'_>) -> Vec<usize> {
     let (network, flow) = (reach.network, reach.flow);
     let links = network.links();
@@ -98,7 +100,8 @@ fn at_source(reach: &Reach<'_>) -> Vec<usize> {
     graph
 }
 
-/// The fastest way through each neighbour of the destination that is in time.
+/// Returns the links of the fastest path through each neighbour of the destination, if it meets the
+/// deadline.
 fn at_destination(reach: &Reach<'_>) -> Vec<usize> {
     let (network, flow) = (reach.network, reach.flow);
     let links = network.links();
@@ -117,7 +120,7 @@ fn at_destination(reach: &Reach<'_>) -> Vec<usize> {
     graph
 }
 
-/// Least delays to `node` on ways that avoid `closed`.
+/// Returns the fastest routes to `node` that avoid the node `closed`.
 fn fastest(reach: &Reach<'_>, node: usize, closed: usize) -> Routes {
     let links = reach.network.links();
     Routes::to(reach.network, node, |link| {

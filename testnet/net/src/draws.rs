@@ -1,28 +1,29 @@
-//! The draws of one frame: a few words from a key, with nothing to set up.
+//! A cheap random number generator for the draws of one frame.
 //!
-//! `SplitMix64`, seeded per frame by link and number of the frame. A frame needs one to five draws;
-//! deriving a sub-seed by hash and keying a `ChaCha12` for them took longer than all else that a
-//! simulated message costs. Nothing here is a secret.
+//! It is `SplitMix64`, seeded from the link and the frame number. A frame needs only one to five
+//! draws. Hashing a sub-seed and keying `ChaCha12` for them would cost more than the rest of a
+//! simulated message. The values need not be secret.
 //!
 //! Source: Steele, Lea, Flood 2014, "Fast splittable pseudorandom number generators".
 
 use rand::{Rng, RngExt, SeedableRng};
 use rand_xoshiro::SplitMix64;
 
-/// See the module.
+/// The random draws of one frame.
 #[derive(Clone, Debug)]
 pub(crate) struct Draws(SplitMix64);
 
 impl Draws {
-    /// The draws of number `index` under `key`.
+    /// Creates the generator for frame `index` under `key`.
     pub(crate) fn new(key: u64, index: u64) -> Self {
-        // One word of each, or neighbouring frames and links would share the rest.
+        // Mix both inputs first. Otherwise neighbouring frames and links would have correlated
+        // draws.
         let index = SplitMix64::seed_from_u64(index).next_u64();
         let seed = SplitMix64::seed_from_u64(key ^ index).next_u64();
         Self(SplitMix64::seed_from_u64(seed))
     }
 
-    /// Uniform over all words.
+    /// Returns a uniform 64-bit value.
     pub(crate) fn word(&mut self) -> u64 {
         self.0.next_u64()
     }
@@ -32,7 +33,7 @@ impl Draws {
         self.0.random()
     }
 
-    /// True with probability `chance`; none is drawn for what never happens.
+    /// Returns true with probability `chance`. A zero chance consumes no draw.
     pub(crate) fn happens(&mut self, chance: f64) -> bool {
         chance > 0.0 && self.unit() < chance
     }

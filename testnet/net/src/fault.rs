@@ -1,41 +1,41 @@
-//! What goes wrong at large: nodes that are down, and cuts between sets of nodes.
+//! Crashed nodes and cuts between sets of nodes.
 
 use rustc_hash::FxHashSet;
 use thiserror::Error;
 
-/// Cuts at a time; each frame looks at all of them.
+/// Maximum number of active cuts. Every frame is checked against all of them.
 pub const CUTS_MAX: usize = 64;
 
-/// Names a cut until it is repaired.
+/// Identifies an active cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CutId(u64);
 
-/// What a cut does to frames that want to cross it.
+/// The effect of a cut on the frames that cross it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// A partition: datagrams are lost, streams wait.
     Drop,
-    /// A clog: both wait until the release, none is lost.
+    /// Datagrams and streams both wait until the repair. Nothing is lost.
     Hold,
 }
 
-/// Why a fault cannot begin. Nothing changes.
+/// A fault could not be applied. State is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum FaultError {
-    /// A node is beyond the network.
-    #[error("node {node} of {nodes}")]
+    /// A node index is outside the network.
+    #[error("node {node} is outside the network of {nodes} nodes")]
     NoSuchNode {
-        /// The node named.
+        /// The invalid index.
         node: usize,
         /// Nodes of the network.
         nodes: usize,
     },
-    /// [`CUTS_MAX`] cuts are in force.
-    #[error("{CUTS_MAX} cuts are in force")]
+    /// [`CUTS_MAX`] cuts are already active.
+    #[error("the limit of {CUTS_MAX} active cuts is reached")]
     TooManyCuts,
 }
 
-/// The faults of a network in force.
+/// The active faults of a network.
 #[derive(Clone, Debug)]
 pub(crate) struct Faults {
     up: Vec<bool>,
@@ -49,10 +49,12 @@ pub(crate) struct Faults {
 struct Cut {
     id: CutId,
     effect: Effect,
+    // RENAME place scope
     place: Place,
 }
 
 #[derive(Clone, Debug)]
+// RENAME Place CutScope
 enum Place {
     /// By node: frames from a node marked in `from` to one marked in `to` are affected.
     Sets {
@@ -60,7 +62,7 @@ enum Place {
         to: Vec<bool>,
         both_ways: bool,
     },
-    /// Single ways, from and to; never walked.
+    /// Directed links as (from, to). The set is never iterated, so its order does not matter.
     Ways(FxHashSet<(usize, usize)>),
 }
 
@@ -142,7 +144,7 @@ impl Faults {
         self.cuts.clear();
     }
 
-    /// The effect on a frame; a drop outweighs a hold.
+    /// Returns the effect on a frame. A drop takes precedence over a hold.
     pub(crate) fn between(&self, from: usize, to: usize) -> Option<Effect> {
         let mut found = None;
         for cut in self.cuts.iter().filter(|cut| cut.affects(from, to)) {
@@ -172,18 +174,18 @@ impl Faults {
         self.incarnation[node]
     }
 
-    fn insert(&mut self, effect: Effect, place: Place) -> Result<CutId, FaultError> {
+    fn insert(&mut self, effect: Effect, cut_scope: Place) -> Result<CutId, FaultError> {
         if self.cuts.len() >= CUTS_MAX {
             return Err(FaultError::TooManyCuts);
         }
         let id = CutId(self.next_cut);
         self.next_cut += 1;
-        self.cuts.push(Cut { id, effect, place });
+        self.cuts.push(Cut { id, effect, place: cut_scope });
         Ok(id)
     }
 }
 
-/// By node of `all`, whether it is among `nodes`.
+/// Converts a list of nodes to a mask of length `all`.
 pub(crate) fn marked(all: usize, nodes: &[usize]) -> Result<Vec<bool>, FaultError> {
     let mut marked = vec![false; all];
     for &node in nodes {

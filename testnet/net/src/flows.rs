@@ -1,8 +1,9 @@
-//! The set of flows that planning is measured by.
+//! The benchmark set of flows for the planner.
 //!
-//! Each goes through an overlay of its own ([`overlay`]), 20 to 30 nodes, between two that are
-//! farther from each other than most. The first 20 are *tight*: 1.7 times the least delay and 5 ms,
-//! time for another way but hardly ever for another try. The others are *slack*: 3 times.
+//! Each flow has its own [`overlay`] of 20 to 30 nodes, and its endpoints are farther apart than
+//! the median pair. The first 20 flows are *tight*: their deadline is 1.7 times the minimum delay
+//! plus 5 ms. That allows another path but rarely a retransmission. The others are *slack*, with 3
+//! times the minimum delay.
 
 use opus_core::Seed;
 use opus_model::{Flow, Network, flow::Reach};
@@ -14,7 +15,7 @@ pub const FLOWS: usize = 38;
 /// The first flows are tight.
 pub const TIGHT: usize = 20;
 
-/// Flow `id` of the set, below [`FLOWS`]. Another `seed` than 0 gives another set.
+/// Returns flow `id`, which must be below [`FLOWS`]. Seed 0 gives the standard set.
 pub fn flow(id: usize, seed: u64) -> (Network, Flow) {
     assert!(id < FLOWS, "there are {FLOWS} flows, not {id}");
     // Strides that are prime to the number of choices spread the flows over all of them.
@@ -52,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_flow_is_another_and_the_same_again() {
+    fn flows_are_reproducible_and_depend_on_the_seed() {
         for id in [0, 7, 37] {
             let (network, flow) = flow(id, 0);
             assert_eq!(self::flow(id, 0), (network.clone(), flow));

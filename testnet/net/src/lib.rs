@@ -1,20 +1,18 @@
-//! The emulated network, sans-IO: who is how far from whom, and what a link does to a frame.
+//! A sans-IO network emulator: delays between nodes, link conditions and faults.
 //!
-//! A [`Topology`] gives the delay of every ordered pair: from a matrix file, from a GT-ITM graph of
-//! routers ([`alt`]), from our own generator of GT-ITM's kind ([`transit_stub`]) or from places in
-//! the plane ([`regions`]), which suit 100,000 nodes. A [`Link`] is a value fed with time: it
-//! answers for one frame when it arrives, twice perhaps, or that it is lost ([`Fate`]). A
-//! [`Network`] joins both for `n` nodes and adds what goes wrong at large: nodes that crash, sets
-//! of nodes cut from others, one way or both, for good or held back, links that are worse than the
-//! rest ([`shape`]), and links that are out together now and then ([`risk`]).
+//! A [`Topology`] gives the delay of every ordered pair of nodes. It comes from a matrix, a GT-ITM
+//! graph ([`alt`]), the [`transit_stub`] generator, or points in a plane ([`regions`]), which scale
+//! to 100,000 nodes. A [`Link`] takes the current time and a frame size and returns the frame's
+//! [`Fate`]: delivered at some time, duplicated or lost. A [`Network`] combines both for `n` nodes.
+//! It adds crashes, cuts, degraded links ([`shape`]) and correlated outages ([`risk`]).
 //!
-//! It never sleeps, stores no payload and delivers nothing: the driver (simulator or lab) keeps the
-//! frame and gives it to the receiver at the moment the fate names. Equal seed, equal calls, equal
-//! fates: each ordered pair has a sub-seed of its own, so a frame more on one link changes nothing
-//! on another.
+//! The emulator never sleeps, stores payloads or delivers frames. The caller, which is the
+//! simulator or the lab, keeps each frame and delivers it at the returned time. The same seed and
+//! calls give the same results. Each ordered pair has its own sub-seed, so traffic on one link does
+//! not affect another.
 //!
-//! Weaknesses: links do not share a bottleneck, as flows through one access line do; the delay of a
-//! pair is constant but for jitter; a stream's loss costs one timeout whatever its window.
+//! Limits: links do not share bottlenecks such as an access line. The delay of a pair is constant
+//! apart from jitter. A loss on a stream costs one timeout regardless of the window.
 //!
 //! Source: Opus 5; Zegura, Calvert, Bhattacharjee 1996, "How to model an internetwork".
 

@@ -1,9 +1,8 @@
-//! One direction of one pair: a value that answers for each frame when it arrives.
+//! A directed link, which computes the arrival time of each frame.
 //!
-//! A frame first waits for the capacity, then is lost or not, then travels: delay, jitter, perhaps
-//! held up, perhaps doubled. As a datagram ([`Link::send`]) it may be lost and overtaken. As part
-//! of a stream ([`Link::send_in_order`]) it is only late: a loss costs one retransmission timeout,
-//! and everything behind it waits.
+//! A frame waits for capacity, may be lost, and then takes the delay plus jitter. A datagram
+//! ([`Link::send`]) can be lost, duplicated and reordered. On a stream ([`Link::send_in_order`]), a
+//! loss costs one retransmission timeout and delays all later data.
 
 use std::time::Duration;
 
@@ -14,26 +13,26 @@ use crate::{
     draws::Draws,
 };
 
-/// What a lost segment waits beyond one round trip before it is sent again: the least timeout of
-/// the TCP that most hosts run.
+/// Retransmission timeout beyond one round trip. This is the minimum in common TCP stacks.
 pub const RTO_MIN: Duration = Duration::from_millis(200);
 
-/// What becomes of a frame.
+/// The result of sending a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
     /// It never arrives.
     Lost,
     /// It arrives once.
     Deliver(Time),
-    /// It arrives twice; the first moment is the earlier one.
+    /// It arrives twice, with the earlier time first.
     Twice(Time, Time),
-    /// Only from a network: the way is held. Keep the frame, in order, and send it again when the
-    /// cut ends.
+    /// A cut holds the frame. The caller must keep it in order and resend it after the repair. Only
+    /// a network returns this.
     Held,
 }
 
-/// A link with its delay and conditions; some 120 bytes, however many frames pass.
+/// A link with its delay and conditions. It takes about 120 bytes regardless of traffic.
 #[derive(Clone, Debug)]
+// RENAME Link EmulatedLink
 pub struct Link {
     delay: Duration,
     conditions: Conditions,
@@ -55,16 +54,16 @@ impl Link {
         self.state.send(now, bytes, self.delay, &self.conditions)
     }
 
-    /// Sends `bytes` of a stream and returns when they arrive: after all that was sent before.
+    /// Sends `bytes` on a stream and returns their arrival time, which is after all earlier data.
     ///
-    /// Nothing is lost, also not for want of room: ask [`Link::backlog_bytes`] before and let the
-    /// writer wait. `now` must not decrease.
+    /// Nothing is dropped, even if the queue is full. Check [`Link::backlog_bytes`] first to apply
+    /// back-pressure. `now` must not decrease.
     pub fn send_in_order(&mut self, now: Time, bytes: usize) -> Time {
         self.state
             .send_in_order(now, bytes, self.delay, &self.conditions)
     }
 
-    /// Bytes that wait for the capacity.
+    /// Bytes queued for transmission.
     pub fn backlog_bytes(&self, now: Time) -> u64 {
         self.state.backlog_bytes(now, &self.conditions)
     }
@@ -80,20 +79,22 @@ impl Link {
     }
 }
 
-/// The word that a link's draws begin with.
+/// Derives the key of a link's random draws.
 pub(crate) fn key(seed: Seed) -> u64 {
     let bytes = seed.bytes();
     u64::from_le_bytes(*bytes.first_chunk().expect("a seed has 32 bytes"))
 }
 
-/// What a used link remembers. Each frame has draws of its own, by its number: 40 bytes then
-/// suffice where a generator kept per pair would take 320.
+/// The state of a used link. Draws are derived from the frame number, so it takes 40 bytes. A
+/// generator per link would take 320.
 #[derive(Clone, Debug)]
+// RENAME State LinkState
 pub(crate) struct State {
     key: u64,
     /// Frames sent so far.
     frames: u64,
-    /// When the capacity is free again, nanoseconds: a microsecond is long for a small frame.
+    /// End of the current transmission in nanoseconds. Microseconds are too coarse for small
+    /// frames.
     free_at_ns: u64,
     /// Latest arrival of a stream's bytes so far.
     arrived_at: Time,
@@ -165,7 +166,7 @@ impl State {
         u64::try_from(bytes).unwrap_or(u64::MAX)
     }
 
-    /// Whether forgetting this state changes no frame's time: nothing waits, nothing is ahead.
+    /// Whether the link is idle, so that dropping its state changes no arrival time.
     pub(crate) fn is_quiet(&self, now: Time) -> bool {
         self.free_at_ns <= nanos(now) && self.arrived_at <= now
     }
@@ -176,7 +177,7 @@ impl State {
         draws
     }
 
-    /// Takes the capacity for `bytes` and returns when the last of them has left.
+    /// Reserves capacity for `bytes` and returns the end of their transmission.
     fn serialise(&mut self, now: Time, bytes: usize, conditions: &Conditions) -> Time {
         let Some(bytes_per_s) = conditions.bytes_per_s else {
             return now;
@@ -203,7 +204,7 @@ impl State {
     }
 }
 
-/// Time on the wire: the delay, its jitter, and perhaps up to one more delay.
+/// Samples the transit time: the delay, its jitter, and up to one more delay if reordered.
 fn travel(draws: &mut Draws, delay: Duration, conditions: &Conditions) -> Duration {
     let jitter = conditions.jitter * draws.unit();
     let held_up = if draws.happens(conditions.reorder) {
@@ -214,7 +215,7 @@ fn travel(draws: &mut Draws, delay: Duration, conditions: &Conditions) -> Durati
     delay + fraction(delay, jitter + held_up)
 }
 
-/// `times` (not negative) of `delay`, in whole microseconds.
+/// Multiplies `delay` by a non-negative factor and truncates to microseconds.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,

@@ -15,13 +15,13 @@ use crate::{
     topology::Topology,
 };
 
-/// Used links remembered before quiet ones are forgotten; about 400 MiB.
+/// Number of link states above which idle ones are dropped. About 400 MiB.
 pub const LINKS_MAX: usize = 1 << 22;
 
-/// An emulated network: ask it for the fate of each frame.
+/// An emulated network that decides the fate of each frame.
 ///
-/// A frame already under way is not touched by a later fault: at its arrival the driver asks
-/// [`Network::is_up`], and [`Network::incarnation`] if it must not reach a restarted node.
+/// A later fault does not affect a frame in flight. On arrival, the caller should check
+/// [`Network::is_up`], and [`Network::incarnation`] if the frame must not reach a restarted node.
 #[derive(Debug)]
 pub struct Network {
     topology: Topology,
@@ -30,26 +30,27 @@ pub struct Network {
     faults: Faults,
     shapes: Shapes,
     risks: Risks,
-    /// Links that carried a frame under imperfect conditions, by from and to; never walked, but to
-    /// forget. Overflow: above [`LINKS_MAX`] quiet links are forgotten and begin anew with another
-    /// sub-seed.
+    /// State of each link that has carried a frame under imperfect conditions. Iterated only to
+    /// drop entries, so the order does not matter. Overflow: above [`LINKS_MAX`], idle links are
+    /// dropped and restart with a new sub-seed.
     links: FxHashMap<u64, State>,
     links_max: usize,
-    /// Times that links were forgotten.
+    /// Number of times that idle links were dropped.
     generation: u64,
     counts: Counts,
 }
 
-/// Frames by what became of them.
+/// Frame counters by result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+// RENAME Counts NetworkCounts
 pub struct Counts {
-    /// All frames sent, held ones only when they are sent again.
+    /// Frames sent. A held frame counts only when it is resent.
     pub sent: u64,
-    /// Bytes of these.
+    /// Bytes sent.
     pub bytes: u64,
     /// Lost by a link, at random or in a full queue.
     pub lost: u64,
-    /// Lost because a node was down, or the way cut or out.
+    /// Frames lost to a crashed node, a cut or an outage.
     pub cut: u64,
     /// Delivered twice.
     pub doubled: u64,
@@ -76,7 +77,7 @@ impl Network {
         })
     }
 
-    /// The fate of a datagram of `bytes`. `now` must not decrease. Panics out of range.
+    /// Sends a datagram of `bytes`. `now` must not decrease. Panics if a node is out of range.
     pub fn send(&mut self, now: Time, from: usize, to: usize, bytes: usize) -> Fate {
         let reachable = self.is_up(from) && self.is_up(to);
         match self.faults.between(from, to) {
@@ -108,11 +109,11 @@ impl Network {
         fate
     }
 
-    /// The fate of `bytes` of a stream: delivered after all that was sent before on this way; held
-    /// while the way is cut; lost only if one of both nodes is down, and then the stream is broken.
+    /// Sends `bytes` on a stream. They arrive after all earlier data on the link and are held
+    /// during a cut. They are lost only if either node is down, which breaks the stream.
     ///
-    /// Nothing is dropped for want of room: see [`Network::backlog_bytes`]. `now` must not
-    /// decrease. Panics out of range.
+    /// Nothing is dropped if the queue is full; see [`Network::backlog_bytes`]. `now` must not
+    /// decrease. Panics if a node is out of range.
     pub fn send_in_order(&mut self, now: Time, from: usize, to: usize, bytes: usize) -> Fate {
         if !(self.is_up(from) && self.is_up(to)) {
             self.count(bytes);
@@ -125,7 +126,7 @@ impl Network {
         self.count(bytes);
         let (delay, conditions) = (self.one_way(from, to), self.conditions_of(from, to));
         let out_until = self.risks.out_until(now, key(from, to));
-        // A link with a past may have bytes under way that these must not overtake.
+        // A link with existing state may have bytes in flight, which these must not overtake.
         let is_new = !self.links.contains_key(&key(from, to));
         if conditions.is_perfect() && is_new && out_until.is_none() {
             return Fate::Deliver(now + delay);
@@ -137,7 +138,7 @@ impl Network {
         )
     }
 
-    /// Ends one cut: what was held by it may be sent again. False if it is not in force.
+    /// Ends one cut, after which its held frames may be resent. Returns false if it is not active.
     pub fn repair(&mut self, cut: CutId) -> bool {
         self.faults.repair(cut)
     }
@@ -147,14 +148,14 @@ impl Network {
         self.faults.repair_all();
     }
 
-    /// Cuts `side` from all others, both ways.
+    /// Cuts `side` off from all other nodes in both directions.
     ///
-    /// [`Effect::Drop`] is a partition, [`Effect::Hold`] a clog. Errors: [`FaultError`].
+    /// Errors: [`FaultError`].
     pub fn partition(&mut self, side: &[usize], effect: Effect) -> Result<CutId, FaultError> {
         self.faults.partition(side, effect)
     }
 
-    /// Cuts the way from each node of `from` to each of `to`; the way back stays open.
+    /// Cuts the links from each node of `from` to each node of `to`, in that direction only.
     pub fn cut_one_way(
         &mut self,
         from: &[usize],
@@ -164,7 +165,7 @@ impl Network {
         self.faults.cut(from, to, false, effect)
     }
 
-    /// Cuts both ways between each node of `one` and each of `other`.
+    /// Cuts both directions between each node of `one` and each node of `other`.
     pub fn cut(
         &mut self,
         one: &[usize],
@@ -174,7 +175,7 @@ impl Network {
         self.faults.cut(one, other, true, effect)
     }
 
-    /// Cuts single ways, each (from, to); the ways back stay open. All that are given are one cut.
+    /// Cuts the directed links given as (from, to). Together they count as one cut.
     pub fn cut_ways(
         &mut self,
         ways: &[(usize, usize)],
@@ -183,25 +184,26 @@ impl Network {
         self.faults.cut_ways(ways, effect)
     }
 
-    /// Takes a node down: what it sends and what is sent to it is lost. False if it was down.
+    /// Takes a node down, so that all its traffic is lost. Returns false if it was already down.
     /// Panics out of range.
     pub fn crash(&mut self, node: usize) -> bool {
         self.faults.crash(node)
     }
 
-    /// Brings a node back, as a new incarnation. False if it was up. Panics out of range.
+    /// Restarts a node as a new incarnation. Returns false if it was up. Panics out of range.
     pub fn restart(&mut self, node: usize) -> bool {
         self.faults.restart(node)
     }
 
-    /// Puts all links under other conditions from the next frame on. Errors: nothing changes.
+    /// Replaces the default link conditions from the next frame on. On error, the state is
+    /// unchanged.
     pub fn set_conditions(&mut self, conditions: Conditions) -> Result<(), BadConditions> {
         self.conditions = conditions.checked()?;
         Ok(())
     }
 
-    /// Gives the links from each of `from` to each of `to` conditions of their own from the next
-    /// frame on; of several shapes of a link the newest counts. Errors: [`ShapeError`].
+    /// Overrides the conditions of the links from each of `from` to each of `to`. If several shapes
+    /// cover a link, the newest applies. Errors: [`ShapeError`].
     pub fn shape(
         &mut self,
         from: &[usize],
@@ -211,13 +213,13 @@ impl Network {
         self.shapes.insert(self.topology.len(), (from, to), shape)
     }
 
-    /// Ends a shape. False if it is not in force.
+    /// Removes a shape. Returns false if it is not active.
     pub fn unshape(&mut self, shape: ShapeId) -> bool {
         self.shapes.remove(shape)
     }
 
-    /// Makes a shared-risk group of single ways, each (from, to): from time zero on they are out at
-    /// the same moments. Errors: [`RiskError`].
+    /// Creates a shared-risk group of directed links, given as (from, to). Their outages coincide
+    /// from time zero on. Errors: [`RiskError`].
     pub fn share_risk(&mut self, ways: &[(usize, usize)], risk: Risk) -> Result<(), RiskError> {
         let nodes = self.len();
         let ends = ways.iter().flat_map(|&(from, to)| [from, to]);
@@ -247,13 +249,13 @@ impl Network {
         self.faults.incarnation(node)
     }
 
-    /// Whether a frame could cross now: both nodes up, the way neither cut nor held. Outages that
-    /// come and go by themselves ([`Network::share_risk`]) are left out.
+    /// Whether both nodes are up and no cut separates them. Random outages
+    /// ([`Network::share_risk`]) are ignored.
     pub fn is_open(&self, from: usize, to: usize) -> bool {
         self.is_up(from) && self.is_up(to) && self.faults.between(from, to).is_none()
     }
 
-    /// Bytes that wait for the capacity of the link.
+    /// Bytes queued for transmission on the link.
     pub fn backlog_bytes(&self, now: Time, from: usize, to: usize) -> u64 {
         let link = self.links.get(&key(from, to));
         link.map_or(0, |link| {
@@ -261,13 +263,13 @@ impl Network {
         })
     }
 
-    /// One-way delay without jitter, with what a shape adds.
+    /// One-way delay without jitter, including the extra delay of a shape.
     pub fn one_way(&self, from: usize, to: usize) -> Duration {
         let shape = self.shapes.between(from, to);
         self.topology.one_way(from, to) + shape.map_or(Duration::ZERO, |shape| shape.delay)
     }
 
-    /// Where the nodes are.
+    /// The topology of the network.
     pub const fn topology(&self) -> &Topology {
         &self.topology
     }
@@ -283,7 +285,7 @@ impl Network {
         shape.map_or(self.conditions, |shape| shape.conditions)
     }
 
-    /// What became of all frames so far.
+    /// The frame counters so far.
     pub const fn counts(&self) -> Counts {
         self.counts
     }
@@ -297,7 +299,7 @@ impl Network {
         let key = key(from, to);
         if self.links.len() >= self.links_max && !self.links.contains_key(&key) {
             self.links.retain(|_, link| !link.is_quiet(now));
-            // If most are busy: not again before as many more are in use.
+            // If most links are busy, wait until their number has doubled before scanning again.
             self.links_max = LINKS_MAX.max(2 * self.links.len());
             self.generation += 1;
         }
@@ -309,7 +311,7 @@ impl Network {
     }
 }
 
-/// Both ends of a link in one word.
+/// Packs both ends of a link into one key.
 fn key(from: usize, to: usize) -> u64 {
     let index = |node: usize| u32::try_from(node).expect("a topology is far below 2^32 nodes");
     u64::from(index(from)) << 32 | u64::from(index(to))

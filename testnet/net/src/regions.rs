@@ -1,43 +1,43 @@
-//! Regions: nodes gathered around centres in a square, each behind an access line of its own.
+//! A topology of nodes clustered around centres in a square, each with its own access line.
 //!
-//! A delay is computed from two positions when it is asked for: 16 bytes a node, so that 100,000
-//! nodes need no matrix. One way from u to v takes the distance of their places and both access
-//! delays; the round trip is twice that. Places and access delays are whole microseconds, the
-//! distance is the square root of a whole number rounded up: delays are symmetric, obey the
-//! triangle inequality exactly and are the same on any machine.
+//! Delays are computed on demand from positions, which takes 16 bytes per node and no matrix. The
+//! one-way delay is the distance between two nodes plus both access delays. Positions and access
+//! delays are whole microseconds, and distances are rounded up. Delays are therefore symmetric,
+//! satisfy the triangle inequality exactly, and are the same on every platform.
 //!
-//! The scatter around a centre is the sum of twelve uniform draws less six: nearly normal, at most
-//! six deviations out, and without a logarithm, whose digits differ by platform.
+//! The offset from a centre is the sum of twelve uniform draws minus six. This is nearly normal,
+//! bounded at six standard deviations, and avoids logarithms, which differ between platforms.
 //!
-//! Weaknesses: no routes, so no pair is further apart than its places say, and no two pairs share a
-//! line; the internet breaks the triangle inequality, this does not.
+//! Limits: there is no routing and no shared link, and unlike the internet the delays never violate
+//! the triangle inequality.
 
 use opus_core::{Rng, Seed};
 use rand::RngExt;
 use thiserror::Error;
 
-/// Nodes of one topology: beyond, indices would not fit elsewhere.
+/// Maximum number of nodes, limited by index types elsewhere.
 pub const NODES_MAX: usize = 1 << 24;
-/// Regions of one topology.
+/// Maximum number of regions.
 pub const REGIONS_MAX: usize = 256;
-/// The longest side, deviation or access delay: 1 s one way is beyond any place on earth.
+/// Maximum side, standard deviation or access delay. One second exceeds any distance on earth.
 pub const MS_MAX: f64 = 1_000.0;
 
-/// What regions are drawn from. Times are milliseconds, one way.
+/// Parameters of a region topology. Times are one-way milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct RegionParameters {
-    /// Centres, uniform in the square; 1 to [`REGIONS_MAX`]. A node's region is uniform too.
+    /// Number of centres, 1 to [`REGIONS_MAX`]. Centres are placed uniformly, and nodes pick one
+    /// uniformly.
     pub regions: usize,
     /// Side of the square.
     pub side_ms: f64,
-    /// Deviation of a node's place from its centre, in each of both directions.
+    /// Standard deviation of a node's offset from its centre, per axis.
     pub sigma_ms: f64,
-    /// Delay of a node's own line, uniform: least, most.
+    /// Minimum and maximum access delay, sampled uniformly.
     pub access_ms: (f64, f64),
 }
 
 impl Default for RegionParameters {
-    /// As far apart as the continents of the internet: up to 130 ms one way.
+    /// Intercontinental distances of up to 130 ms one way.
     fn default() -> Self {
         Self {
             regions: 24,
@@ -48,40 +48,42 @@ impl Default for RegionParameters {
     }
 }
 
-/// Why regions cannot be drawn. Nothing is kept.
+/// Invalid region parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Error)]
 pub enum BadRegions {
     /// A number is not within its bounds.
-    #[error("{name} {value} is not between {least} and {most}")]
+    #[error("{name} {value} is not between {min} and {max}")]
     Range {
         /// The parameter.
         name: &'static str,
         /// Its value.
         value: f64,
-        /// The least that is lawful.
-        least: f64,
-        /// The most that is lawful.
-        most: f64,
+        /// The minimum valid value.
+        min: f64,
+        /// The maximum valid value.
+        max: f64,
     },
 }
 
-/// Nodes in regions. See the module.
+/// The positions and access delays of all nodes.
 #[derive(Clone, Debug)]
 pub struct Regions {
     centres: Vec<Place>,
     nodes: Vec<Node>,
 }
 
-/// A place in the plane, in microseconds one way.
+/// A point in the plane, in one-way microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME-PUB Place Point
 pub struct Place {
-    /// To the right; beyond the square if the scatter led there.
+    /// Horizontal coordinate. It may lie outside the square.
     pub x_us: i32,
-    /// Upward.
+    /// Vertical coordinate.
     pub y_us: i32,
 }
 
 #[derive(Clone, Copy, Debug)]
+// RENAME Node PlacedNode
 struct Node {
     place: Place,
     /// Up to [`MS_MAX`], so 20 bits; the region needs 8.
@@ -90,7 +92,7 @@ struct Node {
 }
 
 impl Place {
-    /// The way to another place in microseconds, rounded up.
+    /// Returns the distance to `other` in microseconds, rounded up.
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
@@ -104,8 +106,8 @@ impl Place {
 }
 
 impl Regions {
-    /// `nodes` nodes drawn by `seed`. A node's place depends on the seed and its index only, so a
-    /// larger network holds the smaller one. Errors: [`BadRegions`].
+    /// Generates `nodes` nodes. A node's position depends only on the seed and its index, so a
+    /// larger network extends a smaller one. Errors: [`BadRegions`].
     pub fn new(
         parameters: &RegionParameters,
         nodes: usize,
@@ -148,18 +150,17 @@ impl Regions {
         usize::from(self.nodes[node].region)
     }
 
-    /// Where a node is. Panics out of range.
+    /// The position of a node. Panics out of range.
     pub fn place(&self, node: usize) -> Place {
         self.nodes[node].place
     }
 
-    /// The delay of a node's own line, microseconds one way. Panics out of range.
+    /// The one-way access delay of a node in microseconds. Panics out of range.
     pub fn access_us(&self, node: usize) -> u32 {
         self.nodes[node].access_us
     }
 
-    /// One way between two nodes in microseconds; 0 only from a node to itself. Panics out of
-    /// range.
+    /// The one-way delay in microseconds, which is zero only if `u == v`. Panics out of range.
     pub fn one_way_us(&self, u: usize, v: usize) -> u32 {
         if u == v {
             return 0;
@@ -168,7 +169,7 @@ impl Regions {
         (one.place.to_us(other.place) + one.access_us + other.access_us).max(1)
     }
 
-    /// All nodes, the nearest to a centre first; equal ones by index. Panics out of range.
+    /// Returns all nodes sorted by distance from a centre, then by index. Panics out of range.
     pub fn by_distance(&self, region: usize) -> Vec<usize> {
         let centre = self.centres[region];
         let mut nodes: Vec<usize> = (0..self.len()).collect();
@@ -182,8 +183,8 @@ fn node(parameters: &RegionParameters, centres: &[Place], rng: &mut Rng) -> Node
     let centre = centres[region];
     let x_us = centre.x_us + scatter(parameters.sigma_ms, rng);
     let y_us = centre.y_us + scatter(parameters.sigma_ms, rng);
-    let (least, most) = parameters.access_ms;
-    let access = micros(least + (most - least) * rng.random::<f64>());
+    let (min, max) = parameters.access_ms;
+    let access = micros(min + (max - min) * rng.random::<f64>());
     Node {
         place: Place { x_us, y_us },
         access_us: access.unsigned_abs(),
@@ -206,7 +207,7 @@ fn micros(ms: f64) -> i32 {
 }
 
 fn check(parameters: &RegionParameters, nodes: usize) -> Result<(), BadRegions> {
-    let (least, most) = parameters.access_ms;
+    let (min, max) = parameters.access_ms;
     let rows = [
         ("nodes", nodes as f64, 2.0, NODES_MAX as f64),
         (
@@ -217,17 +218,17 @@ fn check(parameters: &RegionParameters, nodes: usize) -> Result<(), BadRegions> 
         ),
         ("side_ms", parameters.side_ms, 0.0, MS_MAX),
         ("sigma_ms", parameters.sigma_ms, 0.0, MS_MAX),
-        ("access_ms", least, 0.0, MS_MAX),
-        ("access_ms", most, least, MS_MAX),
+        ("access_ms", min, 0.0, MS_MAX),
+        ("access_ms", max, min, MS_MAX),
     ];
-    for (name, value, least, most) in rows {
+    for (name, value, min, max) in rows {
         // NaN lies in no range.
-        if !(least..=most).contains(&value) {
+        if !(min..=max).contains(&value) {
             return Err(BadRegions::Range {
                 name,
                 value,
-                least,
-                most,
+                min,
+                max,
             });
         }
     }
@@ -249,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_seeds_give_equal_delays_and_a_larger_network_holds_the_smaller() {
+    fn delays_depend_only_on_seed_and_node_index() {
         assert_eq!(row(&regions(300, 5)), row(&regions(300, 5)));
         assert_ne!(row(&regions(300, 5)), row(&regions(300, 6)));
         assert_eq!(row(&regions(300, 5)), row(&regions(500, 5))[..300]);
@@ -273,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn places_scatter_by_sigma_and_access_delays_fill_their_range() {
+    fn offsets_and_access_delays_match_their_distributions() {
         let regions = regions(20_000, 9);
         let mut squares = 0.0;
         for node in 0..20_000 {
@@ -282,7 +283,7 @@ mod tests {
             squares += off * off;
             assert!((1_000..=10_000).contains(&regions.access_us(node)));
         }
-        // A deviation over 20,000 draws is uncertain by 0.5 %: five times that.
+        // The standard error over 20,000 draws is 0.5 %. Allow five times that.
         let sigma_us = (squares / 20_000.0_f64).sqrt();
         assert!((sigma_us - 6_000.0).abs() < 150.0, "{sigma_us}");
         let access: f64 = (0..20_000).map(|n| f64::from(regions.access_us(n))).sum();
@@ -292,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_of_one_region_are_nearer_to_each_other_than_to_others() {
+    fn delays_within_a_region_are_shorter() {
         let regions = regions(2_000, 11);
         let (mut within, mut beyond) = ((0_u64, 0_u64), (0_u64, 0_u64));
         for node in 1..2_000 {

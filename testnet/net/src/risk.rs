@@ -1,13 +1,12 @@
-//! Shared-risk groups: ways that are out at the same moments, at random.
+//! Shared-risk groups: sets of links whose random outages coincide.
 //!
-//! A group works for a while and is out for a while, in turns; both lengths are exponential, so an
-//! outage that lasts does not say when it ends. When a group is out depends on its seed alone, not
-//! on who sends. A way may be in several groups; one of its own is the outage of that link alone.
+//! A group alternates between up and down periods. Both are exponentially distributed, so the age
+//! of an outage does not predict its end. The periods depend only on the seed, not on traffic. A
+//! link may belong to several groups, and a group of one link models an independent outage.
 //!
-//! What is sent on a way that is out is lost; a stream's bytes arrive after the outage and one
-//! timeout.
+//! Datagrams sent during an outage are lost. Stream data arrives after the outage plus one timeout.
 //!
-//! Weakness: real outages have heavier tails.
+//! Real outages have heavier tails than this model.
 //!
 //! Source: Opus 3.4, "failure correlation"; Gilbert 1960, whose chain this is in continuous time.
 
@@ -19,58 +18,61 @@ use thiserror::Error;
 
 use crate::{draws::Draws, link};
 
-/// Groups of a network: more than links of any overlay that is looked at.
+/// Maximum number of groups. It exceeds the link count of any simulated overlay.
 pub const RISKS_MAX: usize = 1 << 16;
 
-/// No turn is longer than a year, and none shorter than a microsecond.
+/// Maximum length of an up or down period: about a year.
+// RENAME TURN_US_MAX PERIOD_US_MAX
 const TURN_US_MAX: f64 = 3.2e13;
 
-/// How often and for how long a group is out.
+/// The outage statistics of a group.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Risk {
-    /// Share of the time, above 0 and below 1.
+    /// Fraction of time spent in outages, strictly between 0 and 1.
     pub outage: f64,
     /// Mean length of an outage, 1 ms to a day.
     pub lasts: Duration,
 }
 
-/// Why there is no such group. Nothing changes.
+/// A shared-risk group could not be created. State is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Error)]
 pub enum RiskError {
-    /// It would never work, or never be out.
-    #[error("an outage of {0} is not above 0 and below 1")]
+    /// The outage fraction is not strictly between 0 and 1.
+    #[error("outage fraction {0} must be above 0 and below 1")]
     Outage(f64),
-    /// Its outages are too short or too long.
-    #[error("outages of {0:?} on average are not 1 ms to a day")]
+    /// The mean outage duration is out of range.
+    #[error("mean outage duration {0:?} must be between 1 ms and one day")]
     Lasts(Duration),
-    /// A way leads from or to a node beyond the network.
-    #[error("node {node} of {nodes}")]
+    /// A node index is outside the network.
+    #[error("node {node} is outside the network of {nodes} nodes")]
     NoSuchNode {
-        /// The node named.
+        /// The invalid index.
         node: usize,
         /// Nodes of the network.
         nodes: usize,
     },
     /// There are [`RISKS_MAX`] groups.
-    #[error("there are {RISKS_MAX} shared-risk groups")]
+    #[error("the limit of {RISKS_MAX} shared-risk groups is reached")]
     TooMany,
 }
 
-/// The groups of a network, and who is in them.
+/// The groups of a network and their links.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Risks {
     /// At most [`RISKS_MAX`]; more are refused.
     groups: Vec<Group>,
-    /// By way, the positions of its groups; never walked.
+    /// Group indices of each link. The map is never iterated, so its order does not matter.
+    // RENAME of_way groups_of_link
     of_way: FxHashMap<u64, Vec<usize>>,
 }
 
-/// The outages of one group, for who drives links without a [`crate::Network`].
+/// The outage process of one group. It can also be used without a [`crate::Network`].
 #[derive(Clone, Debug)]
 pub struct Group {
     risk: Risk,
     key: u64,
-    /// Turns so far.
+    /// Number of up and down periods so far.
+    // RENAME turns periods
     turns: u64,
     is_out: bool,
     until: Time,
@@ -90,11 +92,11 @@ impl Risk {
 }
 
 impl Risks {
-    /// Adds a group of these ways; `key` seeds the network.
+    /// Adds a group of the given links. `key` is the network's random key.
     pub(crate) fn insert(
         &mut self,
         key: u64,
-        ways: impl Iterator<Item = u64>,
+        links: impl Iterator<Item = u64>,
         risk: Risk,
     ) -> Result<(), RiskError> {
         risk.check()?;
@@ -103,8 +105,8 @@ impl Risks {
             return Err(RiskError::TooMany);
         }
         self.groups.push(Group::new(risk, key, position as u64));
-        for way in ways {
-            let groups = self.of_way.entry(way).or_default();
+        for link in links {
+            let groups = self.of_way.entry(link).or_default();
             if groups.last() != Some(&position) {
                 groups.push(position);
             }
@@ -112,19 +114,19 @@ impl Risks {
         Ok(())
     }
 
-    /// Until when the way is out, if it is at `now`, which must not decrease.
-    pub(crate) fn out_until(&mut self, now: Time, way: u64) -> Option<Time> {
+    /// Returns the end of the link's current outage, if any. `now` must not decrease.
+    pub(crate) fn out_until(&mut self, now: Time, link: u64) -> Option<Time> {
         if self.groups.is_empty() {
             return None;
         }
-        let groups = self.of_way.get(&way)?;
+        let groups = self.of_way.get(&link)?;
         let out = groups.iter().map(|&at| self.groups[at].out_until(now));
         out.max().flatten()
     }
 }
 
 impl Group {
-    /// A group by itself. Errors: it would never work, never be out, or for too short or long.
+    /// Creates a standalone group. Errors: the outage fraction or duration is out of range.
     pub fn seeded(risk: Risk, seed: Seed) -> Result<Self, RiskError> {
         risk.check()?;
         Ok(Self::new(risk, link::key(seed), 0))
@@ -143,13 +145,13 @@ impl Group {
         group
     }
 
-    /// Until when it is out, if it is at `now`, which must not decrease.
+    /// Returns the end of the current outage, if any. `now` must not decrease.
     pub fn out_until(&mut self, now: Time) -> Option<Time> {
         self.advance(now);
         self.is_out.then_some(self.until)
     }
 
-    /// Until when it works, if it does at `now`, which must not decrease.
+    /// Returns the start of the next outage, or `None` during an outage. `now` must not decrease.
     pub fn works_until(&mut self, now: Time) -> Option<Time> {
         self.advance(now);
         (!self.is_out).then_some(self.until)
@@ -162,12 +164,13 @@ impl Group {
         }
     }
 
-    /// How long the present turn lasts.
+    /// Samples the length of the current period.
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
         reason = "it is between a microsecond and a year"
     )]
+    // RENAME turn sample_period
     fn turn(&mut self) -> Duration {
         let Risk { outage, lasts } = self.risk;
         let lasts_us = lasts.as_micros() as f64;
@@ -189,16 +192,16 @@ mod tests {
 
     fn risks(risk: Risk, groups: &[&[u64]]) -> Risks {
         let mut risks = Risks::default();
-        for ways in groups {
-            risks.insert(7, ways.iter().copied(), risk).unwrap();
+        for links in groups {
+            risks.insert(7, links.iter().copied(), risk).unwrap();
         }
         risks
     }
 
     #[test]
-    fn a_group_is_out_as_often_and_as_long_as_asked() {
-        // 2,000 outages each, looked at ten times in each.
-        for (outage, lasts_ms, looks) in [
+    fn outage_fraction_and_duration_match_the_risk() {
+        // Each case covers 2,000 outages, with ten samples per mean outage.
+        for (outage, lasts_ms, samples) in [
             (0.01, 100, 2_000_000),
             (0.2, 5_000, 100_000),
             (0.7, 40, 28_000),
@@ -206,23 +209,23 @@ mod tests {
             let lasts = Duration::from_millis(lasts_ms);
             let mut risks = risks(Risk { outage, lasts }, &[&[1]]);
             let (mut out, mut begun, mut before) = (0.0, 0.0, false);
-            for look in 0..looks {
-                let now = Time::ZERO + lasts.mul_f64(f64::from(look) / 10.0);
+            for sample in 0..samples {
+                let now = Time::ZERO + lasts.mul_f64(f64::from(sample) / 10.0);
                 let is_out = risks.out_until(now, 1).is_some();
                 out += f64::from(u8::from(is_out));
                 begun += f64::from(u8::from(is_out && !before));
                 before = is_out;
             }
-            let share = out / f64::from(looks);
+            let share = out / f64::from(samples);
             assert!((share / outage - 1.0).abs() < 0.12, "{share} of {outage}");
-            // Looks miss the shortest outages, and what is short between two.
+            // Sampling misses very short outages and gaps, so the measured length is slightly high.
             let length = out / begun / 10.0;
             assert!((1.0..1.25).contains(&length), "{length} times {lasts:?}");
         }
     }
 
     #[test]
-    fn ways_of_a_group_are_out_together_and_others_by_themselves() {
+    fn outages_coincide_only_within_a_group() {
         let risk = Risk {
             outage: 0.3,
             lasts: Duration::from_millis(50),
@@ -232,8 +235,8 @@ mod tests {
         for ms in 0..100_000 {
             let now = Time::from_millis(ms);
             let [one, two, three, none] =
-                [1, 2, 3, 4].map(|way| risks.out_until(now, way).is_some());
-            assert!(two || !one, "way 2 is in the group of way 1 and another");
+                [1, 2, 3, 4].map(|link| risks.out_until(now, link).is_some());
+            assert!(two || !one, "link 2 shares a group with link 1");
             assert!(!none);
             let counted = [one, two, one && three];
             for (count, is) in both.iter_mut().zip(counted) {
@@ -247,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_risk_is_refused() {
+    fn rejects_out_of_range_risks() {
         let lasts = Duration::from_secs(1);
         for outage in [0.0, 1.0, -0.1, f64::NAN] {
             let refused = Risk { outage, lasts }.check();

@@ -1,4 +1,4 @@
-//! Links that are worse than the rest: other conditions and a longer way between two sets of nodes.
+//! Overrides of conditions and delay for the links between two sets of nodes.
 
 use std::time::Duration;
 
@@ -7,25 +7,25 @@ use crate::{
     fault::{FaultError, marked},
 };
 
-/// Shapes at a time; each frame looks at all of them.
+/// Maximum number of active shapes. Every frame is checked against all of them.
 pub const SHAPES_MAX: usize = 64;
 
-/// Names a shape until it is removed.
+/// Identifies an active shape.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ShapeId(u64);
 
-/// What the links between two sets of nodes are like, whatever the network's conditions.
+/// Link properties that replace the network's default conditions.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Shape {
     /// Conditions of each link.
     pub conditions: Conditions,
     /// Added to the delay of the topology, one way.
     pub delay: Duration,
-    /// Whether the way back is like that too.
+    /// Whether the shape also applies to the reverse direction.
     pub both_ways: bool,
 }
 
-/// The shapes in force, oldest first; of several the newest counts.
+/// The active shapes, oldest first. The newest matching shape applies.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Shapes {
     /// At most [`SHAPES_MAX`]; more are refused.
@@ -34,6 +34,7 @@ pub(crate) struct Shapes {
 }
 
 #[derive(Clone, Debug)]
+// RENAME Row ActiveShape
 struct Row {
     id: ShapeId,
     from: Vec<bool>,
@@ -41,17 +42,17 @@ struct Row {
     shape: Shape,
 }
 
-/// Why a shape cannot be. Nothing changes.
+/// A shape could not be applied. State is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, thiserror::Error)]
 pub enum ShapeError {
-    /// Its conditions.
+    /// The conditions are invalid.
     #[error(transparent)]
     Conditions(#[from] BadConditions),
-    /// Its nodes.
+    /// A node index is invalid.
     #[error(transparent)]
     Nodes(#[from] FaultError),
-    /// [`SHAPES_MAX`] are in force.
-    #[error("{SHAPES_MAX} shapes are in force")]
+    /// [`SHAPES_MAX`] shapes are already active.
+    #[error("the limit of {SHAPES_MAX} active shapes is reached")]
     TooMany,
 }
 
@@ -87,7 +88,7 @@ impl Shapes {
         self.rows.len() < before
     }
 
-    /// The shape of a link, if it has one of its own.
+    /// Returns the shape that applies to a link, if any.
     pub(crate) fn between(&self, from: usize, to: usize) -> Option<&Shape> {
         let hit = |row: &&Row| {
             let there = row.from[from] && row.to[to];

@@ -1,4 +1,4 @@
-//! Who is how far from whom: the delay of every ordered pair of nodes.
+//! The delay of every ordered pair of nodes.
 
 use std::time::Duration;
 
@@ -16,37 +16,37 @@ use crate::{regions::Regions, transit_stub::TransitStub};
 #[derive(Clone, Debug)]
 pub struct Topology {
     delays: Delays,
-    /// The router that each node stands at; none for a matrix and for regions.
+    /// The router of each node, or `None` for a matrix or regions.
     members: Option<Vec<usize>>,
 }
 
 #[derive(Clone, Debug)]
 enum Delays {
-    /// By pair of nodes; 8 bytes a pair.
+    /// Stored per pair of nodes, 8 bytes each.
     Matrix(Matrix),
-    /// By pair of routers, computed when asked; memory grows with the routers only.
+    /// Computed on demand. Memory grows only with the number of routers.
     TransitStub(TransitStub),
-    /// By places, computed when asked; memory grows with the nodes only.
+    /// Computed on demand. Memory grows only with the number of nodes.
     Regions(Regions),
 }
 
-/// Members cannot be drawn as asked. Nothing is kept.
+/// The requested members cannot be placed in the topology.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum BadMembers {
-    /// Fewer than two, or more than there are places.
-    #[error("{asked} members of {places} places: at least 2, at most all")]
+    /// Fewer than two members, or more than there are locations.
+    #[error("cannot place {asked} members; the number must be between 2 and {places}")]
     Number {
-        /// Members asked for.
+        /// Number of members requested.
         asked: usize,
-        /// Routers that members may stand at, or rows that a matrix may have.
+        /// Number of available routers or matrix rows.
         places: usize,
     },
-    /// There is no way between two members, or it is too long.
-    #[error("no way from router {from} to router {to} below {RTT_MS_MAX} ms")]
+    /// Two members have no path between them, or it is too long.
+    #[error("no path from router {from} to router {to} is shorter than {RTT_MS_MAX} ms")]
     NotConnected {
-        /// A drawn router.
+        /// Router of one member.
         from: usize,
-        /// Another.
+        /// Router of the other member.
         to: usize,
     },
 }
@@ -70,8 +70,9 @@ impl From<Regions> for Topology {
 }
 
 impl Topology {
-    /// `members` different routers of `graph`, drawn by `seed`; lengths are milliseconds of round
-    /// trip. Dijkstra from each member; 8 bytes a pair. Errors: [`BadMembers`].
+    /// Places `members` nodes at distinct random routers of `graph`, whose lengths are round-trip
+    /// milliseconds. Runs Dijkstra from each member and stores 8 bytes per pair. Errors:
+    /// [`BadMembers`].
     pub fn of_graph(graph: &Graph, members: usize, seed: Seed) -> Result<Self, BadMembers> {
         let members = drawn(members, graph.nodes().min(ROWS_MAX), graph.nodes(), seed)?;
         let mut from_member = (usize::MAX, Vec::new());
@@ -88,8 +89,8 @@ impl Topology {
         })
     }
 
-    /// `members` different routers of a generated network, drawn by `seed` from transit and stub
-    /// routers alike, as the literature draws them. Errors: [`BadMembers`].
+    /// Places `members` nodes at distinct random routers of a generated network. Transit and stub
+    /// routers are equally likely, as in the literature. Errors: [`BadMembers`].
     pub fn of_transit_stub(
         network: TransitStub,
         members: usize,
@@ -115,7 +116,7 @@ impl Topology {
         }
     }
 
-    /// Where the nodes are, if they were drawn in regions.
+    /// The node positions, if this is a region topology.
     pub const fn regions(&self) -> Option<&Regions> {
         match &self.delays {
             Delays::Regions(regions) => Some(regions),
@@ -123,7 +124,7 @@ impl Topology {
         }
     }
 
-    /// The router that each node stands at, by node; none for a matrix and for regions.
+    /// The router of each node, or `None` for a matrix or regions.
     pub fn routers(&self) -> Option<&[usize]> {
         self.members.as_deref()
     }
@@ -140,9 +141,8 @@ impl Topology {
         }
     }
 
-    /// One-way delay from `from` to `to`: half the round trip. Both ways together are the round
-    /// trip exactly; of an odd microsecond the way to the higher node gets more. Panics out of
-    /// range.
+    /// One-way delay, which is half the round trip. An odd microsecond goes to the direction
+    /// towards the higher index, so both directions add up exactly. Panics out of range.
     pub fn one_way(&self, from: usize, to: usize) -> Duration {
         let rtt_us = self.rtt_us(from, to);
         Duration::from_micros(if from < to {
@@ -152,7 +152,7 @@ impl Topology {
         })
     }
 
-    /// All round-trip times. Errors: more nodes than a matrix has rows.
+    /// Returns all round-trip times. Errors: there are too many nodes for a matrix.
     pub fn to_matrix(&self) -> Result<Matrix, MatrixError> {
         match &self.delays {
             Delays::Matrix(matrix) => Ok(matrix.clone()),
@@ -163,7 +163,7 @@ impl Topology {
     }
 }
 
-/// `members` of `0..places`, in the order drawn.
+/// Samples `members` distinct values from `0..places`.
 fn drawn(
     members: usize,
     members_max: usize,
@@ -180,7 +180,8 @@ fn drawn(
     Ok(rand::seq::index::sample(&mut rng, places, members).into_vec())
 }
 
-/// Lengths are positive and members were counted: only an infinite or far too long way is left.
+/// Converts a matrix error. Lengths and counts are already validated, so only a missing or overlong
+/// path can cause it.
 fn unconnected(error: &MatrixError, members: &[usize]) -> BadMembers {
     let (line, column) = match *error {
         MatrixError::NotANumber { line, column, .. }
@@ -213,7 +214,7 @@ mod tests {
     use crate::{regions::RegionParameters, transit_stub::Parameters};
 
     #[test]
-    fn both_ways_together_are_the_round_trip() {
+    fn one_way_delays_add_up_to_the_round_trip() {
         let topology = Topology::from(Matrix::parse("0 0.005\n0.005 0").unwrap());
         assert_eq!(topology.rtt_us(0, 1), 5);
         assert_eq!(topology.one_way(0, 1), Duration::from_micros(3));
@@ -223,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn members_of_a_graph_are_as_far_apart_as_their_shortest_path() {
+    fn graph_delays_are_shortest_path_lengths() {
         let graph = Graph::new(4, &[(0, 1, 1.5), (1, 2, 2.0), (2, 3, 4.0), (0, 3, 20.0)]).unwrap();
         let topology = Topology::of_graph(&graph, 4, Seed::new(2)).unwrap();
         let routers = topology.routers().unwrap();
@@ -269,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn the_matrix_of_a_generated_topology_says_the_same() {
+    fn matrix_matches_the_generated_topology() {
         let network = TransitStub::new(&Parameters::default(), Seed::new(3)).unwrap();
         let regions = Regions::new(&RegionParameters::default(), 50, Seed::new(3)).unwrap();
         for topology in [

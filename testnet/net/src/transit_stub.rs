@@ -1,19 +1,18 @@
-//! A generator of networks of GT-ITM's kind: transit domains in a world, stub domains behind each
-//! transit router.
+//! Generates transit-stub networks in the style of GT-ITM.
 //!
-//! Transit domains lie somewhere in a square world, their routers somewhere in a smaller square;
-//! around each transit router lie stub domains, each joined to it by one link. Sizes of domains
-//! vary around their means, totals do not. Within a domain each two routers are linked with a
-//! probability, drawn anew until the domain is connected. Between two linked transit domains there
-//! are two links. The length of a link is the distance of its ends, at least 1 ms of round trip.
+//! Transit domains are placed in a square world, each with its routers in a smaller square. Stub
+//! domains surround each transit router and connect to it by one link. Domain sizes vary around
+//! their means, but the totals are fixed. Within a domain, each pair of routers is linked with a
+//! given probability, resampled until the domain is connected. Linked transit domains have two
+//! links between them. A link's length is the distance between its ends, and at least 1 ms of round
+//! trip.
 //!
-//! As a stub domain has one way out, the shortest path of two routers is either within their stub
-//! or goes up, over the transit routers and down. So the delay of any pair takes three look-ups,
-//! and memory is about 200 bytes a router instead of 8 a pair.
+//! A stub domain has one uplink, so a shortest path either stays within the stub or crosses the
+//! backbone. Any delay therefore takes three lookups, and memory is about 200 bytes per router
+//! instead of 8 per pair.
 //!
-//! Weaknesses: no stub has two providers, no link joins two stubs, so routes never bend by policy
-//! and delays are a metric; the world keeps its size when the number of routers grows, where
-//! GT-ITM's grows with it.
+//! Limits: there is no multihoming, stub-to-stub link or policy routing, so delays form a metric.
+//! Unlike in GT-ITM, the world does not grow with the number of routers.
 //!
 //! Source: Zegura, Calvert, Bhattacharjee 1996, "How to model an internetwork"; the defaults are
 //! those of its sample `ts600` (`3 0 0 / 3 20 3 1.0 / 8 20 3 0.5 / 8 10 3 0.5`).
@@ -25,16 +24,16 @@ use thiserror::Error;
 
 mod draft;
 
-/// No link is shorter: milliseconds of round trip. GT-ITM's smallest length.
+/// Minimum link length in round-trip milliseconds, as in GT-ITM.
 pub const LINK_MS_MIN: f64 = 1.0;
 
-/// Each of the four numbers of [`Parameters`]; a domain stores its pairs, 4 bytes each.
+/// Maximum of each count in [`Parameters`]. A domain stores 4 bytes per pair of routers.
 pub const COUNT_MAX: usize = 200;
 
-/// The backbone stores its pairs too: 16 MiB.
+/// Maximum number of transit routers. Their delay table then takes 16 MiB.
 pub const TRANSIT_ROUTERS_MAX: usize = 2_000;
 
-/// Larger worlds are not of this planet.
+/// Maximum side of the world, far beyond terrestrial delays.
 pub const WORLD_MS_MAX: f64 = 10_000.0;
 
 /// Shape and size of a generated network; the default has 600 routers.
@@ -63,7 +62,7 @@ pub struct Parameters {
     pub stub_ms: f64,
 }
 
-/// A parameter out of its range. Nothing is kept.
+/// A generator parameter is out of range.
 #[derive(Clone, Copy, Debug, PartialEq, Error)]
 pub enum BadParameters {
     /// A number is not between 1 and [`COUNT_MAX`].
@@ -74,7 +73,7 @@ pub enum BadParameters {
         /// Its value.
         value: usize,
     },
-    /// More routers than a graph has, or more than [`TRANSIT_ROUTERS_MAX`] in the backbone.
+    /// Too many routers in total, or more than [`TRANSIT_ROUTERS_MAX`] in the backbone.
     #[error(
         "{routers} routers (at most {NODES_MAX}), \
          {transit} of them transit (at most {TRANSIT_ROUTERS_MAX})"
@@ -93,8 +92,9 @@ pub enum BadParameters {
         /// Its value.
         value: f64,
     },
-    /// A side is not positive, or larger than the world, or the world than [`WORLD_MS_MAX`].
-    #[error("{name} {value} is not above 0, within the world and {WORLD_MS_MAX}")]
+    /// A side is not positive or exceeds its limit: the world's side, or [`WORLD_MS_MAX`] for the
+    /// world.
+    #[error("{name} {value} must be above 0 and at most world_ms and {WORLD_MS_MAX}")]
     Side {
         /// The field.
         name: &'static str,
@@ -105,7 +105,7 @@ pub enum BadParameters {
 
 impl Default for Parameters {
     fn default() -> Self {
-        // GT-ITM computes its sides from the numbers: these are those of the sample.
+        // GT-ITM derives the sides from the counts. These are the sides of its sample.
         Self {
             transit_domains: 3,
             transit_nodes: 8,
@@ -122,8 +122,8 @@ impl Default for Parameters {
 }
 
 impl Parameters {
-    /// The default, its numbers grown in turn until a sixth of the routers stays free beside
-    /// `members`. At most some 80,000 members: [`TransitStub::new`] refuses what is beyond.
+    /// Grows the default counts in turn until `members` occupy at most five sixths of the routers.
+    /// [`TransitStub::new`] rejects the result above about 80,000 members.
     pub fn for_members(members: usize) -> Self {
         let mut parameters = Self::default();
         let members = members.min(NODES_MAX);
@@ -142,7 +142,7 @@ impl Parameters {
         parameters
     }
 
-    /// Routers in all, the numbers being checked; sizes of single domains vary, their sum does not.
+    /// Total number of routers. The counts must already be validated.
     fn routers(&self) -> usize {
         self.transit_domains * self.transit_nodes * (1 + self.stubs * self.stub_nodes)
     }
@@ -198,7 +198,7 @@ pub struct TransitStub {
 
 #[derive(Clone, Debug, PartialEq)]
 struct Stub {
-    /// The transit router above.
+    /// The transit router to which the stub is linked.
     gateway: usize,
     first_router: usize,
     /// Round-trip time from each router to the gateway, microseconds.
@@ -219,7 +219,7 @@ impl TransitStub {
         let mut links = draft.backbone;
         for (number, domain) in (0_u32..).zip(draft.stubs) {
             let first_router = transit_routers + stub_of.len();
-            // The gateway is one node more, behind the routers.
+            // The gateway is an extra node after the stub's routers.
             let nodes = domain.routers + 1;
             let rtt_us = all_pairs(nodes, &domain.links);
             let row = |router: usize| &rtt_us[router * nodes..router * nodes + domain.routers];
@@ -258,7 +258,7 @@ impl TransitStub {
         self.transit_routers + self.stub_of.len()
     }
 
-    /// Number of transit routers: those from 0 on.
+    /// Number of transit routers. They have the lowest indices.
     pub const fn transit_routers(&self) -> usize {
         self.transit_routers
     }
@@ -290,7 +290,7 @@ impl TransitStub {
         Some(&self.stubs[stub as usize])
     }
 
-    /// How far the router is from its transit router, and which that is.
+    /// Returns the round trip from a router to its transit router, and that router's index.
     fn up(&self, router: usize) -> (u32, usize) {
         self.stub(router).map_or((0, router), |stub| {
             (stub.up_us[router - stub.first_router], stub.gateway)

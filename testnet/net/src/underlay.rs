@@ -1,13 +1,13 @@
-//! An overlay whose links share the links of the internet below it: what plans of several paths
-//! are tried on.
+//! Generates overlays whose links share an underlying router network, for testing multipath plans.
 //!
-//! Routers in the unit square are joined to their nearest ones; sites stand among them, each with
-//! two access lines to different routers. An overlay link follows the shortest route from one
-//! site's line to the other's. All lines and router links on the way can be out: they are its
-//! *shared-risk groups*, the same for both directions and for every other overlay link that passes
-//! there. Most of what is below hardly ever fails; a few lines fail in a percent of all cases.
+//! Routers in the unit square are linked to their nearest neighbours. Each site has two access
+//! lines to different routers. An overlay link follows the shortest route between one access line
+//! of each site. Every access line and router link on that route is a shared-risk group, common to
+//! both directions and to all overlay links that use it. Most groups almost never fail, but a few
+//! are down about 1 % of the time.
 //!
-//! Weaknesses: outages last as long as a frame or longer, and loss does not depend on load.
+//! Limits: an outage lasts at least as long as a frame is in flight, and loss does not depend on
+//! load.
 //!
 //! Source: Opus 3.4 asks for overlays that match "the failure characteristics of the underlying
 //! network"; the shape is that of Waxman 1988, "Routing of multipoint connections".
@@ -18,50 +18,54 @@ use rand::{Rng as _, RngExt};
 
 /// Milliseconds across the unit square, one way.
 const SIDE_MS: f64 = 45.0;
-/// A router on the way takes this long.
+/// Forwarding delay per router.
 const ROUTER_MS: f64 = 0.3;
-/// Overlay links that each site asks for, to its nearest sites.
+/// Number of nearest sites to which each site links.
 const NEAREST: usize = 4;
 
-/// Routers, sites and what joins them.
+/// The routers and sites with their links.
+// RENAME Ground Underlay
 struct Ground {
     routers: Vec<Place>,
     graph: Graph,
     /// Distance of each pair of routers.
     distance: Vec<Vec<f64>>,
-    /// Ends of the router links; their position is their shared-risk group.
+    /// Ends of the router links. The index of a link is its shared-risk group.
     wires: Vec<(usize, usize)>,
     sites: Vec<Site>,
 }
 
+// RENAME Site UnderlaySite
 struct Site {
     place: Place,
-    /// Routers it has a line to, and the group of each line.
+    /// Router and shared-risk group of each access line.
     lines: [(usize, usize); 2],
 }
 
+// RENAME Place Coordinates
 type Place = (f64, f64);
 
-/// What hits a line or a router link: probabilities.
+/// Outage and loss probabilities of an access line or router link.
 #[derive(Clone, Copy, Debug)]
+// RENAME Weather FailureRates
 struct Weather {
     outage: f64,
     loss: f64,
 }
 
-/// An overlay of `sites` nodes, at least 6, that is connected. Equal for equal seeds.
+/// Generates a connected overlay of `sites` nodes, at least 6. Equal seeds give equal overlays.
 ///
-/// Its links come in pairs, there and back; each costs 1 a send.
+/// Every link has a reverse link, and each send costs 1.
 pub fn overlay(sites: usize, seed: Seed) -> Network {
     assert!(sites >= 6, "each site has {NEAREST} neighbours and more");
     let mut rng = seed.derive("underlay", sites as u64).rng();
     loop {
-        let ground = Ground::draw(sites, &mut rng);
-        let pairs = ground.pairs(&mut rng);
+        let underlay = Ground::draw(sites, &mut rng);
+        let pairs = underlay.pairs(&mut rng);
         let linked: Vec<_> = pairs.iter().map(|&(u, v)| (u, v, 1.0)).collect();
         let overlay = Graph::new(sites, &linked).expect("pairs are of sites");
         if overlay.is_connected() {
-            return ground.overlay(&pairs, &mut rng);
+            return underlay.overlay(&pairs, &mut rng);
         }
     }
 }
@@ -104,7 +108,7 @@ impl Ground {
         }
     }
 
-    /// Sites that are linked: each to its nearest, and every second one to any other.
+    /// Links each site to its nearest sites, and with probability one half to a random site.
     fn pairs(&self, rng: &mut Rng) -> Vec<(usize, usize)> {
         let places: Vec<Place> = self.sites.iter().map(|site| site.place).collect();
         let mut pairs = nearest_pairs(&places, NEAREST);
@@ -121,7 +125,7 @@ impl Ground {
 
     fn overlay(&self, pairs: &[(usize, usize)], rng: &mut Rng) -> Network {
         let groups = self.wires.len() + 2 * self.sites.len();
-        let weather: Vec<Weather> = (0..groups)
+        let rates: Vec<Weather> = (0..groups)
             .map(|group| {
                 if group < self.wires.len() {
                     Weather::of_wire(rng)
@@ -135,7 +139,7 @@ impl Ground {
             let routes = self.routes(u, v);
             // Policy, not delay alone, decides which provider a route takes.
             let (delay_ms, groups) = &routes[usize::from(rng.random_bool(0.4))];
-            let passes: f64 = groups.iter().map(|&at| 1.0 - weather[at].loss).product();
+            let passes: f64 = groups.iter().map(|&at| 1.0 - rates[at].loss).product();
             for (from, to) in [(u, v), (v, u)] {
                 links.push(Link {
                     loss: 1.0 - passes,
@@ -144,12 +148,12 @@ impl Ground {
                 });
             }
         }
-        let outages = weather.iter().map(|weather| weather.outage).collect();
+        let outages = rates.iter().map(|rates| rates.outage).collect();
         Network::new(self.sites.len(), links, outages).expect("drawn within bounds")
     }
 
-    /// The four routes between two sites, one a pair of lines, the shortest first: delay and
-    /// groups.
+    /// Returns delay and groups of the four routes between two sites, one per pair of access lines,
+    /// shortest first.
     fn routes(&self, u: usize, v: usize) -> Vec<(f64, Vec<usize>)> {
         let (u, v) = (&self.sites[u], &self.sites[v]);
         let mut routes = Vec::new();
@@ -187,7 +191,7 @@ impl Ground {
 }
 
 impl Weather {
-    /// Of a link between routers: 80 % good, 15 % middling, 5 % bad.
+    /// Samples a router link: 80 % are good, 15 % mediocre and 5 % bad.
     fn of_wire(rng: &mut Rng) -> Self {
         let (outage, loss) = match rng.random_range(0..100) {
             0..80 => ((1e-5, 1e-4), (1e-4, 1e-3)),
@@ -197,7 +201,7 @@ impl Weather {
         Self::between(outage, loss, rng)
     }
 
-    /// Of an access line: 88 % good, the others bad.
+    /// Samples an access line: 88 % are good and the rest bad.
     fn of_line(rng: &mut Rng) -> Self {
         let (outage, loss) = match rng.random_range(0..100) {
             0..88 => ((5e-6, 5e-5), (5e-5, 5e-4)),
@@ -214,10 +218,11 @@ impl Weather {
     }
 }
 
-/// Between `least` and `most`, uniform in the logarithm.
-fn any_magnitude((least, most): (f64, f64), rng: &mut Rng) -> f64 {
-    // By square roots, which are the same on any machine; the digits of a power are not.
-    let (mut value, mut root) = (least, most / least);
+/// Samples log-uniformly between `min` and `max`.
+// RENAME any_magnitude log_uniform
+fn any_magnitude((min, max): (f64, f64), rng: &mut Rng) -> f64 {
+    // Use square roots, which give the same result on every platform, unlike `powf`.
+    let (mut value, mut root) = (min, max / min);
     let mut bits = rng.next_u32();
     for _ in 0..u32::BITS {
         root = root.sqrt();
@@ -241,7 +246,7 @@ fn nearest(places: &[Place], from: Place) -> Vec<usize> {
     order
 }
 
-/// Each place with its nearest others; ascending pairs, some of them twice.
+/// Links each point to its nearest neighbours and returns the distinct pairs in ascending order.
 fn nearest_pairs(places: &[Place], others: usize) -> Vec<(usize, usize)> {
     let mut pairs = Vec::new();
     for (place, &at) in places.iter().enumerate() {

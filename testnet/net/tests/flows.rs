@@ -1,9 +1,9 @@
-//! Plans for the set of flows against two disjoint paths and the graphs of Spines, with what each
-//! is held to. The true model is known to all.
+//! Compares plans for the benchmark flows with two disjoint paths and with the Spines graphs. All
+//! schemes know the true network.
 //!
 //! `cargo test -p opus-net --release --test flows -- --nocapture` prints the table.
 
-#![expect(clippy::print_stdout, reason = "the table is for who asks for it")]
+#![expect(clippy::print_stdout, reason = "the table is shown with --nocapture")]
 
 use std::ops::Range;
 
@@ -19,19 +19,19 @@ use opus_net::{
     flows::{FLOWS, TIGHT, flow},
 };
 
-/// A flow and what others make of it, whatever the target.
+/// A flow with the baseline results, which do not depend on the target.
 #[derive(Debug)]
 struct Case {
     network: Network,
     flow: Flow,
-    /// Reliability of all links together.
+    /// Reliability of flooding all links.
     attainable: f64,
     single: Prediction,
     two: Prediction,
     four: [(Plan, Prediction); 4],
 }
 
-/// Misses and sends of one flow whose target all links together can meet.
+/// Miss rates and sends for one flow whose target flooding can meet.
 #[derive(Clone, Copy, Debug)]
 struct Row {
     flood: f64,
@@ -47,7 +47,7 @@ struct Scheme {
     sends: f64,
 }
 
-/// What came of the feasible flows of a kind.
+/// The results of the feasible flows for one target and deadline class.
 #[derive(Debug)]
 struct Table {
     target: f64,
@@ -66,7 +66,7 @@ impl Case {
         Self {
             attainable: reliability(&network, flow, sampling).reliability,
             single,
-            // Who has no two disjoint paths in time uses one.
+            // Without two disjoint paths within the deadline, the baseline uses one path.
             two: two_paths(&reach).map_or(single, |two| two.1),
             four: four_graphs(&reach),
             network,
@@ -117,7 +117,7 @@ impl Table {
         misses.filter(|&miss| miss <= 1.0 - self.target).count()
     }
 
-    /// Share of the way from a single path to all links at once.
+    /// Fraction closed of the reliability gap between a single path and flooding.
     fn gap(&self, miss: fn(&Row) -> f64) -> f64 {
         let single = self.mean(|row| row.single);
         (single - self.mean(miss)) / (single - self.mean(|row| row.flood))
@@ -159,7 +159,7 @@ impl Table {
 }
 
 #[test]
-fn a_plan_meets_its_target_for_no_more_sends_than_two_paths() {
+fn plan_meets_target_with_at_most_two_path_cost() {
     for id in [0, 8, 28, 35] {
         let (network, flow) = flow(id, 0);
         let reach = Reach::new(&network, flow);
@@ -182,7 +182,7 @@ fn a_plan_meets_its_target_for_no_more_sends_than_two_paths() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "takes a minute unless it is optimised")]
-fn plans_meet_their_targets_for_fewer_sends_than_two_paths_or_four_graphs() {
+fn plans_meet_targets_with_fewer_sends_than_baselines() {
     let cases = |ids: Range<usize>| ids.map(Case::new).collect::<Vec<_>>();
     let kinds = [(cases(0..TIGHT), 1.0), (cases(TIGHT..FLOWS), 0.65)];
     for target in [0.98, 0.99, 0.999, 0.9999] {

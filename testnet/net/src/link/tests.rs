@@ -1,4 +1,4 @@
-//! Statistics of links over many seeded frames, queues to the microsecond, order in streams.
+//! Tests of link statistics, exact queueing times and stream order.
 
 use proptest::prelude::*;
 
@@ -10,7 +10,7 @@ fn link(conditions: Conditions) -> Link {
     Link::new(DELAY, conditions, Seed::new(opus_seed()).derive("link", 0)).unwrap()
 }
 
-/// Statistics hold for any seed but one in some thousands; this one is fixed.
+/// The statistical bounds fail for about one seed in several thousand, so the seed is fixed.
 const fn opus_seed() -> u64 {
     11
 }
@@ -36,7 +36,7 @@ fn a_perfect_link_delays_and_nothing_else() {
 }
 
 #[test]
-fn a_tenth_is_lost_alone_or_in_bursts() {
+fn loss_rate_and_burst_length_match_the_model() {
     let lost = |loss| {
         let fates = fates(
             Conditions {
@@ -53,11 +53,11 @@ fn a_tenth_is_lost_alone_or_in_bursts() {
             losses as f64 / bursts as f64,
         )
     };
-    // Four standard deviations of a share of 0.1 over 40,000 frames are 0.006.
+    // Four standard deviations of a rate of 0.1 over 40,000 frames are 0.006.
     let (rate, burst) = lost(Loss::Bernoulli { rate: 0.1 });
     assert!((rate - 0.1).abs() < 0.006, "{rate}");
     assert!((burst - 1.0 / 0.9).abs() < 0.05, "{burst}");
-    // Bursts of 5 make the share about three times as uncertain.
+    // Bursts of 5 roughly triple the standard deviation.
     let (rate, burst) = lost(Loss::Gilbert {
         rate: 0.1,
         burst_frames: 5.0,
@@ -67,7 +67,7 @@ fn a_tenth_is_lost_alone_or_in_bursts() {
 }
 
 #[test]
-fn a_tenth_is_doubled() {
+fn duplication_rate_matches_the_conditions() {
     let fates = fates(
         Conditions {
             duplicate: 0.1,
@@ -111,7 +111,7 @@ fn jitter_spreads_evenly_above_the_delay() {
 }
 
 #[test]
-fn a_frame_held_up_is_overtaken() {
+fn reordered_frames_are_overtaken() {
     let overtaken = |reorder| {
         let fates = fates(
             Conditions {
@@ -130,13 +130,13 @@ fn a_frame_held_up_is_overtaken() {
             .count()
     };
     assert_eq!(overtaken(0.0), 0);
-    // Held up by more than the 10 ms between frames: three quarters of a tenth, less those whose
-    // successor is held up as well.
+    // Three quarters of the delayed tenth exceed the 10 ms frame spacing. Subtract those whose
+    // successor is also delayed.
     assert!((620..800).contains(&overtaken(0.1)), "{}", overtaken(0.1));
 }
 
 #[test]
-fn frames_leave_one_after_the_other_at_the_capacity() {
+fn frames_are_serialised_at_link_capacity() {
     let capacity = Conditions {
         bytes_per_s: Some(1_000_000),
         ..Conditions::default()
@@ -158,7 +158,7 @@ fn frames_leave_one_after_the_other_at_the_capacity() {
 }
 
 #[test]
-fn small_frames_on_a_fast_link_are_not_rounded_up_each() {
+fn small_frames_accumulate_no_rounding_error() {
     let fast = Conditions {
         bytes_per_s: Some(125_000_000),
         ..Conditions::default()
@@ -172,7 +172,7 @@ fn small_frames_on_a_fast_link_are_not_rounded_up_each() {
 }
 
 #[test]
-fn a_full_queue_drops_but_an_idle_link_takes_any_frame() {
+fn full_queue_drops_but_idle_link_accepts_any_size() {
     let narrow = Conditions {
         bytes_per_s: Some(10_000),
         queue_bytes: 2_500,
@@ -189,7 +189,7 @@ fn a_full_queue_drops_but_an_idle_link_takes_any_frame() {
 }
 
 #[test]
-fn a_loss_in_a_stream_is_one_timeout_and_holds_up_what_follows() {
+fn stream_loss_costs_one_timeout_and_blocks_later_data() {
     let mut stream = link(Conditions {
         loss: Loss::Bernoulli { rate: 1.0 },
         ..Conditions::default()
@@ -265,7 +265,7 @@ fn any_conditions() -> impl Strategy<Value = Conditions> {
 
 proptest! {
     #[test]
-    fn no_frame_is_faster_than_the_delay_and_streams_keep_their_order(
+    fn delay_is_a_lower_bound_and_streams_stay_ordered(
         conditions in any_conditions(),
         frames in prop::collection::vec((0..100_000_u64, 1..70_000_usize), 1..50),
     ) {
@@ -283,8 +283,8 @@ proptest! {
                 Fate::Twice(a, b) => prop_assert!(now + DELAY <= a && a <= b),
                 Fate::Held => prop_assert!(false, "a link holds nothing"),
             }
-            let room = conditions.queue_bytes + 70_000;
-            prop_assert!(datagrams.backlog_bytes(now) <= room);
+            let backlog_max = conditions.queue_bytes + 70_000;
+            prop_assert!(datagrams.backlog_bytes(now) <= backlog_max);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Partitions, holds and crashes, and that links do not disturb each other.
+//! Tests of partitions, holds, crashes and the independence of links.
 
 use opus_model::Matrix;
 
@@ -49,7 +49,7 @@ fn a_partition_cuts_both_ways_and_only_across() {
 }
 
 #[test]
-fn a_one_way_cut_leaves_the_way_back_open() {
+fn one_way_cut_leaves_the_reverse_direction_open() {
     let mut network = network(4, Conditions::default());
     network.cut_one_way(&[0, 1], &[2], Effect::Drop).unwrap();
     assert!(!open(&mut network, 0, 2));
@@ -68,7 +68,7 @@ fn a_cut_between_two_sets_leaves_third_nodes_alone() {
 }
 
 #[test]
-fn a_held_frame_is_sent_again_after_the_release() {
+fn held_frame_can_be_resent_after_the_repair() {
     let mut network = network(3, Conditions::default());
     let hold = network.partition(&[2], Effect::Hold).unwrap();
     assert_eq!(network.send(Time::ZERO, 0, 2, 1), Fate::Held);
@@ -86,7 +86,7 @@ fn a_held_frame_is_sent_again_after_the_release() {
 }
 
 #[test]
-fn a_stream_waits_for_the_end_of_a_partition_but_breaks_with_its_node() {
+fn partition_holds_a_stream_and_crash_breaks_it() {
     let mut network = network(3, Conditions::default());
     let cut = network.partition(&[2], Effect::Drop).unwrap();
     assert_eq!(network.send_in_order(Time::ZERO, 0, 2, 1), Fate::Held);
@@ -100,7 +100,7 @@ fn a_stream_waits_for_the_end_of_a_partition_but_breaks_with_its_node() {
 }
 
 #[test]
-fn a_crashed_node_neither_sends_nor_receives_until_its_next_incarnation() {
+fn crashed_node_has_no_traffic_until_restart() {
     let mut network = network(3, Conditions::default());
     assert!(network.crash(1) && !network.crash(1));
     assert!(!open(&mut network, 1, 0) && !open(&mut network, 0, 1));
@@ -143,7 +143,7 @@ const ROUGH: Conditions = Conditions {
 };
 
 #[test]
-fn a_frame_more_on_one_link_changes_nothing_on_another() {
+fn traffic_on_one_link_does_not_affect_another() {
     let of = |others: usize| {
         let mut network = network(4, ROUGH);
         let mut fates = Vec::new();
@@ -173,7 +173,7 @@ fn forgetting_quiet_links_bounds_the_memory_and_repeats_no_draw() {
         network.send(later, 1, to, 1);
     }
     network.links_max = 78;
-    // All 78 links have been idle for an hour: one more makes room.
+    // All 78 links have been idle for an hour, so a new link evicts them.
     let end = Time::from_secs(3_600);
     network.send(end, 2, 3, 1);
     assert_eq!(network.links.len(), 1);
@@ -222,7 +222,7 @@ fn a_stream_keeps_its_order_when_conditions_change() {
 }
 
 #[test]
-fn a_shaped_link_has_its_own_conditions_and_delay_and_others_do_not() {
+fn shape_overrides_only_the_selected_links() {
     let mut network = network(4, Conditions::default());
     let all_lost = Conditions {
         loss: Loss::Bernoulli { rate: 1.0 },
@@ -237,7 +237,7 @@ fn a_shaped_link_has_its_own_conditions_and_delay_and_others_do_not() {
     for (from, to) in [(1, 0), (0, 3), (2, 1)] {
         assert!(open(&mut network, from, to), "{from} to {to}");
     }
-    // A newer one covers it; it goes both ways.
+    // A newer shape overrides it in both directions.
     let far = Shape {
         delay: Duration::from_millis(100),
         both_ways: true,
@@ -270,7 +270,7 @@ fn one_narrow_link_queues_alone() {
     };
     network.shape(&[0], &[1], shape).unwrap();
     let fates = [1_000; 3].map(|bytes| network.send(Time::ZERO, 0, 1, bytes));
-    // 5 ms of way after one second of sending; the second would wait behind 1,000 bytes.
+    // One second of transmission plus 5 ms of delay. The second frame would overflow the queue.
     assert_eq!(fates[0], Fate::Deliver(Time::from_millis(1_005)));
     assert_eq!(fates[1..], [Fate::Lost, Fate::Lost]);
     assert_eq!(network.backlog_bytes(Time::ZERO, 0, 1), 1_000);
@@ -305,7 +305,7 @@ fn bad_shapes_are_refused() {
 }
 
 #[test]
-fn ways_that_share_a_risk_lose_datagrams_together_and_delay_streams() {
+fn shared_risk_drops_datagrams_together_and_delays_streams() {
     let mut network = network(4, Conditions::default());
     let risk = Risk {
         outage: 0.2,

@@ -5,8 +5,9 @@ use rand::RngExt;
 
 use super::{LINK_MS_MIN, Parameters};
 
-/// Drawings of one domain before its parts are joined by force: at the default probabilities
-/// each drawing is connected with 1/2 or more.
+/// Attempts to sample a connected domain before its components are joined directly. At the default
+/// probabilities, each attempt succeeds at least half of the time.
+// RENAME DRAWINGS_MAX ATTEMPTS_MAX
 const DRAWINGS_MAX: usize = 100;
 
 /// Links between routers: both ends and the length, whole microseconds of round trip.
@@ -18,7 +19,7 @@ struct Point {
     y: f64,
 }
 
-/// What was drawn, before any path is computed.
+/// The sampled domains and links, before any path is computed.
 pub(super) struct Draft {
     pub(super) transit_routers: usize,
     pub(super) backbone: Links,
@@ -96,7 +97,7 @@ fn stub(
     }
 }
 
-/// `count` sizes of at least 1 whose sum is `count * mean`: single units move between them.
+/// Samples `count` positive sizes that sum to `count * mean`, by moving single units between them.
 fn sizes(rng: &mut Rng, count: usize, mean: usize) -> Vec<usize> {
     let mut sizes = vec![mean; count];
     for _ in 0..3 * count {
@@ -109,7 +110,7 @@ fn sizes(rng: &mut Rng, count: usize, mean: usize) -> Vec<usize> {
     sizes
 }
 
-/// Corner of a square of `side` in the world: one that reaches `near`, or any.
+/// Samples the corner of a square within the world. The square contains `near`, if given.
 fn corner_near(rng: &mut Rng, near: Option<Point>, side: f64, world: f64) -> Point {
     let mut axis = |near: Option<f64>| {
         let (low, high) = near.map_or((0.0, world - side), |at| {
@@ -131,7 +132,7 @@ fn places(rng: &mut Rng, count: usize, corner: Point, side: f64) -> Vec<Point> {
     (0..count).map(|_| place()).collect()
 }
 
-/// Pairs of `0..count` that make a connected graph, each drawn with this probability.
+/// Samples a connected graph on `0..count` with the given edge probability.
 fn connected(rng: &mut Rng, count: usize, probability: f64) -> Vec<(usize, usize)> {
     let mut pairs = Vec::new();
     for _ in 0..DRAWINGS_MAX {
@@ -143,7 +144,7 @@ fn connected(rng: &mut Rng, count: usize, probability: f64) -> Vec<(usize, usize
             return pairs;
         }
     }
-    // Too sparse to hope for: join each piece to the first one by a random link.
+    // The graph is too sparse, so join each component to the first by a random link.
     let piece_of = pieces(count, &pairs);
     let reached: Vec<usize> = (0..count).filter(|&node| piece_of[node] == 0).collect();
     for node in (0..count).filter(|&node| piece_of[node] == node && node != 0) {
@@ -152,7 +153,8 @@ fn connected(rng: &mut Rng, count: usize, probability: f64) -> Vec<(usize, usize
     pairs
 }
 
-/// The lowest node of the piece of each node.
+/// Labels each node with the lowest node of its component.
+// RENAME pieces components
 fn pieces(count: usize, pairs: &[(usize, usize)]) -> Vec<usize> {
     let mut piece: Vec<usize> = (0..count).collect();
     for &(a, b) in pairs {
@@ -191,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_domain_too_sparse_to_be_connected_is_joined_by_force() {
+    fn sparse_domain_is_still_connected() {
         let mut rng = Seed::new(2).rng();
         let pairs = connected(&mut rng, 60, 0.001);
         assert!(pieces(60, &pairs).iter().all(|&piece| piece == 0));

@@ -1,4 +1,4 @@
-//! Generated networks: connected, within their range, equal for equal seeds, exact delays.
+//! Tests that generated networks are connected, reproducible and have exact delays.
 
 use opus_model::{Stretch, last, mst};
 use proptest::prelude::*;
@@ -11,7 +11,7 @@ fn network(seed: u64) -> TransitStub {
 }
 
 #[test]
-fn a_hundred_seeds_give_connected_networks_of_600_routers_within_range() {
+fn default_networks_are_connected_with_plausible_delays() {
     let mut longest = Vec::new();
     for seed in 0..100 {
         let network = network(seed);
@@ -27,7 +27,7 @@ fn a_hundred_seeds_give_connected_networks_of_600_routers_within_range() {
         longest.push(max);
     }
     longest.sort_unstable();
-    // A world is 219 ms wide; detours over the backbone make the longest way longer.
+    // The world is 219 ms wide, and backbone detours make the longest path longer.
     assert!(longest[0] >= 100_000, "{}", longest[0]);
     assert!(longest[99] <= 750_000, "{}", longest[99]);
 }
@@ -148,7 +148,7 @@ fn bad_parameters_are_refused() {
 }
 
 #[test]
-fn generated_networks_cost_what_those_of_the_literature_cost() {
+fn last_to_mst_ratio_matches_published_graphs() {
     let mut ratios = Vec::new();
     for seed in 0..12 {
         let topology = Topology::of_transit_stub(network(seed), 200, Seed::new(seed)).unwrap();
@@ -156,7 +156,7 @@ fn generated_networks_cost_what_those_of_the_literature_cost() {
         let tree = last(&matrix, 0, Stretch::new(1.5).unwrap());
         ratios.push(tree.cost(&matrix) / mst(&matrix, 0).cost(&matrix));
     }
-    // What the original graphs give; ours are others, and fewer draws.
+    // The ratio of the original graphs, with a wider tolerance for different and fewer samples.
     let mean = ratios.iter().sum::<f64>() / ratios.len() as f64;
     assert!((mean - 1.088).abs() < 0.04, "{mean}");
 }
