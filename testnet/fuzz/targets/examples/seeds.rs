@@ -1,4 +1,4 @@
-//! Writes what real nodes say into a directory, one file a message: where the fuzzer begins.
+//! Generates the fuzzer's seed corpus from the messages of real machines, one file per message.
 //!
 //! `cargo run -p opus-fuzz-targets --example seeds -- DIRECTORY`
 
@@ -21,8 +21,8 @@ use opus_core::{
 use opus_model::Position;
 use opus_relay::{Header, Kind};
 
-/// Messages by their kind.
-type Said = Rc<RefCell<BTreeMap<String, Vec<Vec<u8>>>>>;
+/// Encoded messages, grouped by kind.
+type Captured = Rc<RefCell<BTreeMap<String, Vec<Vec<u8>>>>>;
 
 fn main() -> io::Result<()> {
     let root = PathBuf::from(
@@ -44,10 +44,10 @@ fn write(directory: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     fs::write(directory.join(name.to_lowercase()), bytes)
 }
 
-/// Keeps what passes over the network, by the first words of its debug form.
-fn listen<M: Machine>(net: &mut Net<M>) -> Said {
-    let said = Said::default();
-    let tap = Rc::clone(&said);
+/// Captures all messages on the network, grouped by the first words of their debug text.
+fn listen<M: Machine>(net: &mut Net<M>) -> Captured {
+    let captured = Captured::default();
+    let tap = Rc::clone(&captured);
     net.set_fault(move |_, _, _, message| {
         let shown = format!("{message:?}");
         let words = shown.split(|c: char| !c.is_alphanumeric());
@@ -62,11 +62,11 @@ fn listen<M: Machine>(net: &mut Net<M>) -> Said {
             .push(encode(message));
         LinkFault::Deliver
     });
-    said
+    captured
 }
 
-fn keep(said: &Said, directory: &Path, body: impl Fn(&[u8]) -> &[u8]) -> io::Result<()> {
-    for (kind, messages) in said.borrow().iter() {
+fn keep(captured: &Captured, directory: &Path, body: impl Fn(&[u8]) -> &[u8]) -> io::Result<()> {
+    for (kind, messages) in captured.borrow().iter() {
         if let Some(longest) = messages.iter().max_by_key(|bytes| bytes.len()) {
             write(directory, kind, body(longest))?;
         }
@@ -101,12 +101,12 @@ fn dicast(directory: &Path) -> io::Result<()> {
         )
     };
     let mut net = Net::new((0..14).map(machine));
-    let said = listen(&mut net);
+    let captured = listen(&mut net);
     let spec = KeySpec {
         function: Function::Sum,
         ..KeySpec::MEMBERS
     };
-    let mut told = 0;
+    let mut handled = 0;
     for index in 0..120 {
         let node = NodeId::from_index(index % 14);
         if index < 14 {
@@ -127,11 +127,11 @@ fn dicast(directory: &Path) -> io::Result<()> {
         }
         for _ in 0..10 {
             net.run_for(Duration::from_millis(100));
-            let asked: Vec<_> = net.events[told..]
+            let asked: Vec<_> = net.events[handled..]
                 .iter()
                 .map(|it| (it.1, it.2.clone()))
                 .collect();
-            told = net.events.len();
+            handled = net.events.len();
             for (node, event) in asked {
                 let Event::Measure { id, targets } = event else {
                     continue;
@@ -143,7 +143,7 @@ fn dicast(directory: &Path) -> io::Result<()> {
             }
         }
     }
-    keep(&said, directory, unwrapped)
+    keep(&captured, directory, unwrapped)
 }
 
 fn overlay(directory: &Path) -> io::Result<()> {
@@ -161,8 +161,8 @@ fn build(directory: &Path, kind: opus_overlay::Kind) -> io::Result<()> {
         (id, Overlay::new(id, Config::default(), rng))
     };
     let mut net = Net::new((0..8).map(machine));
-    let said = listen(&mut net);
-    let mut told = 0;
+    let captured = listen(&mut net);
+    let mut handled = 0;
     for second in 0..90 {
         if second < 8 {
             let join = Command::Join {
@@ -178,11 +178,11 @@ fn build(directory: &Path, kind: opus_overlay::Kind) -> io::Result<()> {
             net.command(NodeId::from_index(3), Command::Leave { id: 2, overlay });
         }
         net.run_for(Duration::from_secs(1));
-        let asked: Vec<_> = net.events[told..]
+        let asked: Vec<_> = net.events[handled..]
             .iter()
             .map(|it| (it.1, it.2.clone()))
             .collect();
-        told = net.events.len();
+        handled = net.events.len();
         for (node, event) in asked {
             let Event::Measure { targets, .. } = event else {
                 continue;
@@ -202,7 +202,7 @@ fn build(directory: &Path, kind: opus_overlay::Kind) -> io::Result<()> {
             }
         }
     }
-    keep(&said, directory, |bytes| bytes)
+    keep(&captured, directory, |bytes| bytes)
 }
 
 fn probe(directory: &Path) -> io::Result<()> {
@@ -215,10 +215,10 @@ fn probe(directory: &Path) -> io::Result<()> {
         )
     };
     let mut net = Net::new((0..2).map(machine));
-    let said = listen(&mut net);
+    let captured = listen(&mut net);
     net.command(NodeId::from_index(0), Command::Watch(NodeId::from_index(1)));
     net.run_for(Duration::from_secs(60));
-    keep(&said, directory, |bytes| bytes)
+    keep(&captured, directory, |bytes| bytes)
 }
 
 fn relay(directory: &Path) -> io::Result<()> {

@@ -1,4 +1,4 @@
-//! Codecs: no bytes panic, and what was read comes back the same after it was written.
+//! Codec targets: no input may panic, and decoded values must survive a round trip.
 
 use std::fmt::Debug;
 
@@ -16,7 +16,7 @@ use opus_dicast::{
 };
 use opus_relay::{HEADER_BYTES, Header};
 
-/// What any item of CBOR is read as here: the shapes that the codec's own tests use.
+/// The type that arbitrary CBOR is decoded into. It has the shapes used by the codec's own tests.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 enum Sample {
     Number(u64),
@@ -29,12 +29,12 @@ enum Sample {
     Fields { a: bool, b: Vec<(u8, i32)> },
 }
 
-/// The bounded codec under all messages: whatever passes the scan is decoded, or refused.
+/// Fuzzes the bounded CBOR codec. Decoding must agree with the scan.
 pub fn core_cbor(bytes: &[u8]) {
     let scanned = codec::scan(bytes, Limits::STRICT);
     match codec::decode::<Sample>(bytes, Limits::STRICT) {
         Ok(value) => {
-            assert_eq!(scanned, Ok(()), "decoded what the scan refuses");
+            assert_eq!(scanned, Ok(()), "decoded input that the scan rejects");
             let again = codec::decode::<Sample>(&encode(&value), Limits::STRICT);
             assert_eq!(again, Ok(value));
         }
@@ -42,8 +42,8 @@ pub fn core_cbor(bytes: &[u8]) {
     }
 }
 
-/// Datagrams without a connection: what is sealed is opened as it was, and with any one byte
-/// changed not at all. The first two bytes say which, and how.
+/// Fuzzes sealed datagrams. A sealed datagram must open unchanged, and must fail to open if one
+/// byte is altered. The first two input bytes select the position and the bits to flip.
 pub fn core_datagram(bytes: &[u8]) {
     let [sender, receiver] = [1, 2].map(NodeId::from_index);
     let agree = |_| Some([7; 32]);
@@ -66,8 +66,7 @@ pub fn core_datagram(bytes: &[u8]) {
     }
 }
 
-/// Packed bodies: each value has one form, but where numbers are clamped or lists sorted on the
-/// way.
+/// Fuzzes packed bodies. Each value has exactly one encoding, unless decoding clamps or sorts it.
 pub fn core_pack(bytes: &[u8]) {
     let Some((&kind, body)) = bytes.split_first() else {
         return;
@@ -84,17 +83,17 @@ pub fn core_pack(bytes: &[u8]) {
     }
 }
 
-/// `exact`: nothing in it is clamped or sorted.
+/// Checks a round trip. `exact` means that decoding neither clamps nor sorts.
 fn packed<T: Pack + Debug>(bytes: &[u8], exact: bool) {
     if let Ok(value) = pack::from_bytes::<T>(bytes) {
         let once = pack::to_bytes(&value);
-        assert!(!exact || once == bytes, "{value:?} has two forms");
-        let read: T = pack::from_bytes(&once).expect("what is written can be read");
-        assert_eq!(pack::to_bytes(&read), once, "{value:?} is changed twice");
+        assert!(!exact || once == bytes, "{value:?} has two encodings");
+        let read: T = pack::from_bytes(&once).expect("an encoded value must decode");
+        assert_eq!(pack::to_bytes(&read), once, "{value:?} changes on the second round trip");
     }
 }
 
-/// Messages of dicast; the bytes are the body of the CBOR byte string that a message is.
+/// Fuzzes dicast messages. The input is the content of the CBOR byte string that wraps a message.
 pub fn dicast_wire(bytes: &[u8]) {
     message::<opus_dicast::Message>(&encode(&serde_bytes::Bytes::new(bytes)));
 }
@@ -104,7 +103,7 @@ pub fn overlay_wire(bytes: &[u8]) {
     message::<opus_overlay::Message>(bytes);
 }
 
-/// Messages of the probe, and the link states that it has told.
+/// Fuzzes probe messages and link state reports.
 pub fn probe_wire(bytes: &[u8]) {
     message::<opus_probe::Message>(bytes);
     message::<opus_probe::state::LinkStates>(bytes);
@@ -128,7 +127,7 @@ fn message<M: Wire + PartialEq>(bytes: &[u8]) {
     }
 }
 
-/// Headers of frames: `floor`, `tried`, the plan epoch and the tag pass through and are not read.
+/// Fuzzes frame headers. `floor`, `tried`, the plan epoch and the tag are passed through unread.
 pub fn relay_header(bytes: &[u8]) {
     let Ok(header) = Header::read(bytes) else {
         return;
@@ -139,13 +138,13 @@ pub fn relay_header(bytes: &[u8]) {
     assert_eq!(Header::read(&written), Ok(header));
 }
 
-/// Specs of applications: as signed, as CBOR, as the TOML that an owner writes; and their names.
+/// Fuzzes application specs in signed, CBOR and TOML form, and application names.
 pub fn site_spec(bytes: &[u8]) {
     match SignedApp::decode(bytes) {
         Ok(signed) => {
             assert_eq!(SignedApp::decode(&signed.encode()).as_ref(), Ok(&signed));
             spec(signed.spec_bytes());
-            // Nobody signs by chance: whoever verifies is in the corpus, with this network.
+            // The fuzzer cannot forge signatures, so only signed corpus entries can verify.
             let refused = signed.verify("fuzz").is_err_and(|error| match error {
                 SignedError::Signature | SignedError::Spec(_) => true,
                 SignedError::Malformed(_) => false,
@@ -170,6 +169,7 @@ fn spec(cbor: &[u8]) {
     }
 }
 
+// RENAME comes_back assert_round_trip
 fn comes_back(spec: &Spec) {
     // A spec of nearly 8 KiB may grow beyond it when its defaults are written out.
     if let Ok(cbor) = spec.to_cbor() {

@@ -11,7 +11,7 @@ use opus_model::Position;
 
 use crate::drive::{self, Drive};
 
-/// Any inputs: commands, peers that come, go and talk, time.
+/// Runs an arbitrary sequence of commands, connection events, peer messages and time steps.
 pub fn machine(bytes: &[u8]) {
     drive::run(bytes, script);
 }
@@ -37,7 +37,7 @@ fn script(bytes: &[u8]) -> u64 {
     while !draw.is_empty() {
         match draw.below(16) {
             0..2 => drive.input(Input::Command(command(&mut draw))),
-            2..6 => drive.world(&mut draw),
+            2..6 => drive.environment_step(&mut draw),
             6 => {
                 let from = draw.peer();
                 if let Some(message) = draw.decoded(600) {
@@ -48,20 +48,21 @@ fn script(bytes: &[u8]) -> u64 {
                 let from = draw.peer();
                 let known = testing::known(&drive.machine);
                 let message = testing::message(&mut draw, &known);
-                drive.hear(from, &message);
+                drive.receive(from, &message);
             }
         }
         bounded(&drive.machine);
     }
-    drive.said()
+    drive.output_hash()
 }
 
-/// Nothing that a peer chooses grows, and what the machine shows of itself fits together.
+/// Checks that peer-controlled state stays bounded and that the machine's views are consistent.
+// RENAME bounded assert_invariants
 fn bounded(dicast: &Dicast) {
     assert!(dicast.posts().count() <= usize::from(LEVELS_MAX) + 2);
     for view in dicast.posts() {
         assert!(view.roster.len() <= SEATS_MAX);
-        assert_eq!(view.agent.id, dicast.id(), "a post of somebody else");
+        assert_eq!(view.agent.id, dicast.id(), "holds an agent role of another node");
     }
     assert!(dicast.path().len() <= usize::from(LEVELS_MAX));
 }
@@ -106,7 +107,7 @@ fn command(draw: &mut Draw<'_>) -> Command {
     }
 }
 
-/// A program's value: any bits.
+/// Draws an application value with arbitrary bits.
 fn sample(draw: &mut Draw<'_>) -> Sample {
     if draw.flag() {
         Sample::Number(draw.any())

@@ -14,21 +14,22 @@ use opus_core::{
 
 use crate::INPUT_MAX;
 
-/// More timers than this in a second without an input: the machine spins.
+/// Maximum timeouts per second without input. More indicates a busy loop.
+// RENAME FIRINGS_A_SECOND TIMEOUTS_PER_S_MAX
 const FIRINGS_A_SECOND: u64 = 5_000;
 
-/// The longest jump of the clock: 3 days, as of a machine that slept over a weekend.
+/// Maximum clock jump: three days, as for a machine suspended over a weekend.
 const JUMP_MAX: Duration = Duration::from_secs(3 * 86_400);
 
-/// A machine, the time, and a hash of all that it said.
+/// A machine under test, its clock and a hash of its outputs.
 pub(crate) struct Drive<M> {
     pub(crate) machine: M,
     pub(crate) now: Time,
     /// Outputs that one input or timer may cause.
     outputs_max: usize,
-    /// Whether what is sent has to arrive unchanged; else its receiver may clamp numbers.
+    /// Whether sent messages must decode unchanged. Otherwise the receiver may clamp numbers.
     exact: bool,
-    said: DefaultHasher,
+    output_hash: DefaultHasher,
 }
 
 impl<M: Machine> Drive<M>
@@ -41,20 +42,20 @@ where
             now: Time::ZERO,
             outputs_max,
             exact: true,
-            said: DefaultHasher::new(),
+            output_hash: DefaultHasher::new(),
         }
     }
 
-    /// For machines whose sums of lawful numbers exceed the limits: they are clamped by whoever
-    /// receives them.
+    /// Allows receivers to clamp numbers, for machines whose sums of valid values can exceed the
+    /// limits.
     pub(crate) fn clamped(mut self) -> Self {
         self.exact = false;
         self
     }
 
-    /// What the machine said in all, as a number to compare.
-    pub(crate) fn said(&self) -> u64 {
-        self.said.finish()
+    /// Returns the hash of all outputs so far.
+    pub(crate) fn output_hash(&self) -> u64 {
+        self.output_hash.finish()
     }
 
     pub(crate) fn input(&mut self, input: Input<M::Command, M::Message>) {
@@ -62,15 +63,15 @@ where
         self.drain();
     }
 
-    /// A message as it would arrive: encoded, decoded and checked. What is refused is not heard.
-    pub(crate) fn hear(&mut self, from: NodeId, message: &M::Message) {
+    /// Delivers a message through the codec. Messages that fail validation are dropped.
+    pub(crate) fn receive(&mut self, from: NodeId, message: &M::Message) {
         if let Ok(message) = decode_wire(&encode(message)) {
             self.input(Input::Received { from, message });
         }
     }
 
-    /// A connection that comes or goes, a dial that fails, time that passes or jumps.
-    pub(crate) fn world(&mut self, draw: &mut Draw<'_>) {
+    /// Applies a random connection event, dial failure, time step or clock jump.
+    pub(crate) fn environment_step(&mut self, draw: &mut Draw<'_>) {
         match draw.below(8) {
             0 => self.input(Input::Connected(draw.peer())),
             1 => self.input(Input::Disconnected(draw.peer())),
@@ -81,7 +82,8 @@ where
         }
     }
 
-    /// Every timer fires at its time; an early call changes nothing.
+    /// Advances time, firing each timer on schedule and checking that early timeouts have no
+    /// effect.
     pub(crate) fn pass(&mut self, duration: Duration) {
         let end = self.now + duration;
         let firings_max = FIRINGS_A_SECOND * (duration.as_secs() + 1);
@@ -108,7 +110,7 @@ where
         self.now = end;
     }
 
-    /// All timers that came due meanwhile fire late and at once.
+    /// Jumps ahead in time, so that all expired timers fire late and together.
     pub(crate) fn jump(&mut self, duration: Duration) {
         self.now = self.now + duration.min(JUMP_MAX);
         contract::timeout(&mut self.machine, self.now);
@@ -126,12 +128,13 @@ where
             if let Output::Send { message, .. } = &output {
                 passes_its_own_codec(message, self.exact);
             }
-            format!("{:?} {output:?}", self.now).hash(&mut self.said);
+            format!("{:?} {output:?}", self.now).hash(&mut self.output_hash);
         }
     }
 }
 
-/// What is sent is read by its receiver; if `exact`, as the same value.
+/// Checks that a sent message decodes, and with `exact` that it decodes to the same value.
+// RENAME passes_its_own_codec assert_decodes
 fn passes_its_own_codec<M: Wire>(message: &M, exact: bool) {
     let bytes = encode(message);
     match decode_wire::<M>(&bytes) {
@@ -139,15 +142,15 @@ fn passes_its_own_codec<M: Wire>(message: &M, exact: bool) {
             let same = !exact || encode(&read) == bytes;
             assert!(same, "{message:?} is read as {read:?}");
         }
-        Err(error) => panic!("a machine says what its peers refuse: {error}: {message:?}"),
+        Err(error) => panic!("the machine sent a message that peers reject: {error}: {message:?}"),
     }
 }
 
-/// Runs `script` over `bytes`, and on one input in four twice: equal in, equal out.
+/// Runs `script` over `bytes`. One input in four runs twice to check determinism.
 pub(crate) fn run(bytes: &[u8], script: fn(&[u8]) -> u64) {
     let bytes = &bytes[..bytes.len().min(INPUT_MAX)];
-    let said = script(bytes);
+    let output_hash = script(bytes);
     if bytes.len().is_multiple_of(4) {
-        assert_eq!(said, script(bytes), "equal in, equal out");
+        assert_eq!(output_hash, script(bytes), "equal inputs must give equal outputs");
     }
 }

@@ -1,4 +1,4 @@
-//! What programs and their node say to each other.
+//! Fuzzes the IPC protocol between programs and their node.
 
 use bytes::{Bytes, BytesMut};
 use opus_ipc::{
@@ -17,7 +17,7 @@ use opus_ipc::{
     wire,
 };
 
-/// Frames as a stream of bytes, read as each side would, and what they carry.
+/// Parses a byte stream as frames in both directions and round-trips their bodies.
 pub fn frames(bytes: &[u8]) {
     let mut buffer = BytesMut::from(bytes);
     while let Ok(Some(item)) = wire::split(&mut buffer, wire::FRAME_MAX) {
@@ -44,15 +44,16 @@ pub fn frames(bytes: &[u8]) {
     }
 }
 
-/// The item of a frame that was written; it must be within the limits.
+/// Writes a frame and splits it off again, which checks that it is within the limits.
 fn written(write: impl FnOnce(&mut BytesMut)) -> Bytes {
     let mut out = BytesMut::new();
     write(&mut out);
-    let item = wire::split(&mut out, wire::FRAME_MAX).expect("what is written is lawful");
+    let item = wire::split(&mut out, wire::FRAME_MAX).expect("a written frame must be within the limits");
     item.expect("a frame is written whole")
 }
 
 /// The parameters of a method.
+// RENAME asked check_params
 fn asked(method: Option<Method>, params: &Raw) {
     match method {
         Some(Method::NodeStatus) => body::<NodeStatus>(params),
@@ -101,7 +102,9 @@ fn asked(method: Option<Method>, params: &Raw) {
     }
 }
 
-/// A result or item. A program knows of which method it is; here the number of the call says it.
+/// Checks a result or stream item. A real client knows the method; here the call number selects the
+/// type.
+// RENAME told check_result
 fn told(call: u32, raw: &Raw) {
     match call % 22 {
         0 => body::<Status>(raw),
@@ -141,12 +144,12 @@ fn told(call: u32, raw: &Raw) {
 fn body<T: Body>(raw: &Raw) {
     if let Ok(value) = raw.get::<T>() {
         let once = Raw::of(&value);
-        let read: T = once.get().expect("what is written can be read");
+        let read: T = once.get().expect("an encoded value must decode");
         assert_eq!(Raw::of(&read), once);
     }
 }
 
-/// Any value as JSON and back, unless it holds what JSON has no place for.
+/// Round-trips a value through JSON, unless JSON cannot represent it.
 fn as_json(raw: &Raw) {
     if let Ok(value) = json::from_raw(raw) {
         let back = json::to_raw(&value).ok();

@@ -1,22 +1,21 @@
-//! What the fuzzer feeds: one function of bytes for each codec of foreign bytes, and one for each
-//! machine, fed with sequences of inputs.
+//! Fuzz targets: one for each codec of untrusted bytes, and one for each protocol machine.
 //!
-//! A target panics where a property is broken, and does nothing else. `testnet/fuzz` hands each to
-//! libFuzzer; `tests/corpus.rs` runs the committed corpus and changes of it through all of them
-//! with every `cargo test`.
+//! A target panics if a property is violated and has no other effect. `testnet/fuzz` passes the
+//! targets to libFuzzer. On every `cargo test`, `tests/corpus.rs` runs them on the committed corpus
+//! and on mutations of it.
 //!
-//! - *Codecs* ([`codec`], [`ipc`]): no bytes panic; what is read is written and read again as the
-//!   same.
-//! - *Machines* ([`dicast`], [`overlay`], [`probe`], [`relay`]): bytes are read as commands,
-//!   connections that come and go, messages of peers, time that passes and time that jumps
-//!   (`drive.rs`). The contract of [`opus_core::Machine`] holds after each input, what a machine
-//!   says passes its own codec, and equal inputs give equal outputs.
+//! - Codec targets ([`codec`], [`ipc`]) check that no input panics and that decoded values survive
+//!   a round trip.
+//! - Machine targets ([`dicast`], [`overlay`], [`probe`], [`relay`]) interpret the bytes as
+//!   commands, connection events, peer messages and time steps (`drive.rs`). After each input they
+//!   check the contract of [`opus_core::Machine`]. Sent messages must decode, and equal inputs must
+//!   give equal outputs.
 //!
-//! Bytes that have come to an end read as zeros, so every input is a lawful one and a shorter input
-//! is a simpler run.
+//! Reads past the end of the input return zeros, so every input is valid and a shorter input is a
+//! simpler run.
 //!
-//! Weakness: a run has one machine; peers are what the bytes say. What several machines do together
-//! is for the schedules of `opus-dicast` and for the simulator.
+//! A run has only one machine, and the input plays all its peers. Interactions between machines are
+//! tested by the schedules of `opus-dicast` and by the simulator.
 
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
@@ -32,10 +31,10 @@ pub mod overlay;
 pub mod probe;
 pub mod relay;
 
-/// Most bytes of an input that is worth a run: longer ones are cut.
+/// Maximum input size. Longer inputs are truncated.
 pub const INPUT_MAX: usize = 4 << 10;
 
-/// One function for the fuzzer.
+/// A named fuzz target.
 #[derive(Clone, Copy, Debug)]
 pub struct Target {
     /// As in `testnet/fuzz/fuzz_targets` and `testnet/fuzz/corpus`.
@@ -44,7 +43,7 @@ pub struct Target {
     pub run: fn(&[u8]),
 }
 
-/// All of them, by name.
+/// All targets, sorted by name.
 pub const TARGETS: [Target; 14] = [
     target("core_cbor", codec::core_cbor),
     target("core_datagram", codec::core_datagram),
@@ -66,7 +65,7 @@ const fn target(name: &'static str, run: fn(&[u8])) -> Target {
     Target { name, run }
 }
 
-/// As a peer may say where it stands: far out of range, too.
+/// Draws a position as a peer might report it, including values far out of range.
 fn position(draw: &mut Draw<'_>) -> Position {
     Position(draw.any(), draw.any(), draw.any())
 }

@@ -6,12 +6,13 @@ use opus_overlay::{Command, Config, Inside, Kind, Overlay};
 
 use crate::drive::{self, Drive};
 
-mod words;
+mod messages;
 
-/// Beats, gossip and verdicts to 64 children and a view, and an order to hold or release each.
+/// Enough for heartbeats, gossip and replies to 64 children and a view, plus a dial or release for
+/// each.
 const OUTPUTS_MAX: usize = 1_000;
 
-/// Any inputs: commands, peers that come, go and talk, time.
+/// Runs an arbitrary sequence of commands, connection events, peer messages and time steps.
 pub fn machine(bytes: &[u8]) {
     drive::run(bytes, script);
 }
@@ -28,7 +29,7 @@ fn script(bytes: &[u8]) -> u64 {
     while !draw.is_empty() {
         match draw.below(16) {
             0..3 => drive.input(Input::Command(command(&mut draw))),
-            3..7 => drive.world(&mut draw),
+            3..7 => drive.environment_step(&mut draw),
             7 => {
                 let from = draw.peer();
                 if let Some(message) = draw.decoded(600) {
@@ -37,8 +38,8 @@ fn script(bytes: &[u8]) -> u64 {
             }
             _ => {
                 let from = draw.peer();
-                let message = words::message(&mut draw);
-                drive.hear(from, &message);
+                let message = messages::message(&mut draw);
+                drive.receive(from, &message);
             }
         }
         for id in drive.machine.overlays().collect::<Vec<_>>() {
@@ -56,7 +57,7 @@ fn script(bytes: &[u8]) -> u64 {
             );
         }
     }
-    drive.said()
+    drive.output_hash()
 }
 
 fn overlay(draw: &mut Draw<'_>) -> OverlayId {

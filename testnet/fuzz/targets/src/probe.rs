@@ -10,10 +10,10 @@ use crate::{
     position,
 };
 
-/// 64 answers to one command, and a dial for each.
+/// Enough for 64 results of one command and a dial for each.
 const OUTPUTS_MAX: usize = 200;
 
-/// Any inputs: commands, peers that come, go and talk, time.
+/// Runs an arbitrary sequence of commands, connection events, peer messages and time steps.
 pub fn machine(bytes: &[u8]) {
     drive::run(bytes, script);
 }
@@ -27,16 +27,16 @@ fn script(bytes: &[u8]) -> u64 {
     while !draw.is_empty() {
         match draw.below(8) {
             0..2 => drive.input(Input::Command(command(&mut draw))),
-            2..5 => drive.world(&mut draw),
+            2..5 => drive.environment_step(&mut draw),
             7 if draw.flag() => drive.input(Input::Command(following(&mut draw))),
             _ => {
                 let from = draw.peer();
                 let message = message(&mut draw);
-                drive.hear(from, &message);
+                drive.receive(from, &message);
             }
         }
     }
-    drive.said()
+    drive.output_hash()
 }
 
 fn command(draw: &mut Draw<'_>) -> Command {
@@ -44,17 +44,17 @@ fn command(draw: &mut Draw<'_>) -> Command {
         0 => Command::Watch(draw.peer()),
         1 => Command::Unwatch(draw.peer()),
         _ => {
-            let most = if draw.share(1) { 70 } else { 4 };
+            let max = if draw.share(1) { 70 } else { 4 };
             Command::Measure {
                 id: draw.any(),
-                targets: (0..draw.below(most)).map(|_| draw.peer()).collect(),
+                targets: (0..draw.below(max)).map(|_| draw.peer()).collect(),
                 age_max: Duration::from_millis(u64::from(draw.any::<u32>())),
             }
         }
     }
 }
 
-/// A command about a link that frames take.
+/// Draws a command about a link that carries frames.
 fn following(draw: &mut Draw<'_>) -> Command {
     let peer = draw.peer();
     match draw.below(4) {

@@ -1,4 +1,5 @@
-//! Inputs to the relay's forwarding core, which is driven like a machine but is none.
+//! Inputs to the relay's forwarding core. It is driven like a machine but does not implement the
+//! trait.
 
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
@@ -18,21 +19,23 @@ use crate::drive;
 const OVERLAY: OverlayId = OverlayId(1);
 const KEY: [u8; 32] = [7; 32];
 
-/// Sequences begin here: the first start of the source.
+/// First sequence number of the source's first incarnation.
 const FIRST: u64 = 1 << 40 | 1;
 
-/// Frames that one call may give out: what a ring holds, and words about it.
+/// Maximum frames that one drain may produce: a full ring plus its control frames.
 const FRAMES_MAX: usize = 4_000;
 
-/// Any inputs: commands, links, frames of peers and of the source, time.
+/// Runs an arbitrary sequence of commands, link events, received and published frames, and time
+/// steps.
 pub fn core(bytes: &[u8]) {
     drive::run(bytes, script);
 }
 
+// RENAME Node CoreUnderTest
 struct Node {
     forward: Forward,
     now: Time,
-    said: DefaultHasher,
+    output_hash: DefaultHasher,
 }
 
 fn script(bytes: &[u8]) -> u64 {
@@ -50,7 +53,7 @@ fn script(bytes: &[u8]) -> u64 {
     let mut node = Node {
         forward: Forward::new(config, NodeId::from_index(0)),
         now: Time(1),
-        said: DefaultHasher::new(),
+        output_hash: DefaultHasher::new(),
     };
     node.begin(&mut draw);
     while !draw.is_empty() {
@@ -65,7 +68,7 @@ fn script(bytes: &[u8]) -> u64 {
             );
         }
     }
-    node.said.finish()
+    node.output_hash.finish()
 }
 
 impl Node {
@@ -105,26 +108,26 @@ impl Node {
                 let sent =
                     self.forward
                         .send(self.now, OVERLAY, flow, &frames, draw.flag(), draw.flag());
-                format!("{sent:?}").hash(&mut self.said);
+                format!("{sent:?}").hash(&mut self.output_hash);
             }
             6..8 => self.pass(Duration::from_millis(u64::from(draw.any::<u16>() % 5_000))),
             8 => self.jump(Duration::from_millis(u64::from(draw.any::<u32>()))),
             9 => {
                 let from = draw.peer();
                 let frame = Bytes::copy_from_slice(draw.raw(200));
-                self.hear(from, frame);
+                self.receive(from, frame);
             }
             _ => {
                 let from = draw.peer();
                 let frame = frame(draw);
-                self.hear(from, frame);
+                self.receive(from, frame);
             }
         }
     }
 
-    fn hear(&mut self, from: NodeId, frame: Bytes) {
-        let verdict = self.forward.on_frame(self.now, from, frame);
-        format!("{verdict:?}").hash(&mut self.said);
+    fn receive(&mut self, from: NodeId, frame: Bytes) {
+        let result = self.forward.on_frame(self.now, from, frame);
+        format!("{result:?}").hash(&mut self.output_hash);
     }
 
     fn pass(&mut self, duration: Duration) {
@@ -157,38 +160,39 @@ impl Node {
     fn drain(&mut self) {
         while let Some(peer) = self.forward.poll_wake() {
             if peer == NodeId::from_index(2) {
-                // Over QUIC.
+                // This peer uses parallel streams, as over QUIC.
                 let mut outs = [0; 3].map(|_| BytesMut::new());
                 self.forward
                     .poll_stripes(self.now, peer, &mut outs, 4 << 10);
                 for out in &outs {
                     lawful(out);
-                    out.hash(&mut self.said);
+                    out.hash(&mut self.output_hash);
                 }
             }
             let mut out = BytesMut::new();
             let mut count = 0;
             while self.forward.poll_send(self.now, peer, &mut out, 4 << 10) {
                 count += 1;
-                assert!(count < FRAMES_MAX, "a peer is told without end");
+                assert!(count < FRAMES_MAX, "the core sends frames without end");
             }
             lawful(&out);
-            out.hash(&mut self.said);
+            out.hash(&mut self.output_hash);
         }
         while let Some(delivery) = self.forward.poll_deliver() {
-            format!("{delivery:?}").hash(&mut self.said);
+            format!("{delivery:?}").hash(&mut self.output_hash);
         }
         while let Some(event) = self.forward.poll_event() {
-            format!("{event:?}").hash(&mut self.said);
+            format!("{event:?}").hash(&mut self.output_hash);
         }
     }
 }
 
-/// What is sent are whole frames that a peer reads.
+/// Checks that the output consists of whole frames with valid headers.
+// RENAME lawful assert_whole_frames
 fn lawful(mut out: &[u8]) {
     while let Some((length, rest)) = out.split_first_chunk::<4>() {
         let (frame, rest) = rest.split_at(u32::from_le_bytes(*length) as usize);
-        Header::read(frame).expect("what is sent is a frame");
+        Header::read(frame).expect("a sent frame must have a valid header");
         out = rest;
     }
 }
@@ -274,7 +278,7 @@ fn flow(draw: &mut Draw<'_>, overlay: OverlayId) -> FlowId {
     }
 }
 
-/// A part of a plan as a peer may make it up; what contradicts itself is refused.
+/// Draws an arbitrary part of a plan. The core must reject inconsistent parts.
 fn install(draw: &mut Draw<'_>, overlay: OverlayId) -> Command {
     let flow = flow(draw, overlay);
     let links = draw.below(4);
@@ -326,7 +330,8 @@ fn sequence(draw: &mut Draw<'_>) -> u64 {
     }
 }
 
-/// A frame with any fields. Its tag is good only by chance: data is taken where nobody checks.
+/// Draws a frame with arbitrary fields. Its tag is almost never valid, so data is accepted only
+/// where tags are not checked.
 fn frame(draw: &mut Draw<'_>) -> Bytes {
     let kinds = [Kind::Data, Kind::Digest, Kind::Top, Kind::Nack];
     let kind = kinds[usize::from(draw.any::<u8>()) % kinds.len()];
@@ -353,7 +358,7 @@ fn frame(draw: &mut Draw<'_>) -> Bytes {
     bytes.freeze()
 }
 
-/// Whole numbers as digests and tops hold them, or any bytes.
+/// Draws a well-formed control payload or arbitrary bytes.
 fn payload(draw: &mut Draw<'_>, kind: Kind) -> Vec<u8> {
     let mut bytes = Vec::new();
     if kind == Kind::Data || draw.share(2) {

@@ -1,4 +1,4 @@
-//! The committed corpus through every target, and changes of it by chance.
+//! Runs every target on the committed corpus and on random mutations of it.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail by panic")]
 
@@ -13,10 +13,10 @@ use opus_core::{Rng, Seed, testing::test_seed};
 use opus_fuzz_targets::{INPUT_MAX, TARGETS, Target};
 use rand::{RngExt, seq::IndexedRandom};
 
-/// Inputs of one target that may be committed, so that a run stays a matter of seconds.
+/// Maximum committed inputs per target, which keeps a run to a few seconds.
 const INPUTS_MAX: usize = 30;
 
-/// Changed inputs for each target; `OPUS_MUTATIONS` multiplies them.
+/// Mutations per target. `OPUS_MUTATIONS` multiplies this number.
 const MUTATIONS: u64 = 2_000;
 
 fn corpus(target: &Target) -> Vec<(PathBuf, Vec<u8>)> {
@@ -32,7 +32,7 @@ fn corpus(target: &Target) -> Vec<(PathBuf, Vec<u8>)> {
     inputs
 }
 
-/// Runs a target; a panic names the input, so that it can be kept.
+/// Runs a target. On a panic, prints the input so that it can be added to the corpus.
 fn run(target: &Target, bytes: &[u8], what: &str) {
     if let Err(panic) = catch_unwind(AssertUnwindSafe(|| (target.run)(bytes))) {
         let hex = opus_ipc::json::hex(bytes);
@@ -44,10 +44,11 @@ fn text(panic: &(dyn Any + Send)) -> &str {
     let owned = panic.downcast_ref::<String>().map(String::as_str);
     owned
         .or_else(|| panic.downcast_ref::<&str>().copied())
-        .unwrap_or("a panic without words")
+        .unwrap_or("panic without a message")
 }
 
-/// What a fuzzer does to an input, without its eyes.
+/// Mutates an input as a fuzzer would, but without coverage feedback.
+// RENAME change mutate
 fn change(rng: &mut Rng, bytes: &[u8], other: &[u8]) -> Vec<u8> {
     let mut changed = bytes.to_vec();
     for _ in 0..rng.random_range(1..6) {
@@ -71,7 +72,7 @@ fn change(rng: &mut Rng, bytes: &[u8], other: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn the_corpus_of_every_target_is_there_and_small() {
+fn every_target_has_a_small_corpus() {
     for target in &TARGETS {
         let inputs = corpus(target);
         assert!(!inputs.is_empty(), "{}", target.name);
@@ -83,7 +84,7 @@ fn the_corpus_of_every_target_is_there_and_small() {
 }
 
 #[test]
-fn no_input_of_the_corpus_breaks_a_property_of_any_target() {
+fn all_targets_pass_on_all_corpus_inputs() {
     for of in &TARGETS {
         for (path, bytes) in corpus(of) {
             for target in &TARGETS {
@@ -94,7 +95,7 @@ fn no_input_of_the_corpus_breaks_a_property_of_any_target() {
 }
 
 #[test]
-fn nor_does_a_changed_one() {
+fn all_targets_pass_on_mutated_inputs() {
     let number = test_seed(1);
     let times = std::env::var("OPUS_MUTATIONS").map_or(1, |times| times.parse().unwrap());
     println!("OPUS_SEED={number}");

@@ -1,4 +1,4 @@
-//! Messages of the overlay: lawful and unlawful numbers, lists a little longer than allowed.
+//! Generates overlay messages, including invalid numbers and lists slightly over their limits.
 
 use opus_core::{OverlayId, testing::Draw};
 use opus_model::{Bearings, bearings::LANDMARKS_MAX};
@@ -17,7 +17,7 @@ use opus_overlay::{
 
 use crate::position;
 
-/// A message of a peer; not all are lawful.
+/// Draws a peer message, which may be invalid.
 pub(super) fn message(draw: &mut Draw<'_>) -> Message {
     Message {
         overlay: OverlayId(u64::from(draw.any::<u8>() >> 6)),
@@ -122,8 +122,8 @@ fn row(draw: &mut Draw<'_>) -> mesh::Row {
     }
 }
 
-fn far(draw: &mut Draw<'_>, most: usize) -> Vec<Far> {
-    (0..count(draw, most))
+fn far(draw: &mut Draw<'_>, max: usize) -> Vec<Far> {
+    (0..count(draw, max))
         .map(|_| Far(draw.node().folded(), delay(draw)))
         .collect()
 }
@@ -138,10 +138,10 @@ fn one<T: Copy>(draw: &mut Draw<'_>, of: &[T]) -> T {
     of[usize::from(draw.any::<u8>()) % of.len()]
 }
 
-/// Few as a rule, now and then as many as allowed and one more.
-fn count(draw: &mut Draw<'_>, most: usize) -> usize {
-    let most = if draw.share(1) { most + 1 } else { 4 };
-    usize::from(draw.any::<u8>()) % (most + 1)
+/// Draws a list length: usually small, occasionally up to one above the limit.
+fn count(draw: &mut Draw<'_>, max: usize) -> usize {
+    let max = if draw.share(1) { max + 1 } else { 4 };
+    usize::from(draw.any::<u8>()) % (max + 1)
 }
 
 fn delay(draw: &mut Draw<'_>) -> u32 {
