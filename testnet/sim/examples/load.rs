@@ -1,11 +1,12 @@
-//! Loads the driver as dicast will, and says what it carries: events per second, wall time, memory.
+//! Benchmarks the driver under a dicast-like load and prints events per second, wall time and
+//! memory.
 //!
 //! `cargo run --release -p opus-sim --example load -- NODES VIRTUAL_SECONDS [SEED]`
 //!
-//! The toy is no protocol. Nodes form a given tree of 20 children; each beats its parent once a
-//! second over a kept connection, each parent pulses its children every 5 s, and each node dials a
-//! random one every 30 s, says a word and releases it. Messages are datagrams on regions with
-//! jitter 10 % and loss 1 %. On a shared machine only events a second of CPU time compare.
+//! The hosts run a toy workload on a fixed tree with 20 children per node. Each node sends a
+//! heartbeat to its parent every second and to its children every 5 s. Every 30 s it dials a random
+//! node, sends one message and releases the previous one. Messages are datagrams on a region
+//! topology with 10 % jitter and 1 % loss. On a shared machine, compare only events per CPU second.
 
 use std::{collections::VecDeque, env, fs, time::Duration};
 
@@ -20,12 +21,12 @@ use opus_sim::{
 use rand::RngExt;
 
 const CHILDREN: usize = 20;
-const BEAT: Duration = Duration::from_secs(1);
-/// In beats.
-const PULSE_EVERY: u64 = 5;
-/// In beats.
-const STROLL_EVERY: u64 = 30;
-/// Nodes start within this.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// In heartbeat intervals.
+const PARENT_HEARTBEAT_EVERY: u64 = 5;
+/// In heartbeat intervals.
+const RANDOM_DIAL_EVERY: u64 = 30;
+/// Window in which the nodes start.
 const START_US: u64 = 5_000_000;
 
 #[derive(Debug)]
@@ -34,17 +35,17 @@ struct Toy {
     nodes: usize,
     rng: Rng,
     parent_up: bool,
-    beats: u64,
+    heartbeats: u64,
     due: Time,
-    heard: u64,
+    received: u64,
     visited: Option<NodeId>,
-    outputs: VecDeque<Output<Word, ()>>,
+    outputs: VecDeque<Output<ToyMessage, ()>>,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Word {
-    Beat { number: u64, value: f64 },
-    Pulse { number: u64, heard: u64 },
+enum ToyMessage {
+    Heartbeat { number: u64, value: f64 },
+    ParentHeartbeat { number: u64, received: u64 },
     Hello,
 }
 
@@ -56,9 +57,9 @@ impl Toy {
             index,
             nodes,
             parent_up: false,
-            beats: rng.random_range(0..STROLL_EVERY),
+            heartbeats: rng.random_range(0..RANDOM_DIAL_EVERY),
             due,
-            heard: 0,
+            received: 0,
             visited: None,
             outputs: VecDeque::new(),
             rng,
@@ -69,30 +70,30 @@ impl Toy {
         (self.index > 0).then(|| id_of((self.index - 1) / CHILDREN))
     }
 
-    fn say(&mut self, to: NodeId, message: Word) {
+    fn send(&mut self, to: NodeId, message: ToyMessage) {
         let lane = Lane::Control;
         self.outputs.push_back(Output::Send { to, message, lane });
     }
 
-    fn beat(&mut self) {
-        self.beats += 1;
-        let number = self.beats;
+    fn heartbeat(&mut self) {
+        self.heartbeats += 1;
+        let number = self.heartbeats;
         match self.parent() {
             Some(parent) if self.parent_up => {
                 let value = self.rng.random::<f64>();
-                self.say(parent, Word::Beat { number, value });
+                self.send(parent, ToyMessage::Heartbeat { number, value });
             }
             Some(parent) => self.outputs.push_back(Output::Dial(parent)),
             None => {}
         }
-        if self.beats.is_multiple_of(PULSE_EVERY) {
+        if self.heartbeats.is_multiple_of(PARENT_HEARTBEAT_EVERY) {
             let first = self.index * CHILDREN + 1;
             for child in first..(first + CHILDREN).min(self.nodes) {
-                let heard = self.heard;
-                self.say(id_of(child), Word::Pulse { number, heard });
+                let received = self.received;
+                self.send(id_of(child), ToyMessage::ParentHeartbeat { number, received });
             }
         }
-        if self.beats.is_multiple_of(STROLL_EVERY) {
+        if self.heartbeats.is_multiple_of(RANDOM_DIAL_EVERY) {
             let peer = id_of(self.rng.random_range(0..self.nodes));
             if Some(peer) != self.parent() && peer != id_of(self.index) {
                 if let Some(before) = self.visited.replace(peer) {
@@ -106,19 +107,19 @@ impl Toy {
 
 impl Host for Toy {
     type Command = ();
-    type Message = Word;
+    type Message = ToyMessage;
     type Event = ();
 
-    fn handle(&mut self, _now: Time, input: Input<(), Word>) {
+    fn handle(&mut self, _now: Time, input: Input<(), ToyMessage>) {
         match input {
             Input::Connected(peer) if Some(peer) == self.parent() => self.parent_up = true,
-            Input::Connected(peer) if Some(peer) == self.visited => self.say(peer, Word::Hello),
+            Input::Connected(peer) if Some(peer) == self.visited => self.send(peer, ToyMessage::Hello),
             Input::Disconnected(peer) if Some(peer) == self.parent() => self.parent_up = false,
             Input::Received { message, .. } => {
-                self.heard += match message {
-                    Word::Beat { .. } => 1,
-                    Word::Pulse { heard, .. } => heard & 1,
-                    Word::Hello => 0,
+                self.received += match message {
+                    ToyMessage::Heartbeat { .. } => 1,
+                    ToyMessage::ParentHeartbeat { received, .. } => received & 1,
+                    ToyMessage::Hello => 0,
                 };
             }
             Input::Command(())
@@ -130,8 +131,8 @@ impl Host for Toy {
 
     fn handle_timeout(&mut self, now: Time) {
         if now >= self.due {
-            self.beat();
-            self.due = self.due + BEAT;
+            self.heartbeat();
+            self.due = self.due + HEARTBEAT_INTERVAL;
         }
     }
 
@@ -142,7 +143,7 @@ impl Host for Toy {
         })
     }
 
-    fn poll_output(&mut self) -> Option<Output<Word, ()>> {
+    fn poll_output(&mut self) -> Option<Output<ToyMessage, ()>> {
         self.outputs.pop_front()
     }
 
@@ -158,47 +159,47 @@ impl Host for Toy {
         true
     }
 
-    fn encode(message: &Word) -> Vec<u8> {
+    fn encode(message: &ToyMessage) -> Vec<u8> {
         let mut bytes = Vec::new();
         Self::encode_into(message, &mut bytes);
         bytes
     }
 
-    fn encode_into(message: &Word, bytes: &mut Vec<u8>) {
+    fn encode_into(message: &ToyMessage, bytes: &mut Vec<u8>) {
         match *message {
-            Word::Beat { number, value } => {
+            ToyMessage::Heartbeat { number, value } => {
                 bytes.push(0);
                 bytes.extend_from_slice(&number.to_le_bytes());
                 bytes.extend_from_slice(&value.to_le_bytes());
             }
-            Word::Pulse { number, heard } => {
+            ToyMessage::ParentHeartbeat { number, received } => {
                 bytes.push(1);
                 bytes.extend_from_slice(&number.to_le_bytes());
-                bytes.extend_from_slice(&heard.to_le_bytes());
+                bytes.extend_from_slice(&received.to_le_bytes());
             }
-            Word::Hello => bytes.push(2),
+            ToyMessage::Hello => bytes.push(2),
         }
     }
 
-    fn decode(bytes: &[u8]) -> Result<Word, Malformed> {
+    fn decode(bytes: &[u8]) -> Result<ToyMessage, Malformed> {
         let number = |at: usize| {
             let eight = bytes.get(at..at + 8).and_then(|part| part.try_into().ok());
             eight.map_or(0, u64::from_le_bytes)
         };
         Ok(match bytes.first() {
-            Some(0) => Word::Beat {
+            Some(0) => ToyMessage::Heartbeat {
                 number: number(1),
                 value: f64::from_bits(number(9)),
             },
-            Some(1) => Word::Pulse {
+            Some(1) => ToyMessage::ParentHeartbeat {
                 number: number(1),
-                heard: number(9),
+                received: number(9),
             },
-            Some(_) | None => Word::Hello,
+            Some(_) | None => ToyMessage::Hello,
         })
     }
 
-    fn tally(_message: &Word) -> Tally {
+    fn tally(_message: &ToyMessage) -> Tally {
         Tally::Other
     }
 
@@ -230,7 +231,7 @@ fn main() {
         loss: Loss::Bernoulli { rate: 0.01 },
         ..Conditions::default()
     };
-    let network = Network::new(topology, conditions, seed).expect("conditions are lawful");
+    let network = Network::new(topology, conditions, seed).expect("the conditions are valid");
     let options = Options {
         transport: Transport::Datagrams,
         ..Options::default()
@@ -242,11 +243,12 @@ fn main() {
     for (node, host) in hosts.into_iter().enumerate() {
         driver.start(node, host);
     }
-    // As a scenario does: a look at every host each virtual second, bytes of the second half.
-    let (mut heard, mut before) = (0, driver.traffic());
+    // Mimic a scenario: inspect every host each virtual second and measure traffic in the second
+    // half.
+    let (mut received, mut before) = (0, driver.traffic());
     for second in 1..=seconds {
         driver.run_until(Time::from_secs(second));
-        heard += driver.hosts().map(|(_, toy)| toy.heard).sum::<u64>();
+        received += driver.hosts().map(|(_, toy)| toy.received).sum::<u64>();
         if second == seconds / 2 {
             before = driver.traffic();
         }
@@ -265,13 +267,13 @@ fn main() {
         status_kib("VmHWM:")
     );
     println!(
-        "bytes/s a node: sent {:.1}, received {:.1}, worst {:.0}; seen {heard}",
+        "bytes/s a node: sent {:.1}, received {:.1}, worst {:.0}; seen {received}",
         usage.sent_mean, usage.received_mean, usage.worst
     );
     println!("trace {}", driver.trace.hash());
 }
 
-/// Time on a core so far, 0 where nobody tells.
+/// Returns the CPU seconds used so far, or 0 if the system does not report them.
 fn cpu_s() -> f64 {
     let text = fs::read_to_string("/proc/self/schedstat").unwrap_or_default();
     let ns = text

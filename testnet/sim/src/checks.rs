@@ -1,8 +1,8 @@
-//! Invariants of the tree, looked at each virtual second.
+//! Tree invariants, checked once per virtual second.
 //!
-//! What travels needs time: a path is news until it has arrived. So each sentence has a patience,
-//! counted in beats of the overlay, after which its breach counts. A breach counts once, when its
-//! patience ends, and again only after it has mended.
+//! Updates take time to propagate, so each invariant has a grace period, counted in overlay
+//! heartbeats. A violation is reported once when its grace period ends, and again only if it clears
+//! and recurs.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,27 +13,30 @@ use opus_core::Time;
 
 use crate::tree::{Claims, chain, loops};
 
-/// One beat of the overlay: `opus_overlay::Config::beat`.
+/// Heartbeat interval of the overlay.
+// RENAME BEAT HEARTBEAT_INTERVAL
 pub const BEAT: Duration = Duration::from_secs(2);
-/// Beats after which a path that rests is known at its end, and an edge at both of its ends: one
-/// to be sent, three missed ones until a lost end is given up, one in reserve.
+/// Heartbeat intervals after which nodes must agree on a stable path or edge: one to send the
+/// update, three missed heartbeats to detect a lost neighbour, and one in reserve.
+// RENAME BEATS_TO_AGREE HEARTBEATS_TO_AGREE
 pub const BEATS_TO_AGREE: u32 = 5;
 
-/// A sentence that does not hold.
+/// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
+// RENAME-PUB Broken Violation
 pub struct Broken {
-    /// The node that shows it.
+    /// The node at which the violation was observed.
     pub node: usize,
-    /// The sentence.
+    /// Statement of the invariant.
     pub sentence: &'static str,
-    /// What it should be.
+    /// Expected value.
     pub expected: String,
-    /// What it is.
+    /// Observed value.
     pub got: String,
 }
 
-/// Nodes from the parent to the root, and the changes of parent of all of them together: who left
-/// and came back between two looks did not rest.
+/// The ancestors of a node and the sum of their parent switches. The sum reveals a node that
+/// switched away and back between two checks.
 type Chain = (Vec<usize>, u64);
 
 /// The state of all checks over time.
@@ -41,18 +44,18 @@ type Chain = (Vec<usize>, u64);
 pub struct TreeChecks {
     root: usize,
     cap: usize,
-    /// Loops seen, since when, and whether they were told.
+    /// Current loops, each with its start time and whether it was reported.
     loops: BTreeMap<Vec<usize>, (Time, bool)>,
-    /// By node: the chain by claimed parents, since when, and whether a breach was told.
+    /// Per node: the ancestor chain, its start time, and whether a violation was reported.
     paths: Vec<Option<(Chain, Time, bool)>>,
-    /// By node: the claimed parent, since when, and whether a breach was told.
+    /// Per node: the parent, its start time, and whether a violation was reported.
     edges: Vec<Option<(usize, Time, bool)>>,
-    /// Nodes over their cap at the last look.
+    /// Nodes that exceeded the child limit at the previous check.
     over: BTreeSet<usize>,
 }
 
 impl TreeChecks {
-    /// Checks of a tree of `nodes` nodes, `cap` children at most.
+    /// Creates the checks for a tree of `nodes` nodes with at most `cap` children each.
     pub fn new(nodes: usize, root: usize, cap: usize) -> Self {
         Self {
             root,
@@ -64,42 +67,43 @@ impl TreeChecks {
         }
     }
 
-    /// Looks at all claims. `meets(a, b)`: no fault stands between both.
-    pub fn look(
+    /// Checks the reported positions of all nodes. `reachable(a, b)` is false while a fault
+    /// separates `a` from `b`.
+    pub fn observe(
         &mut self,
         now: Time,
         claims: &Claims,
-        meets: impl Fn(usize, usize) -> bool,
+        reachable: impl Fn(usize, usize) -> bool,
     ) -> Vec<Broken> {
         let mut broken = Vec::new();
-        self.look_at_loops(now, claims, &mut broken);
-        self.look_at_caps(claims, &mut broken);
+        self.check_loops(now, claims, &mut broken);
+        self.check_caps(claims, &mut broken);
         let root = self.root;
         for node in (0..claims.len()).filter(|&node| node != root) {
-            self.look_at_path(now, claims, node, &meets, &mut broken);
-            self.look_at_edge(now, claims, node, &meets, &mut broken);
+            self.check_path(now, claims, node, &reachable, &mut broken);
+            self.check_edge(now, claims, node, &reachable, &mut broken);
         }
         broken
     }
 
-    fn look_at_loops(&mut self, now: Time, claims: &Claims, broken: &mut Vec<Broken>) {
+    fn check_loops(&mut self, now: Time, claims: &Claims, broken: &mut Vec<Broken>) {
         let present = loops(claims);
-        self.loops.retain(|around, _| present.contains(around));
-        for around in present {
-            let (since, told) = self.loops.entry(around.clone()).or_insert((now, false));
-            if !*told && now.since(*since) > BEAT {
-                *told = true;
+        self.loops.retain(|cycle, _| present.contains(cycle));
+        for cycle in present {
+            let (since, reported) = self.loops.entry(cycle.clone()).or_insert((now, false));
+            if !*reported && now.since(*since) > BEAT {
+                *reported = true;
                 broken.push(Broken {
-                    node: around[0],
+                    node: cycle[0],
                     sentence: "no loop stands longer than a beat",
-                    expected: format!("gone within {BEAT:?}"),
-                    got: format!("{around:?} since {since:?}"),
+                    expected: format!("gone within {:?}", BEAT),
+                    got: format!("{cycle:?} since {since:?}"),
                 });
             }
         }
     }
 
-    fn look_at_caps(&mut self, claims: &Claims, broken: &mut Vec<Broken>) {
+    fn check_caps(&mut self, claims: &Claims, broken: &mut Vec<Broken>) {
         for (node, claim) in claims.iter().enumerate() {
             let children = claim.as_ref().map_or(0, |claim| claim.children.len());
             if children <= self.cap {
@@ -115,17 +119,17 @@ impl TreeChecks {
         }
     }
 
-    fn look_at_path(
+    fn check_path(
         &mut self,
         now: Time,
         claims: &Claims,
         node: usize,
-        meets: &impl Fn(usize, usize) -> bool,
+        reachable: &impl Fn(usize, usize) -> bool,
         broken: &mut Vec<Broken>,
     ) {
         let actual = chain(claims, node, self.root).filter(|chain| {
             let below = std::iter::once(&node).chain(chain);
-            below.zip(chain).all(|(&below, &above)| meets(below, above))
+            below.zip(chain).all(|(&below, &above)| reachable(below, above))
         });
         let (Some(claim), Some(actual)) = (&claims[node], actual) else {
             self.paths[node] = None;
@@ -137,11 +141,11 @@ impl TreeChecks {
         let state = self.paths[node]
             .take()
             .filter(|(before, ..)| *before == actual);
-        let (actual, since, mut told) = state.unwrap_or((actual, now, false));
+        let (actual, since, mut reported) = state.unwrap_or((actual, now, false));
         if claim.path == actual.0 {
-            told = false;
-        } else if !told && now.since(since) > BEAT * BEATS_TO_AGREE {
-            told = true;
+            reported = false;
+        } else if !reported && now.since(since) > BEAT * BEATS_TO_AGREE {
+            reported = true;
             broken.push(Broken {
                 node,
                 sentence: "a path that rests for five beats is known at its end",
@@ -149,33 +153,33 @@ impl TreeChecks {
                 got: format!("{:?}", claim.path),
             });
         }
-        self.paths[node] = Some((actual, since, told));
+        self.paths[node] = Some((actual, since, reported));
     }
 
-    fn look_at_edge(
+    fn check_edge(
         &mut self,
         now: Time,
         claims: &Claims,
         node: usize,
-        meets: &impl Fn(usize, usize) -> bool,
+        reachable: &impl Fn(usize, usize) -> bool,
         broken: &mut Vec<Broken>,
     ) {
         let parent = claims[node].as_ref().and_then(|claim| claim.parent);
-        let Some(parent) = parent.filter(|&parent| meets(node, parent)) else {
+        let Some(parent) = parent.filter(|&parent| reachable(node, parent)) else {
             self.edges[node] = None;
             return;
         };
         let state = self.edges[node]
             .take()
             .filter(|(before, ..)| *before == parent);
-        let (_, since, mut told) = state.unwrap_or((parent, now, false));
+        let (_, since, mut reported) = state.unwrap_or((parent, now, false));
         let known = claims[parent]
             .as_ref()
             .is_some_and(|claim| claim.children.contains(&node));
         if known {
-            told = false;
-        } else if !told && now.since(since) > BEAT * BEATS_TO_AGREE {
-            told = true;
+            reported = false;
+        } else if !reported && now.since(since) > BEAT * BEATS_TO_AGREE {
+            reported = true;
             broken.push(Broken {
                 node,
                 sentence: "an edge that rests for five beats is known at both ends",
@@ -186,7 +190,7 @@ impl TreeChecks {
                 ),
             });
         }
-        self.edges[node] = Some((parent, since, told));
+        self.edges[node] = Some((parent, since, reported));
     }
 }
 
@@ -195,7 +199,7 @@ mod tests {
     use super::*;
     use crate::tree::Claim;
 
-    /// Root 0, then 1 below it, then 2 below that; all claims right.
+    /// A consistent tree: the path 0, 1, 2 with root 0.
     fn line() -> Vec<Option<Claim>> {
         let claim = |parent, path: &[usize], children: &[usize]| {
             let (path, children) = (path.to_vec(), children.to_vec());
@@ -213,58 +217,58 @@ mod tests {
         ]
     }
 
-    fn looked(claims: &[Option<Claim>], seconds: u64) -> Vec<&'static str> {
+    fn violations_after(claims: &[Option<Claim>], seconds: u64) -> Vec<&'static str> {
         let mut checks = TreeChecks::new(3, 0, 2);
         let mut broken = Vec::new();
         for second in 0..=seconds {
-            broken.extend(checks.look(Time::from_secs(second), claims, |_, _| true));
+            broken.extend(checks.observe(Time::from_secs(second), claims, |_, _| true));
         }
         broken.into_iter().map(|broken| broken.sentence).collect()
     }
 
     #[test]
-    fn right_claims_break_nothing() {
-        assert!(looked(&line(), 60).is_empty());
+    fn consistent_tree_has_no_violations() {
+        assert!(violations_after(&line(), 60).is_empty());
     }
 
     #[test]
-    fn a_loop_may_stand_for_one_beat_and_is_told_once() {
+    fn reports_loop_once_after_one_heartbeat() {
         let mut claims = line();
         claims[1].as_mut().unwrap().parent = Some(2);
         claims[2].as_mut().unwrap().children = vec![1];
-        assert!(looked(&claims, 2).is_empty());
-        assert_eq!(looked(&claims, 9), ["no loop stands longer than a beat"]);
+        assert!(violations_after(&claims, 2).is_empty());
+        assert_eq!(violations_after(&claims, 9), ["no loop stands longer than a beat"]);
     }
 
     #[test]
-    fn a_wrong_path_is_told_after_five_beats() {
+    fn reports_wrong_path_after_five_heartbeats() {
         let mut claims = line();
         claims[2].as_mut().unwrap().path = vec![1];
-        assert!(looked(&claims, 10).is_empty());
-        let told = ["a path that rests for five beats is known at its end"];
-        assert_eq!(looked(&claims, 30), told);
+        assert!(violations_after(&claims, 10).is_empty());
+        let reported = ["a path that rests for five beats is known at its end"];
+        assert_eq!(violations_after(&claims, 30), reported);
     }
 
     #[test]
-    fn an_edge_that_only_the_child_knows_is_told() {
+    fn reports_edge_unknown_to_the_parent() {
         let mut claims = line();
         claims[1].as_mut().unwrap().children.clear();
-        let told = ["an edge that rests for five beats is known at both ends"];
-        assert_eq!(looked(&claims, 30), told);
+        let reported = ["an edge that rests for five beats is known at both ends"];
+        assert_eq!(violations_after(&claims, 30), reported);
     }
 
     #[test]
-    fn a_node_over_its_cap_is_told_at_once() {
+    fn reports_exceeded_child_limit_immediately() {
         let mut claims = line();
         claims[0].as_mut().unwrap().children = vec![1, 2, 3];
         assert_eq!(
-            looked(&claims, 0),
+            violations_after(&claims, 0),
             ["nobody has more children than its cap"]
         );
     }
 
     #[test]
-    fn what_a_fault_hides_is_not_told() {
+    fn ignores_disagreement_across_a_fault() {
         let mut claims = line();
         claims[1].as_mut().unwrap().children.clear();
         claims[2].as_mut().unwrap().path = vec![1];
@@ -273,7 +277,7 @@ mod tests {
             let cut = |one, other| (one, other) != (2, 1);
             assert!(
                 checks
-                    .look(Time::from_secs(second), &claims, cut)
+                    .observe(Time::from_secs(second), &claims, cut)
                     .is_empty()
             );
         }

@@ -1,12 +1,11 @@
-//! Churn: a seeded schedule of crashes and joins at a rate, to be carried out by a scenario.
+//! Seeded schedules of crashes and joins for churn scenarios.
 //!
-//! Crashes fall uniformly into the window, so many that the rate is met: a Poisson process whose
-//! count is its mean, drawn without a logarithm. Each takes a node that is up at that moment, which
-//! joins again after a while as a new incarnation. Newcomers join once within the window and may
-//! crash from then on. A schedule is a value: equal seeds give equal schedules, and it can be
-//! looked at before it is run.
+//! The number of crashes follows from the rate, and their times are uniform in the window. This is
+//! a Poisson process conditioned on its mean count, which needs no logarithm. Each crash hits a
+//! running node, which later rejoins as a new incarnation. Newcomers join once within the window
+//! and may crash afterwards. Equal seeds give equal schedules.
 //!
-//! Weaknesses: sessions have no heavy tail, as those of real volunteers have; all nodes are alike.
+//! Limits: all nodes behave alike, and session lengths lack the heavy tail of real deployments.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -14,65 +13,66 @@ use opus_core::{Rng, Seed, Time};
 use rand::RngExt;
 use thiserror::Error;
 
-/// Crashes of one schedule: far beyond any scenario, and 64 MB of schedule.
+/// Maximum crashes per schedule. This is far beyond any scenario and takes 64 MB.
 pub const CRASHES_MAX: usize = 1 << 20;
 
-/// What a schedule is drawn from.
+/// Parameters of a churn schedule.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Churn {
-    /// The first crash or newcomer is not before this.
+    /// Start of the window for crashes and newcomers.
     pub from: Time,
-    /// The last is before this; those that are down then still come back.
+    /// End of the window, exclusive. Nodes that are down at this time still rejoin.
     pub until: Time,
-    /// Crashes a minute as a share of all nodes: 0.1 is a tenth of them.
+    /// Crashes per minute as a fraction of all nodes.
     pub crashes_per_min: f64,
-    /// How long a node is down, uniform: least, most.
+    /// Minimum and maximum downtime, sampled uniformly.
     pub down: (Duration, Duration),
-    /// The share of crashes in which the machine loses its power, and its peers are not told.
+    /// Fraction of crashes that are power failures, which peers detect only by timeout.
     pub silent: f64,
     /// Nodes that never crash.
     pub spared: Vec<usize>,
-    /// Nodes that do not run before the window and join in it.
+    /// Nodes that first start during the window.
     pub newcomers: Vec<usize>,
-    /// A crash that would leave fewer than this up does not take place.
+    /// Minimum number of running nodes. A crash that would go below it is skipped.
     pub up_min: usize,
 }
 
-/// One row of a schedule.
+/// One entry of a churn schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME Change ChurnEvent
 pub enum Change {
-    /// It is killed; the driver's `crash`.
+    /// The node crashes, as with the driver's `crash`.
     Crash {
-        /// Which.
+        /// Node index.
         node: usize,
-        /// Whether its peers are told by nobody.
+        /// Whether peers detect the crash only by timeout.
         silent: bool,
     },
-    /// It runs, for the first time or again; the driver's `start` or `restart`.
+    /// The node starts or restarts.
     Join {
-        /// Which.
+        /// Node index.
         node: usize,
     },
 }
 
-/// Why there is no schedule.
+/// Invalid churn parameters.
 #[derive(Clone, Debug, PartialEq, Error)]
 pub enum BadChurn {
     /// A number is out of its range.
     #[error("{0}")]
     Number(&'static str),
-    /// A node is beyond the network.
-    #[error("node {node} of {nodes}")]
+    /// A node index is outside the network.
+    #[error("node {node} is outside the network of {nodes} nodes")]
     NoSuchNode {
-        /// The node named.
+        /// The invalid index.
         node: usize,
-        /// Nodes of the network.
+        /// Number of nodes in the network.
         nodes: usize,
     },
 }
 
 impl Churn {
-    /// What happens to `nodes` nodes, rising in time. Errors: [`BadChurn`].
+    /// Returns the schedule for `nodes` nodes in time order. Errors: [`BadChurn`].
     pub fn schedule(&self, nodes: usize, seed: Seed) -> Result<Vec<(Time, Change)>, BadChurn> {
         let crashes = self.crashes(nodes)?;
         let mut rng = seed.derive("churn", 0).rng();
@@ -92,11 +92,12 @@ impl Churn {
         Ok(draft.rows)
     }
 
+    // RENAME moment random_time
     fn moment(&self, rng: &mut Rng) -> Time {
         Time(rng.random_range(self.from.0..self.until.0))
     }
 
-    /// How many crashes the rate asks for.
+    /// Validates the parameters and returns the number of crashes.
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
@@ -111,10 +112,10 @@ impl Churn {
         }
         // Written so that NaN fails.
         if !(0.0..=CRASHES_MAX as f64).contains(&crashes) {
-            return Err(BadChurn::Number("crashes are not within 0 and 2^20"));
+            return Err(BadChurn::Number("the number of crashes must be between 0 and 2^20"));
         }
         if !(0.0..=1.0).contains(&self.silent) {
-            return Err(BadChurn::Number("the silent share is no probability"));
+            return Err(BadChurn::Number("the fraction of silent crashes must be between 0 and 1"));
         }
         if self.from >= self.until || self.down.0 > self.down.1 {
             return Err(BadChurn::Number("a range ends before it begins"));
@@ -123,14 +124,16 @@ impl Churn {
     }
 }
 
+// RENAME Draft ScheduleBuilder
 struct Draft {
     rows: Vec<(Time, Change)>,
-    /// Up and not spared, in no order that means anything.
+    /// Running nodes that may crash, in arbitrary order.
+    // RENAME mortal candidates
     mortal: Vec<usize>,
-    /// Spared, by node.
+    /// Per node: whether it is exempt from crashes.
     spared: Vec<bool>,
     up: usize,
-    /// Joins to come, by (time, node).
+    /// Pending joins as (time, node).
     joins: BTreeSet<(Time, usize)>,
 }
 
@@ -178,9 +181,9 @@ impl Draft {
         self.up -= 1;
         let silent = rng.random_bool(churn.silent);
         self.rows.push((at, Change::Crash { node, silent }));
-        let (least, most) = churn.down;
-        let down = least + most.saturating_sub(least).mul_f64(rng.random::<f64>());
-        // A restart in the moment of the crash would be no crash.
+        let (min, max) = churn.down;
+        let down = min + max.saturating_sub(min).mul_f64(rng.random::<f64>());
+        // The restart must come strictly after the crash.
         let down = down.max(Duration::from_micros(1));
         self.joins.insert((at + down, node));
     }
@@ -203,11 +206,12 @@ mod tests {
         }
     }
 
-    /// Replays a schedule; returns the crashes, of these silent ones, and the least that were up.
+    /// Replays a schedule. Returns the number of crashes, the number of silent crashes and the
+    /// minimum number of running nodes.
     fn replay(churn: &Churn, rows: &[(Time, Change)], nodes: usize) -> (usize, usize, usize) {
         let mut up: Vec<bool> = (0..nodes).map(|n| !churn.newcomers.contains(&n)).collect();
         let (mut crashes, mut quiet) = (0, 0);
-        let mut least = nodes;
+        let mut min = nodes;
         assert!(rows.is_sorted_by_key(|row| row.0));
         for &(at, change) in rows {
             match change {
@@ -226,18 +230,18 @@ mod tests {
                     up[node] = true;
                 }
             }
-            least = least.min(up.iter().filter(|&&up| up).count());
+            min = min.min(up.iter().filter(|&&up| up).count());
         }
-        assert!(up.iter().all(|&up| up), "all are back in the end");
-        (crashes, quiet, least)
+        assert!(up.iter().all(|&up| up), "all nodes must have rejoined");
+        (crashes, quiet, min)
     }
 
     #[test]
-    fn a_tenth_a_minute_crashes_and_all_come_back() {
+    fn crashes_match_the_rate_and_all_nodes_rejoin() {
         let rows = churn().schedule(2_000, Seed::new(1)).unwrap();
         let (crashes, silent, _) = replay(&churn(), &rows, 2_000);
         assert_eq!(crashes, 2_000);
-        // Four deviations of a quarter of 2,000 are 77.
+        // Four standard deviations of Binomial(2000, 0.25) are 77.
         assert!((423..=577).contains(&silent), "{silent}");
         assert_eq!(rows.len(), 4_003);
     }
@@ -250,20 +254,20 @@ mod tests {
     }
 
     #[test]
-    fn so_many_as_asked_for_stay_up() {
+    fn keeps_the_minimum_number_of_nodes_running() {
         let hard = Churn {
             crashes_per_min: 50.0,
             newcomers: vec![30],
             ..churn()
         };
         let rows = hard.schedule(40, Seed::new(3)).unwrap();
-        let (crashes, _, least) = replay(&hard, &rows, 40);
-        assert_eq!(least, 10);
+        let (crashes, _, min) = replay(&hard, &rows, 40);
+        assert_eq!(min, 10);
         assert!(crashes > 500, "{crashes}");
     }
 
     #[test]
-    fn what_cannot_be_drawn_is_refused() {
+    fn rejects_invalid_parameters() {
         let good = churn();
         let bad = [
             Churn {

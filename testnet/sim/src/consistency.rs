@@ -1,9 +1,9 @@
-//! Scenarios of replicas that agree: how many of them answer most requests.
+//! Replication scenarios: availability as a function of replica count and consistency level.
 //!
-//! Requests of the users of some cells meet outages of cells, links and whole regions
-//! (`opus_net`). Replicas serve them by the rules of each level of consistency, and who counts the
-//! answers knows nothing of `opus_model::availability`, whose prediction stands beside. One set of
-//! replicas is that which Opus would choose.
+//! Users in several cells send requests while cells, links and regions fail (`opus_net`). Replicas
+//! serve the requests under the rules of each consistency level. The measurement is independent of
+//! `opus_model::availability` and is compared with its prediction. One of the replica sets is the
+//! set that Opus would choose.
 //!
 //! Source: Opus 2 and 3.4.
 
@@ -19,15 +19,15 @@ use serde::Serialize;
 use self::replicas::{Requests, measure};
 pub use self::scenario::{ConsistencyScenario, ConsistencyScenarioError, Expect, World};
 
-/// Of cells in one region, and of others, milliseconds.
+/// Base delay between cells of the same region and of different regions, in milliseconds.
 const NEAR_MS: f64 = 12.0;
 const FAR_MS: f64 = 90.0;
 
-/// The result of one run. Keys are a contract. `wall_s` and `peak_rss_bytes` are filled in by who
-/// has a clock.
+/// The result of one run. The JSON keys are stable. The caller fills in `wall_s` and
+/// `peak_rss_bytes`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct ConsistencyOutcome {
-    /// Version of these keys.
+    /// Version of the result format.
     pub schema: u32,
     /// Name of the scenario.
     pub scenario: String,
@@ -37,38 +37,39 @@ pub struct ConsistencyOutcome {
     pub nodes: usize,
     /// Virtual seconds.
     pub virtual_s: u64,
-    /// Requests, each given to all sets of replicas.
+    /// Number of requests. Every replica set receives each of them.
     pub events: u64,
-    /// Seconds of real time.
+    /// Wall-clock time in seconds.
     pub wall_s: Option<f64>,
-    /// Largest resident memory.
+    /// Peak resident memory.
     pub peak_rss_bytes: Option<u64>,
-    /// Over all rows.
+    /// Hash of all rows.
     pub trace_hash: String,
-    /// Largest difference between what was predicted and measured.
+    /// Largest difference between predicted and measured availability.
     pub off: f64,
-    /// One a level and number of replicas, and one for each set that was chosen.
+    /// One row per consistency level and replica count, plus one per chosen set.
     pub rows: Vec<Row>,
-    /// Names of what was expected and does not hold.
+    /// Names of the failed expectations.
     pub expect_failed: Vec<String>,
 }
 
-/// Replicas that agree in some way.
+/// Availability of one replica set.
 #[derive(Clone, Debug, PartialEq, Serialize)]
+// RENAME Row ConsistencyRow
 pub struct Row {
-    /// How they agree.
+    /// Consistency level.
     pub consistency: Consistency,
-    /// How many.
+    /// Number of replicas.
     pub replicas: usize,
-    /// Whether Opus chose them.
+    /// Whether Opus chose this set.
     pub chosen: bool,
-    /// Share of the requests that are answered, as the model has it.
+    /// Fraction of requests served, as predicted by the model.
     pub predicted: f64,
-    /// The same as counted.
+    /// Fraction of requests served, as measured.
     pub measured: f64,
 }
 
-/// Runs a scenario with a seed, and judges it. Errors: the scenario is not lawful.
+/// Runs a scenario with one seed and checks its expectations. Errors: the scenario is invalid.
 pub fn run_consistency(
     scenario: &ConsistencyScenario,
     seed: u64,
@@ -142,7 +143,7 @@ fn need(world: &World, consistency: Consistency) -> Need {
     }
 }
 
-/// Cells take turns in the regions, so that the first few are far apart.
+/// Assigns cells to regions round-robin, so that the first few cells are far apart.
 fn sites(world: &World) -> Sites {
     let sites = (0..world.cells).map(|cell| Site {
         region: cell % world.regions,

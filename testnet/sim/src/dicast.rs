@@ -1,10 +1,11 @@
-//! Scenarios of the hierarchy: values that drift, marks, faults, and an oracle that knows all.
+//! Dicast scenarios: drifting values, marks and faults, checked against an oracle.
 //!
-//! Every node runs probe and dicast alone ([`DicastNode`]). Each virtual second the oracle compares
-//! every live node's answers with what all nodes truly had, and looks at every post and seat from
-//! outside; the figures stand in a [`DicastOutcome`].
+//! Every node runs only probe and dicast. Once per virtual second, the oracle compares each live
+//! node's aggregates with the true values of all nodes. A monitor also inspects every agent role
+//! and member entry. The results are collected in a [`DicastOutcome`].
 //!
-//! Source: design page dicast, section 9.
+//! A *mark* is an increment of a sum key at one node. It measures how long an update takes to reach
+//! all other nodes.
 
 mod adversity;
 mod directory;
@@ -48,21 +49,23 @@ use crate::{
     hierarchy::Hierarchy,
 };
 
-/// The mean of all loads.
+/// Key of the mean load.
 const LOAD: KeyId = KeyId(1);
-/// Sums of marks that nodes set: eager and lazy.
+/// Keys of the eager and the lazy sum of marks.
 const MARKS: [KeyId; 2] = [KeyId(2), KeyId(3)];
-/// The first of further keys like the load.
+/// First of the additional keys, which behave like the load.
+// RENAME MORE FIRST_EXTRA_KEY
 const MORE: u16 = 4;
 
-/// Between two looks for marks.
+/// Interval at which nodes are polled for marks.
+// RENAME LOOK MARK_POLL_INTERVAL
 const LOOK: Duration = Duration::from_millis(100);
 
-/// How many bytes are given back while the closure runs.
+/// Returns the number of bytes freed while the given closure runs.
 pub type Weigh<'a> = &'a dyn Fn(&mut dyn FnMut()) -> u64;
 
-/// Runs a scenario with a seed. `weigh` measures what a node's machines take, for who can count
-/// allocations. Errors: the scenario is not lawful.
+/// Runs a scenario with one seed. A caller that counts allocations passes `weigh` to measure the
+/// memory of each node's machines. Errors: the scenario is invalid.
 pub fn run_dicast(
     scenario: &DicastScenario,
     seed: u64,
@@ -89,7 +92,7 @@ pub fn run_dicast(
         transport: Transport::Datagrams,
         recent: 0,
         idle: Duration::from_secs(10),
-        // Who lies has to get it past the codec.
+        // Forged messages must pass the codec, as they would on a real network.
         encode: scenario.liars > 0.0 || scenario.lying_agents.is_some(),
         ..Options::default()
     };
@@ -121,29 +124,33 @@ pub fn run_dicast(
     Ok(run.watch.outcome(scenario, named, run.driver, weigh))
 }
 
+// RENAME Run DicastRun
 struct Run<'a> {
     scenario: &'a DicastScenario,
-    /// Of all nodes, which share them.
+    /// Shared by all nodes.
     configs: (Arc<probe::Config>, Arc<Config>),
     seed: Seed,
     driver: Driver<DicastNode>,
     rng: Rng,
     regions: Regions,
     workload: Workload,
+    // RENAME watch monitor
     watch: Watch,
+    // RENAME adversity faults
     adversity: Adversity,
     directory: Directory,
-    /// Of each node.
+    /// Site label of each node.
     labels: Vec<Option<Label>>,
-    /// How often each node has started.
+    /// Number of starts of each node.
     boots: Vec<u64>,
-    /// When which node starts first, in this order.
+    /// First start of each node, in time order.
     starts: Vec<(Time, usize)>,
-    /// What happens at its time, by time and number.
+    /// Scheduled actions, keyed by time and sequence number.
     agenda: BTreeMap<(Time, usize), Act>,
 }
 
 impl Run<'_> {
+    // RENAME all run_to_end
     fn all(&mut self) {
         self.draw_starts();
         self.prepare();
@@ -183,7 +190,7 @@ impl Run<'_> {
             while at < end {
                 at = at + LOOK;
                 self.driver.run_until(at.min(end));
-                self.watch.look_for_marks(&self.driver, at.min(end));
+                self.watch.poll_marks(&self.driver, at.min(end));
             }
         }
         self.driver.run_until(end);
@@ -215,7 +222,7 @@ impl Run<'_> {
             }
         }
         let hierarchy = Hierarchy::of(&self.driver);
-        self.watch.look(
+        self.watch.observe(
             &self.driver,
             &hierarchy,
             second + 1,
@@ -224,7 +231,7 @@ impl Run<'_> {
         );
     }
 
-    /// What is on the agenda before `end`, each at its time.
+    /// Runs the actions scheduled before `end`, each at its time.
     fn act_until(&mut self, end: Time) {
         while let Some(entry) = self.agenda.first_entry() {
             let (at, _) = *entry.key();
@@ -246,7 +253,8 @@ impl Run<'_> {
         }
     }
 
-    /// Starts a node, with up to three that have started as its seeds, or none if it knows nobody.
+    /// Starts a node. Its seeds are up to three nodes that started earlier, or none if the scenario
+    /// sets `strangers`.
     fn start(&mut self, rank: usize) {
         let (_, node) = self.starts[rank];
         let host = self.host(node);
@@ -255,7 +263,7 @@ impl Run<'_> {
         let known = if self.scenario.strangers { 0 } else { rank };
         while seeds.len() < known.min(3) {
             let (_, seed) = self.starts[self.rng.random_range(0..rank)];
-            // The first node can be dialled, so this ends.
+            // The first node is always dialable, so this loop terminates.
             if !self.driver.is_hidden(seed) {
                 seeds.push(seed);
             }

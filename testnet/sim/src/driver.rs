@@ -1,9 +1,9 @@
-//! The discrete-event driver: hosts, their connections and the network, in virtual time.
+//! The discrete-event driver, which runs hosts, connections and the network in virtual time.
 //!
-//! A queue of happenings by time. One happening is one input of one host; all that the host answers
-//! is drained before the next. Equal times go in the order in which they were scheduled, so equal
-//! seeds give equal runs. Programs live outside: they call [`Driver::command`], and take
-//! [`Driver::poll_event`] after each [`Driver::step`], both in virtual time.
+//! Events wait in a queue ordered by time. Each event is one input to one host, whose outputs are
+//! drained before the next event. Ties are broken in scheduling order, so equal seeds give equal
+//! runs. Applications run outside the driver: they call [`Driver::command`], and call
+//! [`Driver::poll_event`] after each [`Driver::step`].
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -46,10 +46,10 @@ use crate::{
     trace::{Kind, Trace},
 };
 
-/// Defects kept. Overflow: the first ones stay.
+/// Maximum number of defects kept. Overflow: later defects are dropped.
 const DEFECTS_MAX: usize = 64;
 
-/// See the module.
+/// Runs a set of hosts on an emulated network in virtual time.
 #[derive(Debug)]
 pub struct Driver<H: Host> {
     options: Options,
@@ -58,14 +58,14 @@ pub struct Driver<H: Host> {
     network: Network,
     nodes: Vec<Node<H>>,
     parcels: Parcels<H::Message>,
-    /// (dialler, dialled) of dials under way.
+    /// Dials in progress, as (from, to).
     dialling: BTreeSet<(usize, usize)>,
-    /// What waits for the end of a cut, by (from, to), in order.
+    /// Packets held by a cut, in order, keyed by (from, to).
     held: BTreeMap<(usize, usize), Held>,
-    /// Connected pairs over which a cut or a pause stands, and since when.
+    /// Connected pairs that a cut or a pause has silenced, with the start time.
     silent_since: BTreeMap<(usize, usize), Time>,
     stalls: Stalls<H::Command>,
-    /// Nodes whose messages are changed on their way out.
+    /// Nodes whose outgoing messages are modified.
     tampers: BTreeMap<usize, (Tamper<H::Message>, Rng)>,
     connections: u32,
     events: VecDeque<(usize, H::Event)>,
@@ -73,12 +73,13 @@ pub struct Driver<H: Host> {
     pub trace: Trace,
     counts: Counts,
     defects: Vec<Defect>,
-    /// Memory for the words of a command.
+    /// Reusable buffer for the debug text of a command.
+    // RENAME words command_text
     words: String,
 }
 
 impl<H: Host> Driver<H> {
-    /// All nodes of `network`, none of them running yet.
+    /// Creates a driver for `network` with no running hosts.
     pub fn new(network: Network, options: Options) -> Self {
         Self {
             nodes: (0..network.len()).map(|_| Node::new()).collect(),
@@ -101,9 +102,10 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// Runs `host` as node `node` and dials its bootstrap contacts. Panics if one runs already.
+    /// Starts `host` at `node` and dials its bootstrap contacts. Panics if the node is already
+    /// running.
     pub fn start(&mut self, node: usize, host: H) {
-        assert!(self.nodes[node].host.is_none(), "node {node} runs already");
+        assert!(self.nodes[node].host.is_none(), "node {node} is already running");
         assert!(self.network.is_up(node), "node {node} is down; restart it");
         self.nodes[node].host = Some(host);
         self.note(node, Kind::Started, None, &[]);
@@ -113,20 +115,20 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// A bootstrap contact: the node keeps connected to it whatever its machines want.
+    /// Adds a bootstrap contact. The node stays connected to it regardless of its machines.
     pub fn keep(&mut self, node: usize, peer: usize) {
         if node != peer && self.nodes[node].kept.insert(peer) && self.is_running(node) {
             self.dial(node, peer);
         }
     }
 
-    /// The bootstrap contacts of a node, rising.
+    /// Returns the bootstrap contacts of a node in ascending order.
     pub fn kept(&self, node: usize) -> impl Iterator<Item = usize> {
         self.nodes[node].kept.iter().copied()
     }
 
-    /// Gives a running host a command, now; a stalled one takes it when it goes on. False if it
-    /// does not run, or is stalled and has no room.
+    /// Delivers a command to a running host. A stalled host receives it when it resumes. Returns
+    /// false if the host is not running or its stall buffer is full.
     pub fn command(&mut self, node: usize, command: impl Into<H::Command>) -> bool {
         let command = command.into();
         if !self.is_running(node) {
@@ -144,8 +146,8 @@ impl<H: Host> Driver<H> {
         true
     }
 
-    /// Changes a running host by other calls than [`Host`]'s, with its own time; what it answers is
-    /// drained, of a stalled one when it goes on.
+    /// Runs `act` on a running host with its local time, for calls outside [`Host`]. The outputs
+    /// are drained afterwards, or on resume if the host is stalled.
     pub fn mutate<T>(&mut self, node: usize, act: impl FnOnce(&mut H, Time) -> T) -> Option<T> {
         let now = self.local_time(node);
         let result = act(self.nodes[node].host.as_mut()?, now);
@@ -153,7 +155,8 @@ impl<H: Host> Driver<H> {
         Some(result)
     }
 
-    /// Lets the next thing happen, if it is not after `until`. False: the time is `until`.
+    /// Processes the next event at or before `until`. If there is none, advances the time to
+    /// `until` and returns false.
     pub fn step(&mut self, until: Time) -> bool {
         let Some((at, what)) = self.queue.pop(until) else {
             self.now = self.now.max(until);
@@ -164,17 +167,17 @@ impl<H: Host> Driver<H> {
         true
     }
 
-    /// Lets everything happen up to and including `until`.
+    /// Processes all events up to and including `until`.
     pub fn run_until(&mut self, until: Time) {
         while self.step(until) {}
     }
 
-    /// What hosts told, in order.
+    /// Returns the next event that a host emitted.
     pub fn poll_event(&mut self) -> Option<(usize, H::Event)> {
         self.events.pop_front()
     }
 
-    /// The present moment.
+    /// The current virtual time.
     pub const fn now(&self) -> Time {
         self.now
     }
@@ -184,13 +187,13 @@ impl<H: Host> Driver<H> {
         self.nodes[node].host.as_ref()
     }
 
-    /// All nodes that run, rising, with their hosts: for what looks at each of them every second.
+    /// Returns all running nodes with their hosts, in ascending order.
     pub fn hosts(&self) -> impl Iterator<Item = (usize, &H)> {
         let nodes = self.nodes.iter().enumerate();
         nodes.filter_map(|(node, state)| Some((node, state.host.as_ref()?)))
     }
 
-    /// Ends the run: the hosts that run, by node, for what looks into them.
+    /// Ends the run and returns the running hosts for inspection.
     pub fn into_hosts(self) -> impl Iterator<Item = (usize, H)> {
         let nodes = self.nodes.into_iter().enumerate();
         nodes.filter_map(|(node, state)| Some((node, state.host?)))
@@ -210,22 +213,22 @@ impl<H: Host> Driver<H> {
         self.nodes.len()
     }
 
-    /// The network, to look at.
+    /// The emulated network.
     pub const fn network(&self) -> &Network {
         &self.network
     }
 
-    /// What `node` sent so far, over all its lives.
+    /// Message counters of `node`, summed over all its incarnations.
     pub fn tallies_of(&self, node: usize) -> Tallies {
         self.nodes[node].tallies
     }
 
-    /// The bytes that `node` sent and received so far, over all its lives.
+    /// Bytes that `node` sent and received, summed over all its incarnations.
     pub fn traffic_of(&self, node: usize) -> Traffic {
         self.nodes[node].traffic
     }
 
-    /// The bytes of all nodes so far; the difference of two is what passed between them.
+    /// Returns the current traffic totals of all nodes.
     pub fn traffic(&self) -> Snapshot {
         Snapshot {
             at: self.now,
@@ -233,12 +236,12 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// When the next thing happens, if anything will.
+    /// Time of the next event, if any.
     pub fn next_at(&self) -> Option<Time> {
         self.queue.first_at()
     }
 
-    /// Happenings that are due at some time: timers, messages under way, dials.
+    /// Number of scheduled events: timers, messages in flight and dials.
     pub const fn pending(&self) -> usize {
         self.queue.len()
     }
@@ -253,6 +256,7 @@ impl<H: Host> Driver<H> {
         &self.defects
     }
 
+    // RENAME happen dispatch
     fn happen(&mut self, what: Happening) {
         if let Some(node) = self.stalled_for(&what) {
             self.put_off(node, what);
@@ -318,6 +322,7 @@ impl<H: Host> Driver<H> {
         (index < self.nodes.len() && id == id_of(index)).then_some(index)
     }
 
+    // RENAME note trace_event
     fn note(&mut self, node: usize, kind: Kind, peer: Option<usize>, bytes: &[u8]) {
         let peer = peer.and_then(|peer| u32::try_from(peer).ok());
         self.trace.note(self.now, node, kind, peer, bytes);

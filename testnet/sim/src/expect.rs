@@ -1,84 +1,85 @@
-//! What a scenario expects, and which of it failed.
+//! Expectations of an overlay scenario and their evaluation.
 
 use serde::{Deserialize, Serialize};
 
 use crate::outcome::{Figures, Outcome};
 
-/// Bounds; what is not given is not checked. Every scenario also expects that no invariant broke.
+/// Bounds on the results. Absent bounds are not checked. Every scenario also expects that no
+/// invariant is violated.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Expect {
-    /// Most members over the bound at the end.
+    /// Maximum number of members over the delay bound at the end.
     pub violators_end: Option<usize>,
-    /// Most members without a way to the root at the end.
+    /// Maximum number of members without a path to the root at the end.
     pub unattached_end: Option<usize>,
-    /// Most, of the cost at the end by that of the central LAST over the same members.
+    /// Maximum final cost relative to the centralised LAST over the same members.
     pub cost_over_last_max: Option<f64>,
-    /// Most, of the cost by that of the central LAST just before providers change their prices.
+    /// Maximum cost relative to the centralised LAST just before a price change.
     pub price_before_over_last_max: Option<f64>,
-    /// The same 25 ticks after.
+    /// Maximum cost relative to the centralised LAST 25 ticks after a price change.
     pub price_after_over_last_max: Option<f64>,
-    /// Most, of the cost at the end by that of the central greedy spanner over the same members.
+    /// Maximum final cost relative to the centralised greedy spanner over the same members.
     pub cost_over_greedy_max: Option<f64>,
-    /// Least share of all pairs within k times their delay and 5 ms over the spanner.
+    /// Minimum fraction of pairs whose spanner path is within k times their delay plus 5 ms.
     pub pairs_within: Option<f64>,
-    /// Most, of the largest true relative delay penalty at the end.
+    /// Maximum true relative delay penalty (RDP) of any member at the end.
     pub rdp_max: Option<f64>,
-    /// Most, of the mean one.
+    /// Maximum mean RDP at the end.
     pub rdp_mean_max: Option<f64>,
-    /// Latest moment at which all members hang on the root for the first time.
+    /// Latest time by which all members are first attached to the tree.
     pub attached_s_max: Option<f64>,
-    /// Least share of frames due that were delivered, over all sinks that lived.
+    /// Minimum fraction of due frames delivered, over all surviving sinks.
     pub delivered: Option<f64>,
-    /// Least share of the frames due to each sink that were delivered to it.
+    /// Minimum fraction of due frames delivered to each sink.
     pub delivered_each: Option<f64>,
-    /// Most frames given to a sink twice.
+    /// Maximum number of frames delivered twice.
     pub duplicates: Option<u64>,
-    /// Most gaps of the complete class of which a sink was told.
+    /// Maximum number of gaps reported to sinks in the complete class.
     pub gaps_told: Option<u64>,
-    /// Most seconds from a fault until all live members hang on the root again.
+    /// Maximum seconds from a fault until all live members are attached again.
     pub repair_s_max: Option<f64>,
-    /// Most seconds in which a live sink got nothing while the source sent.
+    /// Maximum seconds in which a live sink received nothing while the source was sending.
     pub stall_s_max: Option<f64>,
-    /// Most delay measurements that the mean node started.
+    /// Maximum mean number of delay measurements per node.
     pub probes_mean_max: Option<f64>,
-    /// Most of these that were of a pair which either end had measured within ten minutes.
+    /// Maximum mean number of measurements that repeat one made within ten minutes.
     pub probes_again_max: Option<f64>,
-    /// Most bytes that the mean node sent to measure delays.
+    /// Maximum mean bytes per node sent for delay measurements.
     pub probe_bytes_mean_max: Option<f64>,
-    /// Most messages of the overlay that the mean node sent a second.
+    /// Maximum mean overlay messages per node and second.
     pub overlay_messages_per_s_max: Option<f64>,
-    /// Most, of the bytes of frames sent by those of the frames given to sinks.
+    /// Maximum ratio of frame bytes sent to frame bytes delivered.
     pub frame_overhead_max: Option<f64>,
-    /// Most seconds from a turn of the knob until all members are within the new bound.
+    /// Maximum seconds from a knob change until all members are within the new bound.
     pub turn_s_max: Option<f64>,
-    /// Most changes of parent of the mean node in one turn.
+    /// Maximum mean parent switches per node and knob change.
     pub turn_moves_max: Option<f64>,
-    /// Most delay measurements of the mean node in one turn.
+    /// Maximum mean delay measurements per node and knob change.
     pub turn_probes_max: Option<f64>,
-    /// Most, of how many times the optimum the cost is, as the root tells it.
+    /// Maximum ratio of cost to optimum, as reported by the root.
     pub times_told_max: Option<f64>,
-    /// Most bytes of control messages that the mean node sent a second.
+    /// Maximum mean control bytes per node and second.
     pub control_bytes_per_s_max: Option<f64>,
 }
 
-/// Name, greatest value if one is expected, value if there is one.
+/// Name, optional upper bound and optional measured value.
 type Bound = (&'static str, Option<f64>, Option<f64>);
 
-/// An expectation that does not hold.
+/// A failed expectation.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Failed {
     /// Its key.
     pub name: &'static str,
     /// The bound.
     pub expected: String,
-    /// What was found.
+    /// The measured value.
     pub got: String,
 }
 
 impl Expect {
-    /// Those that do not hold for this outcome, in the order of the file; `invariants` first. Of
-    /// several applications that miss a bound, the first is named.
+    /// Returns the failed expectations in file order, with `invariants` first. If several
+    /// applications miss a bound, only the first is reported.
     pub fn failed(&self, outcome: &Outcome) -> Vec<Failed> {
         let mut failed = Vec::new();
         if outcome.broken_total > 0 {
@@ -99,7 +100,7 @@ impl Expect {
         failed
     }
 
-    /// Those that do not hold for the figures of one application.
+    /// Returns the failed expectations of one application.
     fn failed_of(&self, figures: &Figures) -> Vec<Failed> {
         let mut failed = Vec::new();
         for (name, bound, value) in self.bounds(figures) {
@@ -118,15 +119,15 @@ impl Expect {
             ("pairs_within", self.pairs_within, figures.pairs_within),
         ];
         for (name, bound, value) in lower {
-            let Some(least) = bound else { continue };
-            if value.is_none_or(|share| share.is_nan() || share < least) {
-                failed.push(Failed::new(name, "at least", least, value));
+            let Some(min) = bound else { continue };
+            if value.is_none_or(|share| share.is_nan() || share < min) {
+                failed.push(Failed::new(name, "at least", min, value));
             }
         }
         failed
     }
 
-    /// Name, greatest value if one is expected, value if there is one.
+    /// Returns all upper bounds with their measured values.
     fn bounds(&self, figures: &Figures) -> impl Iterator<Item = Bound> {
         let turns = [
             ("turn_s_max", self.turn_s_max, figures.turn_s),
@@ -243,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_figure_over_its_bound_fails_by_name_and_one_at_it_passes() {
+    fn bound_is_inclusive_and_failure_is_named() {
         let mut outcome = Outcome::default();
         outcome.figures.violators_end = 2;
         outcome.figures.delivered = Some(0.999);
@@ -260,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_figure_that_does_not_exist_fails_its_bound() {
+    fn unmeasured_value_fails_its_bound() {
         let expect = Expect {
             repair_s_max: Some(9.0),
             ..Expect::default()

@@ -1,4 +1,4 @@
-//! A scenario with one seed: whole nodes, programs and faults from the start to the outcome.
+//! Runs an overlay scenario with one seed: complete nodes, their applications and faults.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -33,20 +33,20 @@ use crate::{
     scenario::{self, Scenario},
 };
 
-/// The application is deployed then, and its source attaches a moment later.
+/// Deployment time of the application. Its source attaches shortly afterwards.
 const DEPLOY: Time = Time::from_millis(100);
 const ATTACH_SOURCE: Time = Time::from_millis(500);
-/// Checks each virtual second.
+/// Interval between invariant checks.
 const CHECK: Duration = Duration::from_secs(1);
-/// While something is awaited, it is looked for this often.
+/// Poll interval while waiting for attachment or convergence.
 const WATCH: Duration = Duration::from_millis(100);
-/// Broken invariants kept with the history of the node. Overflow: counted.
+/// Maximum violations kept with their node history. Overflow: only counted.
 const BROKEN_MAX: usize = 16;
 
-/// What a scenario's topology is read from.
+/// The source of a scenario's topology.
 #[derive(Clone, Debug)]
 pub enum Delays {
-    /// Nothing: it is generated.
+    /// A generated transit-stub topology.
     Generated,
     /// All pairs.
     Matrix(Matrix),
@@ -54,8 +54,9 @@ pub enum Delays {
     Graph(opus_model::Graph),
 }
 
-/// How a run is carried out; none of it is part of the claim.
+/// Run options that do not affect the result.
 #[derive(Clone, Copy, Debug, Default)]
+// RENAME-PUB Manner RunOptions
 pub struct Manner {
     /// All messages pass the codec.
     pub encode: bool,
@@ -63,56 +64,58 @@ pub struct Manner {
     pub record: bool,
 }
 
-/// Why a run could not take place.
+/// The run could not be set up or continued.
 #[derive(Debug, Error)]
 pub enum ExperimentError {
-    /// The topology's numbers.
+    /// Invalid topology parameters.
     #[error("topology: {0}")]
     Parameters(#[from] BadParameters),
-    /// The members.
+    /// Invalid number of members.
     #[error("nodes: {0}")]
     Members(#[from] BadMembers),
-    /// The matrix of all members.
+    /// Invalid delay matrix.
     #[error("topology: {0}")]
     Matrix(#[from] MatrixError),
-    /// Conditions of links.
+    /// Invalid link conditions.
     #[error("conditions: {0}")]
     Conditions(#[from] BadConditions),
-    /// A fault that cannot be.
+    /// Invalid fault.
     #[error("faults: {0}")]
     Fault(#[from] FaultError),
-    /// A value out of its range.
+    /// A value is out of range.
     #[error("{field} {problem}")]
     Field {
-        /// Which.
+        /// Name of the field.
         field: &'static str,
-        /// What is wrong.
+        /// Description of the problem.
         problem: String,
     },
 }
 
-/// Something that is due at a moment. The first number is that of an application.
+/// A scheduled action. The first field of the application actions is the application index.
 #[derive(Clone, Debug)]
+// RENAME Due Action
 enum Due {
     Deploy(usize),
     AttachSource(usize),
     AttachSink(usize, usize),
     Publish(usize),
-    /// Fault number so and so of the scenario begins.
+    /// The scenario's fault with this index begins.
     Fault(usize),
-    /// Drawn or named nodes start again.
+    /// The given nodes restart.
     Restart(Vec<usize>),
     /// A cut is repaired.
     Repair(Vec<opus_net::CutId>),
-    /// One node is killed, to start again.
+    /// One random node crashes and restarts later.
     Churn,
-    /// The tree should have followed a change of prices.
+    /// The tree should have adapted to a price change by now.
+    // RENAME Followed PriceSettled
     Followed,
     Check,
     Watch,
 }
 
-/// A run between start and outcome.
+/// A run in progress.
 #[derive(Debug)]
 pub struct Experiment<'a> {
     scenario: &'a Scenario,
@@ -122,12 +125,12 @@ pub struct Experiment<'a> {
     /// At least one.
     apps: Vec<Application>,
     prices: Option<Prices>,
-    /// What is due, by (time, sequence).
+    /// Scheduled actions, keyed by time and sequence number.
     agenda: BTreeMap<(Time, u64), Due>,
     sequence: u64,
     broken: Vec<Failure>,
     broken_total: u64,
-    /// Nodes that were killed and not started again, in order of their death.
+    /// Crashed nodes that have not restarted, in crash order.
     dead: VecDeque<usize>,
     watching: bool,
 }
@@ -165,8 +168,8 @@ pub fn topology(
     })
 }
 
-/// Runs a scenario with one seed. Errors: [`ExperimentError`]; a claim that does not hold is no
-/// error but in the outcome.
+/// Runs a scenario with one seed. Errors: [`ExperimentError`]. Failed expectations are reported in
+/// the outcome, not as errors.
 pub fn run(
     scenario: &Scenario,
     delays: &Delays,
@@ -180,7 +183,7 @@ pub fn run(
 }
 
 impl<'a> Experiment<'a> {
-    /// All nodes running, nothing due yet.
+    /// Starts all nodes and schedules the scenario's actions.
     pub fn new(
         scenario: &'a Scenario,
         delays: &Delays,
@@ -254,24 +257,24 @@ impl<'a> Experiment<'a> {
         self.await_attached(at(self.scenario.app.attach_s.1));
     }
 
-    /// Plans what the programs of an application do by themselves.
+    /// Schedules the actions of one application's programs.
     fn begin_programs(&mut self, app: usize, nodes: usize) {
         self.plan(DEPLOY, Due::Deploy(app));
         self.plan(ATTACH_SOURCE, Due::AttachSource(app));
-        let wish = &self.scenario.app;
+        let settings = &self.scenario.app;
         let root = self.apps[app].programs.root;
         let mut rng = self.seed.derive("attach", app as u64).rng();
         for node in (0..nodes).filter(|&node| node != root) {
-            let attaches = rng.random_bool(wish.sinks) && self.has_programs(node);
-            let (from, until) = wish.attach_s;
+            let attaches = rng.random_bool(settings.sinks) && self.has_programs(node);
+            let (from, until) = settings.attach_s;
             let when = at(from + (until - from) * rng.random::<f64>());
             if attaches {
                 self.apps[app].measure.wanted[node] = true;
                 self.plan(when, Due::AttachSink(app, node));
             }
         }
-        if wish.rate > 0.0 {
-            self.plan(at(wish.publish_s.0), Due::Publish(app));
+        if settings.rate > 0.0 {
+            self.plan(at(settings.publish_s.0), Due::Publish(app));
         }
     }
 
@@ -285,7 +288,7 @@ impl<'a> Experiment<'a> {
         OverlayNode::new(config, Contact::bare(id_of(node)), &seed, boots)
     }
 
-    /// Runs to the end of the scenario. Errors: a fault that cannot be.
+    /// Runs to the end of the scenario. Errors: an invalid fault.
     pub fn finish(&mut self) -> Result<(), ExperimentError> {
         let end = Time::from_secs(u64::from(self.scenario.duration_s));
         while let Some((&(when, _), _)) = self.agenda.first_key_value() {
@@ -309,7 +312,8 @@ impl<'a> Experiment<'a> {
         }
     }
 
-    /// Hands what nodes told to their programs.
+    /// Passes the nodes' events to their programs.
+    // RENAME hear dispatch_events
     fn hear(&mut self) {
         let mut broken = Vec::new();
         while let Some((node, event)) = self.driver.poll_event() {
@@ -328,6 +332,7 @@ impl<'a> Experiment<'a> {
         self.tell_broken(broken);
     }
 
+    // RENAME plan schedule
     fn plan(&mut self, when: Time, due: Due) {
         self.sequence += 1;
         self.agenda.insert((when, self.sequence), due);
@@ -344,8 +349,8 @@ impl<'a> Experiment<'a> {
                 }
             }
             Due::Publish(app) => {
-                let wish = &self.scenario.app;
-                if let Some(when) = self.apps[app].publish(&mut self.driver, wish) {
+                let settings = &self.scenario.app;
+                if let Some(when) = self.apps[app].publish(&mut self.driver, settings) {
                     self.plan(when, Due::Publish(app));
                 }
             }
@@ -371,14 +376,14 @@ impl<'a> Experiment<'a> {
 
     fn on_check(&mut self) {
         let now = self.driver.now();
-        let burdens = self.overburdened();
-        let looks = self.apps.iter_mut().map(|app| app.look(&self.driver));
-        let broken = looks.flatten().chain(burdens).collect();
+        let overloads = self.overburdened();
+        let checks = self.apps.iter_mut().map(|app| app.observe(&self.driver));
+        let broken = checks.flatten().chain(overloads).collect();
         self.tell_broken(broken);
         self.plan(now + CHECK, Due::Check);
     }
 
-    /// From `since` on, until all members hang on the root.
+    /// Starts timing, from `since`, how long all members take to attach.
     fn await_attached(&mut self, since: Time) {
         for app in &mut self.apps {
             app.measure.await_attached(since);
@@ -395,14 +400,14 @@ impl<'a> Experiment<'a> {
 
     fn on_watch(&mut self) {
         let watching = self.apps.iter_mut().map(|app| app.watch(&self.driver));
-        // All of them look, whatever the first says.
+        // Avoid `any`, which would short-circuit: every application must be polled.
         self.watching = watching.fold(false, |any, one| any | one);
         if self.watching {
             self.plan(self.driver.now() + WATCH, Due::Watch);
         }
     }
 
-    /// What the driver itself saw; the last look of the checks was at this very moment.
+    /// Reports the defects that the driver detected. The periodic checks have just run.
     fn final_checks(&mut self) {
         let defects: Vec<Broken> = self
             .driver
@@ -418,6 +423,7 @@ impl<'a> Experiment<'a> {
         self.tell_broken(defects);
     }
 
+    // RENAME tell_broken report_violations
     fn tell_broken(&mut self, broken: Vec<Broken>) {
         for broken in broken {
             self.broken_total += 1;
@@ -461,18 +467,18 @@ impl<'a> Experiment<'a> {
         outcome
     }
 
-    /// The driver, to look at.
+    /// The underlying driver.
     pub const fn driver(&self) -> &Driver<OverlayNode> {
         &self.driver
     }
 }
 
-/// The moment `seconds` after the start.
+/// Converts seconds since the start to a time.
 fn at(seconds: f64) -> Time {
     Time::ZERO + Duration::from_secs_f64(seconds.max(0.0))
 }
 
-/// Rounded to a whole number; negative is none.
+/// Rounds down to a whole number. Negative values give zero.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,

@@ -1,11 +1,11 @@
-//! A broken invariant, as it is printed.
+//! The report of a violated invariant.
 
 use std::fmt;
 
 use opus_core::Time;
 use serde::Serialize;
 
-/// What a failure says: enough to understand it, and the line that repeats it.
+/// A violation with its context and the command that reproduces it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Failure {
     /// Scenario or test.
@@ -14,17 +14,17 @@ pub struct Failure {
     pub seed: u64,
     /// Virtual microseconds.
     pub at: Time,
-    /// Which node.
+    /// The node at which the violation was observed.
     pub node: usize,
-    /// The sentence that does not hold.
+    /// Statement of the invariant.
     pub sentence: String,
-    /// What it should be.
+    /// Expected value.
     pub expected: String,
-    /// What it is.
+    /// Observed value.
     pub got: String,
     /// The node's last events.
     pub recent: Vec<String>,
-    /// The command that repeats it.
+    /// The command that reproduces the failure.
     pub replay: String,
 }
 
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failure_names_all_that_is_needed_and_the_line_that_repeats_it() {
+    fn report_includes_context_and_replay_command() {
         let failure = Failure {
             test: "first-light".to_owned(),
             seed: 81,

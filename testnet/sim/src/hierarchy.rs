@@ -1,8 +1,7 @@
-//! The hierarchy as it is: every post and every seat, looked at from outside.
+//! A global view of the dicast hierarchy, built from the state of all hosts.
 //!
-//! A node is *covered* if each link from it to the root is in the rosters of both ends, under one
-//! epoch; the dead are *out* once no live agent has them in its roster. What a machine thinks does
-//! not count, only what both sides agree on.
+//! A node is *covered* if both ends of every link on its path to the root list that link under the
+//! same epoch. A crashed node is *out* once no live agent lists it. One-sided state does not count.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,13 +11,14 @@ use opus_stack::DicastNode;
 
 use crate::driver::Driver;
 
-/// All posts of all running hosts at a moment.
+/// A snapshot of the agent roles of all running hosts.
 #[derive(Debug)]
 pub struct Hierarchy<'a> {
+    // RENAME posts roles
     posts: BTreeMap<ClusterRef, Post<'a>>,
-    /// Posts held by two hosts at once: never lawful.
+    /// Agent roles held by two hosts at once, which is always a violation.
     pub doubles: Vec<ClusterRef>,
-    /// Those from which the chosen root is reached.
+    /// Clusters with a path to the largest tree's root.
     linked: BTreeSet<ClusterRef>,
     /// The root with the most nodes.
     pub root: Option<ClusterRef>,
@@ -27,32 +27,35 @@ pub struct Hierarchy<'a> {
 }
 
 #[derive(Debug)]
+// RENAME Post AgentRole
 struct Post<'a> {
     agent: usize,
     view: &'a View,
-    /// The cluster above, as the agent knows it, and its seat there.
+    /// The agent's view of the parent cluster, and its slot there.
     above: Option<(&'a View, u8)>,
 }
 
-/// What can be said of the whole.
+/// Summary counts of a hierarchy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Census {
     /// Hosts that run.
     pub alive: usize,
-    /// Of these, covered.
+    /// Running hosts that are covered.
     pub covered: usize,
-    /// Seats of level 1 taken by hosts that do not run.
+    /// Level-1 member entries of hosts that are not running.
+    // RENAME-PUB dead_seats dead_members
     pub dead_seats: usize,
     /// Levels.
     pub height: u8,
     /// Clusters of level 1.
     pub clusters: usize,
-    /// Clusters of the tree out of bounds: d to 3d - 1, the root's 2 to 3d - 1.
+    /// Clusters of the tree outside the size limits: d to 3d - 1, or 2 to 3d - 1 for the root.
+    // RENAME misfits wrong_size
     pub misfits: usize,
 }
 
 impl<'a> Hierarchy<'a> {
-    /// Looks at every host of `driver`.
+    /// Takes a snapshot of all hosts of `driver`.
     pub fn of(driver: &'a Driver<DicastNode>) -> Self {
         let mut posts = BTreeMap::new();
         let mut doubles = Vec::new();
@@ -60,8 +63,8 @@ impl<'a> Hierarchy<'a> {
             let dicast = host.dicast();
             for view in dicast.posts() {
                 let above = dicast.seat_above(view.level);
-                let post = Post { agent, view, above };
-                if posts.insert(view.cluster, post).is_some() {
+                let role = Post { agent, view, above };
+                if posts.insert(view.cluster, role).is_some() {
                     doubles.push(view.cluster);
                 }
             }
@@ -77,7 +80,7 @@ impl<'a> Hierarchy<'a> {
         hierarchy
     }
 
-    /// Finds the root below which most nodes are, and what leads to it.
+    /// Finds the root with the most nodes and the clusters below it.
     fn link(&mut self, driver: &Driver<DicastNode>) {
         let tops: BTreeMap<ClusterRef, ClusterRef> = self
             .posts
@@ -87,15 +90,15 @@ impl<'a> Hierarchy<'a> {
         let mut sizes: BTreeMap<ClusterRef, usize> = BTreeMap::new();
         for (node, host) in driver.hosts() {
             let leaf = host.dicast().leaf().map(|(view, _)| view.cluster);
-            let seated = self.is_seated(driver, node);
-            if let Some(top) = leaf.filter(|_| seated).and_then(|leaf| tops.get(&leaf)) {
+            let is_member = self.is_seated(driver, node);
+            if let Some(top) = leaf.filter(|_| is_member).and_then(|leaf| tops.get(&leaf)) {
                 *sizes.entry(*top).or_default() += 1;
             }
         }
         self.roots = self
             .posts
             .values()
-            .filter(|post| post.above.is_none())
+            .filter(|role| role.above.is_none())
             .count();
         let largest = sizes
             .iter()
@@ -106,18 +109,18 @@ impl<'a> Hierarchy<'a> {
         self.linked = linked.collect();
     }
 
-    /// The root above `cluster`, if both ends of every link on the way agree.
+    /// Returns the root above `cluster`, if both ends of every link on the path agree.
     fn top_of(&self, cluster: ClusterRef) -> Option<ClusterRef> {
         let mut at = cluster;
         // A path longer than the levels that exist is a loop.
         for _ in 0..=opus_core::LEVELS_MAX {
-            let post = self.posts.get(&at)?;
-            let Some((above, slot)) = post.above else {
+            let role = self.posts.get(&at)?;
+            let Some((above, slot)) = role.above else {
                 return Some(at);
             };
             let parent = self.posts.get(&above.cluster)?;
-            let seat = parent.view.roster.get(slot)?;
-            if seat.child() != Some(at) || seat.id() != id(post.agent) {
+            let entry = parent.view.roster.get(slot)?;
+            if entry.child() != Some(at) || entry.id() != id(role.agent) {
                 return None;
             }
             at = above.cluster;
@@ -125,37 +128,40 @@ impl<'a> Hierarchy<'a> {
         None
     }
 
-    /// Whether the node and the agent of its cluster of level 1 agree on its seat.
+    /// Whether the node and its level-1 agent agree on its membership.
+    // RENAME is_seated is_member
     pub fn is_seated(&self, driver: &Driver<DicastNode>, node: usize) -> bool {
         let leaf = driver.host(node).and_then(|host| host.dicast().leaf());
         leaf.is_some_and(|(view, slot)| {
-            let seat = self
+            let entry = self
                 .posts
                 .get(&view.cluster)
-                .and_then(|post| post.view.roster.get(slot));
-            seat.is_some_and(|seat| seat.id() == id(node))
+                .and_then(|role| role.view.roster.get(slot));
+            entry.is_some_and(|entry| entry.id() == id(node))
         })
     }
 
-    /// Clusters of the tree that are out of bounds, by id. `size_min`: d.
+    /// Returns the ids of the tree's clusters that are outside the size limits. `size_min` is d.
     pub fn misfits(&self, size_min: usize) -> BTreeSet<u64> {
         let of_tree = self
             .posts
             .values()
-            .filter(|post| self.linked.contains(&post.view.cluster));
-        let misfits = of_tree.filter(|post| !self.fits(post.view, size_min));
-        misfits.map(|post| post.view.cluster.id).collect()
+            .filter(|role| self.linked.contains(&role.view.cluster));
+        let misfits = of_tree.filter(|role| !self.fits(role.view, size_min));
+        misfits.map(|role| role.view.cluster.id).collect()
     }
 
     fn fits(&self, view: &View, size_min: usize) -> bool {
         let root = Some(view.cluster) == self.root;
-        let least = if root { 2 } else { size_min };
-        (least..3 * size_min).contains(&view.roster.len())
+        let min = if root { 2 } else { size_min };
+        (min..3 * size_min).contains(&view.roster.len())
     }
 
-    /// Labels whose covered nodes do not sit together. Fewer than d of a label have to share one
-    /// cluster. If they are d and more, nobody else may sit in their clusters, and these have to
-    /// be below one parent while they fit there; but for a tree of one cluster.
+    /// Returns the labels whose covered nodes are not co-located.
+    ///
+    /// Fewer than d nodes of a label must share one cluster. With d or more, their clusters must
+    /// contain no other nodes, unless the tree has only one cluster. These clusters must also share
+    /// a parent as long as they fit under one.
     pub fn misplaced(
         &self,
         driver: &Driver<DicastNode>,
@@ -177,13 +183,13 @@ impl<'a> Hierarchy<'a> {
             }
             let of = |cluster: &ClusterRef| self.posts.get(cluster);
             let own = |(cluster, count): (&ClusterRef, &usize)| {
-                let live = |post: &Post<'_>| {
-                    let seats = post.view.roster.iter();
-                    let live = seats.filter(|(_, seat)| driver.is_running(index(seat.id())));
+                let live = |role: &Post<'_>| {
+                    let seats = role.view.roster.iter();
+                    let live = seats.filter(|(_, entry)| driver.is_running(index(entry.id())));
                     live.count()
                 };
                 let alone = Some(*cluster) == self.root;
-                alone || of(cluster).is_some_and(|post| live(post) == *count)
+                alone || of(cluster).is_some_and(|role| live(role) == *count)
             };
             let parent = |cluster| Some(of(cluster)?.above?.0.cluster);
             let parents: BTreeSet<_> = clusters.keys().map(parent).collect();
@@ -194,12 +200,13 @@ impl<'a> Hierarchy<'a> {
         apart.map(|(label, _)| label).collect()
     }
 
-    /// Whether the agent of the cluster in which the node believes to sit has no seat for it.
+    /// Whether the node considers itself a member of a cluster whose agent does not list it.
+    // RENAME-PUB is_put_out is_evicted
     pub fn is_put_out(&self, driver: &Driver<DicastNode>, node: usize) -> bool {
         let leaf = driver.host(node).and_then(|host| host.dicast().leaf());
         leaf.is_some_and(|(view, _)| {
-            let post = self.posts.get(&view.cluster);
-            post.is_some_and(|post| post.view.roster.find(id(node)).is_none())
+            let role = self.posts.get(&view.cluster);
+            role.is_some_and(|role| role.view.roster.find(id(node)).is_none())
         })
     }
 
@@ -210,39 +217,39 @@ impl<'a> Hierarchy<'a> {
             && self.is_seated(driver, node)
     }
 
-    /// Who holds each post.
+    /// Returns each cluster with its agent.
     pub fn agents(&self) -> impl Iterator<Item = (ClusterRef, usize)> {
         self.posts
             .iter()
-            .map(|(cluster, post)| (*cluster, post.agent))
+            .map(|(cluster, role)| (*cluster, role.agent))
     }
 
-    /// Who sits in the rosters of level 1, by the agents' word, and with which agent: of each seat
-    /// the node and the agent, cluster by cluster.
+    /// Returns (member, agent) for every entry in a level-1 roster, grouped by cluster.
+    // RENAME-PUB seats memberships
     pub fn seats(&self) -> impl Iterator<Item = (usize, usize)> {
-        let leaves = self.posts.values().filter(|post| post.view.level == 1);
-        leaves.flat_map(|post| {
-            let seats = post.view.roster.iter();
-            seats.map(|(_, seat)| (index(seat.id()), post.agent))
+        let leaves = self.posts.values().filter(|role| role.view.level == 1);
+        leaves.flat_map(|role| {
+            let seats = role.view.roster.iter();
+            seats.map(|(_, entry)| (index(entry.id()), role.agent))
         })
     }
 
-    /// The agent of the cluster of level 1 in which the node sits, if both agree.
+    /// Returns the node's level-1 agent, if both agree on the membership.
     pub fn agent_of(&self, driver: &Driver<DicastNode>, node: usize) -> Option<usize> {
         let (view, _) = driver.host(node)?.dicast().leaf()?;
-        let post = self.posts.get(&view.cluster)?;
-        self.is_seated(driver, node).then_some(post.agent)
+        let role = self.posts.get(&view.cluster)?;
+        self.is_seated(driver, node).then_some(role.agent)
     }
 
-    /// Counts. `size_min`: d.
+    /// Computes the summary counts. `size_min` is d.
     pub fn census(&self, driver: &Driver<DicastNode>, size_min: usize) -> Census {
         let mut census = Census::default();
         for (node, _) in driver.hosts() {
             census.alive += 1;
             census.covered += usize::from(self.covers(driver, node));
         }
-        for post in self.posts.values() {
-            let view = post.view;
+        for role in self.posts.values() {
+            let view = role.view;
             if self.linked.contains(&view.cluster) {
                 census.height = census.height.max(view.level);
                 census.misfits += usize::from(!self.fits(view, size_min));
@@ -250,7 +257,7 @@ impl<'a> Hierarchy<'a> {
             if view.level == 1 {
                 census.clusters += 1;
                 let seats = view.roster.iter();
-                let dead = seats.filter(|(_, seat)| !driver.is_running(index(seat.id())));
+                let dead = seats.filter(|(_, entry)| !driver.is_running(index(entry.id())));
                 census.dead_seats += dead.count();
             }
         }

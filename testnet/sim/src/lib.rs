@@ -1,29 +1,34 @@
-//! The discrete-event simulator: whole nodes in virtual time, faults, and checks of what holds.
+//! A deterministic discrete-event simulator that runs complete nodes in virtual time, injects
+//! faults and checks invariants.
 //!
-//! A [`Driver`] holds one [`host::Host`] a node, [`opus_stack::OverlayNode`] or another machine, the
-//! connections between them and an [`opus_net::Network`]; a wheel of times decides what is next.
-//! The code of the protocols is that of the real node, the network is not: a message takes the
-//! delay of the topology, a lost one of a stream is late, a connection takes one round trip.
+//! A [`Driver`] owns one [`host::Host`] per node, the connections between them and an
+//! [`opus_net::Network`]. A timing wheel orders the events. The protocol code is that of the real
+//! node, but the network is a model. A message takes the delay given by the topology, loss on a
+//! stream becomes delay, and a connection takes one round trip.
 //!
-//! Faults: killed nodes and restarts as a new incarnation, cuts one way or both, clogs, links worse
-//! than others, nodes that stall, clocks that are off, and [`churn`] as a seeded schedule. Bytes
-//! are counted by node ([`driver::account`]). 10,000 nodes at two messages a second each take
-//! about a second of CPU a virtual minute, and some 5 kB a node beside the host
-//! (`examples/load.rs`, `docs/performance.md`).
+//! The faults are crashes and restarts, one-way and two-way cuts, held traffic, degraded links,
+//! stalls, clock skew and [`churn`]. Traffic is counted per node ([`driver::account`]). Simulating
+//! 10,000 nodes at two messages per second takes about one CPU second per virtual minute. The
+//! driver adds about 5 kB per node (`examples/load.rs`, `docs/performance.md`).
 //!
-//! An [`Experiment`] runs a [`Scenario`] with a seed: programs that attach,
-//! publish and receive, faults at their times, invariants each virtual second ([`checks`]), and
-//! figures at the end ([`Outcome`]).
+//! An [`Experiment`] runs a [`Scenario`] with one seed. It drives programs that attach, publish and
+//! receive, injects the scheduled faults, checks invariants every virtual second ([`checks`]) and
+//! returns an [`Outcome`]. The other kinds of scenario start at [`run_dicast`], [`run_relay`],
+//! [`run_consistency`] and [`market::run`].
 //!
-//! Equal scenario and seed give equal traces ([`trace`]), byte for byte, on any machine: all
-//! randomness is drawn from sub-seeds named by purpose and index.
+//! The same scenario and seed give the same [`trace`] on any machine, because all randomness comes
+//! from sub-seeds derived by purpose and index.
 //!
-//! What it deliberately does not do: run libp2p, measure CPU, read files or a clock.
+//! The simulator does not run libp2p, measure CPU time, or read files or clocks.
 //!
-//! Weaknesses. Hosts take no time to compute. A dial costs one round trip, where Noise and
-//! negotiation cost three. All bytes of a pair share one stream: lanes do not overtake, and a large
-//! frame delays a ping only by the capacity of the link. A connection that was replaced is told as
-//! lost and made; the adapter of the real node hides some such changes.
+//! Limits:
+//!
+//! - Hosts compute in zero time.
+//! - A dial takes one round trip, while Noise and protocol negotiation really take three.
+//! - All traffic between two nodes shares one stream, so priorities do not reorder it. A large
+//!   frame delays a ping only through the link's capacity.
+//! - A replaced connection is reported as a disconnect and a connect. The adapter of the real node
+//!   hides some of these changes.
 //!
 //! Source: Opus 5.
 

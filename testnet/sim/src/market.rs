@@ -1,9 +1,10 @@
-//! Scenarios of the market: the agents of all cells trade, and their trades are checked.
+//! Market scenarios: the agents of all cells trade slots, and every trade is checked.
 //!
-//! The machines are those of the node (`opus_market`), one a cell, with an emulated network between
-//! them. What they reach is told as a share of the exact optimum of `opus_model`, and who replays
-//! their trades knows nothing of the protocol. Prices come by that network too, late and lost. One
-//! trial has whole nodes instead, whose hierarchy carries the prices, and who lease the slots.
+//! Each cell runs the node's own `opus_market` machine, connected by an emulated network that
+//! delays and drops both messages and prices. Utility is reported as a fraction of the exact
+//! optimum. An independent checker replays the trades without knowledge of the protocol. Two trials
+//! run complete nodes instead, so that prices travel through the hierarchy and nodes lease the
+//! slots.
 //!
 //! Source: Opus 3.2.
 
@@ -25,13 +26,13 @@ mod partition;
 pub mod replay;
 mod scenario;
 mod shock;
-mod stage;
+mod phase;
 mod town;
 mod world;
 
 use opus_core::Seed;
 
-use self::stage::{Course, Stage};
+use self::phase::{Course, Stage};
 pub use self::{
     best::{Best, Judge, Leased},
     calm::Calm,
@@ -50,20 +51,22 @@ pub use self::{
     world::World,
 };
 
-/// Who reckons the best beside a run.
+/// Creates the evaluator that compares a run with the optimum.
+// RENAME-PUB Beside EvaluatorFactory
 pub type Beside<'a> = dyn Fn(Best) -> Box<dyn Judge> + 'a;
 
-/// Runs a scenario with a seed, and judges it. Errors: the scenario is not lawful.
+/// Runs a scenario with one seed and checks its expectations. Errors: the scenario is invalid.
 pub fn run(scenario: &Scenario, seed: u64) -> Result<Outcome, ScenarioError> {
     run_beside(scenario, seed, &best::here)
 }
 
-/// The same with somebody else who reckons the best of each moment: in a large network that takes a
-/// good part of the time, and the run need not wait for it.
+/// Like [`run`], with a custom evaluator. Solving for the optimum takes much of the time in a large
+/// network, so the evaluator may do it on another thread.
+// RENAME-PUB run_beside run_with_evaluator
 pub fn run_beside(
     scenario: &Scenario,
     seed: u64,
-    judge: &Beside<'_>,
+    evaluator: &Beside<'_>,
 ) -> Result<Outcome, ScenarioError> {
     scenario.check()?;
     let weather = scenario.weather.of_seed(seed);
@@ -75,10 +78,10 @@ pub fn run_beside(
         ..Outcome::default()
     };
     let (out, seed) = (&mut outcome, Seed::new(seed));
-    let ran = match (&scenario.trial, &scenario.world) {
+    let totals = match (&scenario.trial, &scenario.world) {
         (Trial::Figure3(trial), _) => trial.run(seed, weather, out),
         (Trial::Nodes(trial), _) => trial.run(seed, out),
-        (Trial::Day(trial), _) => trial.run(seed, judge, out),
+        (Trial::Day(trial), _) => trial.run(seed, evaluator, out),
         (Trial::Shock(trial), Some(world)) => trial.run(world, seed, weather, out),
         (Trial::Crash(trial), Some(world)) => trial.run(world, seed, weather, out),
         (Trial::Partition(trial), Some(world)) => trial.run(world, seed, weather, out),
@@ -86,15 +89,16 @@ pub fn run_beside(
         (Trial::Calm(trial), Some(world)) => trial.run(world, seed, weather, out),
         (Trial::Misreport(trial), Some(world)) => trial.run(world, seed, weather, out),
         (Trial::Others(trial), Some(world)) => trial.run(world, seed, weather, out),
-        (_, None) => unreachable!("the check asks for a world"),
+        (_, None) => unreachable!("validation requires a world for this trial"),
     };
-    ran.tell(scenario, &mut outcome);
+    totals.tell(scenario, &mut outcome);
     outcome.expect_failed = scenario.expect.failed(&outcome);
     Ok(outcome)
 }
 
-/// Sums over all stages of a run.
+/// Totals over all phases of a run.
 #[derive(Debug, Default)]
+// RENAME Ran RunTotals
 struct Ran {
     rounds: u64,
     cells: usize,
@@ -107,12 +111,12 @@ struct Ran {
 }
 
 impl Ran {
-    /// A stage whose trades were replayed.
-    fn add(&mut self, stage: &Stage, course: &Course) {
-        for deed in &course.deeds {
-            self.hasher.update(&deed.round.to_le_bytes());
-            self.hasher.update(&deed.gain.to_le_bytes());
-            for &(pair, from, to, slots) in &deed.moves {
+    /// Adds a phase together with its replayed trades.
+    fn add(&mut self, phase: &Stage, result: &Course) {
+        for trade in &result.deeds {
+            self.hasher.update(&trade.round.to_le_bytes());
+            self.hasher.update(&trade.gain.to_le_bytes());
+            for &(pair, from, to, slots) in &trade.moves {
                 let place = |cell: Option<usize>| cell.map_or(u64::MAX, |cell| cell as u64);
                 let row = [pair as u64, place(from), place(to), slots.into()];
                 for number in row {
@@ -120,24 +124,24 @@ impl Ran {
                 }
             }
         }
-        let rounds = u32::try_from(course.moves.len()).unwrap_or(u32::MAX);
-        self.count(stage, rounds);
+        let rounds = u32::try_from(result.moves.len()).unwrap_or(u32::MAX);
+        self.count(phase, rounds);
     }
 
-    /// Any stage.
-    fn count(&mut self, stage: &Stage, rounds: u32) {
-        let counts = stage.network.counts();
+    /// Adds the counters and final holdings of a phase.
+    fn count(&mut self, phase: &Stage, rounds: u32) {
+        let counts = phase.network.counts();
         self.rounds += u64::from(rounds);
         self.messages += counts.trades;
         self.prices += counts.prices;
         self.lost += counts.lost;
-        let cells = &stage.scene.cells;
+        let cells = &phase.scene.cells;
         let slots: u64 = cells.iter().map(|&(slots, _)| u64::from(slots)).sum();
         self.slots = self.slots.max(slots);
         self.cells = cells.len();
-        let apps = stage.scene.pairs.iter().map(|pair| pair.app as usize + 1);
+        let apps = phase.scene.pairs.iter().map(|pair| pair.app as usize + 1);
         self.apps = apps.max().unwrap_or(0);
-        for (pair, cell, slots) in stage.network.books() {
+        for (pair, cell, slots) in phase.network.books() {
             for number in [pair as u64, cell as u64, slots.into()] {
                 self.hasher.update(&number.to_le_bytes());
             }
@@ -145,6 +149,7 @@ impl Ran {
         self.hasher.update(&counts.trades.to_le_bytes());
     }
 
+    // RENAME tell write_to
     fn tell(&self, scenario: &Scenario, out: &mut Outcome) {
         let world = scenario.world.as_ref();
         out.nodes = world.map_or(1, |world| world.nodes);

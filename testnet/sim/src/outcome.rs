@@ -1,14 +1,14 @@
-//! What a run came to: the object that `opus-testnet run --json` writes, and its figures.
+//! The result of an overlay scenario, as written by `opus-testnet run --json`.
 
 use serde::Serialize;
 
 use crate::{expect::Failed, failure::Failure};
 
-/// The result of one scenario with one seed. Keys are a contract; `wall_s` and `peak_rss_bytes`
-/// are filled in by who has a clock, and only they may differ between equal runs.
+/// The result of one scenario with one seed. The JSON keys are stable. The caller fills in `wall_s`
+/// and `peak_rss_bytes`, which are the only fields that may differ between equal runs.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Outcome {
-    /// Version of these keys.
+    /// Version of the result format.
     pub schema: u32,
     /// Name of the scenario.
     pub scenario: String,
@@ -18,15 +18,15 @@ pub struct Outcome {
     pub nodes: usize,
     /// Virtual seconds.
     pub virtual_s: u32,
-    /// Share of frames that links lose.
+    /// Fraction of frames that links lose.
     pub loss: f64,
     /// Inputs and timeouts handled.
     pub events: u64,
-    /// Seconds of real time.
+    /// Wall-clock time in seconds.
     pub wall_s: Option<f64>,
-    /// Largest resident memory.
+    /// Peak resident memory.
     pub peak_rss_bytes: Option<u64>,
-    /// 64 hexadecimal digits over all events.
+    /// Hash of all events, as 64 hexadecimal digits.
     pub trace_hash: String,
     /// Kind of overlay.
     pub kind: &'static str,
@@ -37,12 +37,12 @@ pub struct Outcome {
     /// The knob of a spanner.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub k: Option<f64>,
-    /// The edges of a spanner of which both ends say that there is one, each once, rising.
+    /// Spanner edges that both ends report, sorted and without duplicates.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub edges: Option<Vec<(usize, usize)>>,
-    /// What each node takes for its parent at the end.
+    /// The parent that each node reports at the end.
     pub parent: Vec<Option<usize>>,
-    /// What each node takes for its relative delay penalty at the end.
+    /// The relative delay penalty that each node reports at the end.
     pub rdp: Vec<Option<f64>>,
     /// True cost of all edges at the end, milliseconds of round trip.
     pub cost: f64,
@@ -52,155 +52,158 @@ pub struct Outcome {
     pub probes: Vec<u64>,
     /// Messages of the overlay that each node sent.
     pub messages: Vec<u64>,
-    /// The truth, a row a tick of five seconds.
+    /// The true state of the overlay, sampled every five seconds.
     pub history: Vec<Row>,
-    /// Turns of the knob, in order.
+    /// Knob changes in time order.
     pub turns: Vec<Turn>,
     /// Summary.
     pub figures: Figures,
-    /// That of the second application, and so on. All else here is of the first.
+    /// Figures of the remaining applications. All other fields describe the first application.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<Figures>,
-    /// Names of what was expected and does not hold.
+    /// Names of the failed expectations.
     pub expect_failed: Vec<&'static str>,
-    /// The same with bounds and values.
+    /// The failed expectations with their bounds and values.
     pub failed: Vec<Failed>,
-    /// The first broken invariants, with the history of the node.
+    /// The first invariant violations, each with the node's recent events.
     pub broken: Vec<Failure>,
-    /// All broken invariants.
+    /// Total number of invariant violations.
     pub broken_total: u64,
 }
 
-/// The truth at one moment.
+/// The true state of the overlay at one time.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+// RENAME-PUB Row HistoryRow
 pub struct Row {
     /// Number of the tick.
     pub tick: u32,
-    /// When, virtual seconds.
+    /// Time in virtual seconds.
     pub at_s: u32,
-    /// Members over the bound; of a spanner, pairs, of some drawn members with all others.
+    /// Members over the delay bound. For a spanner, sampled pairs over the bound.
     pub violators: usize,
-    /// Members without a way to the root.
+    /// Members without a path to the root.
     pub unattached: usize,
-    /// Cost of the edges of all others, milliseconds.
+    /// Cost of the edges of the attached members, in milliseconds.
     pub cost: f64,
     /// Edges of a spanner.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub edges: Option<usize>,
-    /// Largest relative delay penalty; of a spanner, of those pairs.
+    /// Maximum relative delay penalty. For a spanner, over the sampled pairs.
     pub max_rdp: f64,
-    /// Mean of it.
+    /// Mean relative delay penalty.
     pub mean_rdp: f64,
     /// Frames sent so far.
     pub sent: u64,
-    /// Frames given to sinks so far.
+    /// Frames delivered so far.
     pub delivered: u64,
 }
 
-/// A turn of the knob, and what nodes did within 30 seconds of it, or until the next one.
+/// A knob change and the work that followed, for 30 seconds or until the next change.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+// RENAME Turn KnobChange
 pub struct Turn {
-    /// When, virtual seconds.
+    /// Time in virtual seconds.
     pub at_s: f64,
-    /// The knob from then on.
+    /// The new knob value.
     pub alpha: f64,
-    /// Seconds until all members had heard of it and were within the new bound; null: never.
+    /// Seconds until all members knew the new bound and satisfied it. Null if they never did.
     pub settled_s: Option<f64>,
-    /// Changes of parent of the mean node.
+    /// Mean parent switches per node.
     pub moves: f64,
-    /// Delay measurements of the mean node.
+    /// Mean delay measurements per node.
     pub probes: f64,
 }
 
-/// The figures of a run. What did not occur is null.
+/// The summary figures of a run. Figures that do not apply are null.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+// RENAME-PUB Figures OverlayFigures
 pub struct Figures {
     /// Members over the bound at the end.
     pub violators_end: usize,
-    /// Members without a way to the root at the end.
+    /// Members without a path to the root at the end.
     pub unattached_end: usize,
     /// Cost of the central LAST over the members at the end, milliseconds.
     pub last_cost: Option<f64>,
-    /// Cost by that.
+    /// Final cost relative to the centralised LAST.
     pub cost_over_last: Option<f64>,
-    /// Largest cost by that just before providers changed their prices.
+    /// Maximum cost relative to the centralised LAST just before a price change.
     pub price_before_over_last: Option<f64>,
-    /// The same 25 ticks after, with the prices changed.
+    /// Maximum cost relative to the centralised LAST 25 ticks after a price change.
     pub price_after_over_last: Option<f64>,
     /// Cost of the minimum spanning tree over the same members, milliseconds.
     pub mst_cost: Option<f64>,
     /// Cost of the central greedy spanner over the members at the end, milliseconds.
     pub greedy_cost: Option<f64>,
-    /// Cost by that.
+    /// Final cost relative to the greedy spanner.
     pub cost_over_greedy: Option<f64>,
-    /// Share of all pairs of members within k times their delay and 5 ms over the spanner.
+    /// Fraction of member pairs whose spanner path is within k times their delay plus 5 ms.
     pub pairs_within: Option<f64>,
-    /// Largest way over the spanner by the delay, over all pairs.
+    /// Maximum stretch over all pairs.
     pub max_stretch: Option<f64>,
-    /// Mean of it.
+    /// Mean stretch over all pairs.
     pub mean_stretch: Option<f64>,
-    /// Most edges of a member of the spanner.
+    /// Maximum degree in the spanner.
     pub max_degree: Option<usize>,
-    /// Largest true relative delay penalty at the end.
+    /// Maximum true relative delay penalty at the end.
     pub rdp_max: f64,
-    /// Mean of it.
+    /// Mean true relative delay penalty at the end.
     pub rdp_mean: f64,
-    /// When all members hung on the root for the first time.
+    /// Time at which all members were first attached to the tree.
     pub attached_s: Option<f64>,
-    /// Longest time from a turn of the knob until all members are within the new bound; null if
-    /// some turn did not come to that, or there was none.
+    /// Longest time from a knob change until all members satisfied the new bound. Null if there was
+    /// no change or any change did not converge.
     pub turn_s: Option<f64>,
-    /// Most changes of parent of the mean node in one turn.
+    /// Mean parent switches per node after the most expensive knob change.
     pub turn_moves: Option<f64>,
-    /// Most delay measurements of the mean node in one turn.
+    /// Mean delay measurements per node after the most expensive knob change.
     pub turn_probes: Option<f64>,
-    /// Cost by the exact lower bound of all trees within alpha.
+    /// Cost relative to the exact lower bound for trees within alpha.
     pub times: Option<f64>,
-    /// The same as the root tells it, from what members measured.
+    /// The same ratio as the root reports it from the members' measurements.
     pub times_told: Option<f64>,
     /// Frames that the source sent.
     pub frames_sent: u64,
     /// Times that the window was full and a frame had to wait.
     pub frames_blocked: u64,
-    /// Frames due to sinks that lived.
+    /// Frames due to surviving sinks.
     pub frames_due: u64,
-    /// Frames given to sinks.
+    /// Frames delivered to sinks.
     pub frames_delivered: u64,
-    /// Share of the due frames that were delivered.
+    /// Fraction of due frames that were delivered.
     pub delivered: Option<f64>,
-    /// The same of the sink that lacks most.
+    /// Delivered fraction of the worst sink.
     pub delivered_least: Option<f64>,
-    /// Frames given to a sink twice.
+    /// Frames delivered twice.
     pub duplicates: u64,
-    /// Gaps of the complete class of which a sink was told.
+    /// Gaps reported to sinks in the complete class.
     pub gaps_told: u64,
-    /// Longest time from a fault until all live members hung on the root again.
+    /// Longest time from a fault until all live members were attached again.
     pub repair_s: Option<f64>,
-    /// Longest time in which a live sink got nothing while the source sent.
+    /// Longest time in which a live sink received nothing while the source was sending.
     pub stall_s: Option<f64>,
-    /// Delay measurements that the mean node started.
+    /// Mean delay measurements per node.
     pub probes_mean: f64,
-    /// Of these, measurements of a pair that either end had measured within ten minutes.
+    /// Mean measurements per node that repeated one made by either end within ten minutes.
     pub probes_again: f64,
-    /// Bytes that the mean node sent to measure delays: pings, pongs, and its side of dials that
-    /// nothing but a measurement wanted.
+    /// Mean bytes per node sent for delay measurements: pings, pongs and dials made only to
+    /// measure.
     pub probe_bytes_mean: f64,
-    /// Sides of dials that the mean node paid for.
+    /// Mean dials per node, counted at both ends.
     pub dials_mean: f64,
-    /// Messages of the overlay that the mean node sent a second.
+    /// Mean overlay messages per node and second.
     pub overlay_messages_per_s: f64,
-    /// Bytes of control messages that the mean node sent a second.
+    /// Mean control bytes per node and second.
     pub control_bytes_per_s: f64,
-    /// Connections that the mean node has at the end.
+    /// Mean connections per node at the end.
     pub connections_mean: f64,
-    /// Most connections of a node at the end.
+    /// Maximum connections of any node at the end.
     pub connections_max: usize,
     /// Control messages sent, of all protocols.
     pub control_messages: u64,
     /// Bytes of frames sent, headers and copies included.
     pub frame_bytes: u64,
-    /// The same by the bytes of all frames given to sinks with a header each: copies to the dead,
-    /// resends, digests.
+    /// Frame bytes sent per byte delivered, headers included. The excess comes from copies to
+    /// crashed nodes, retransmissions and acknowledgements.
     pub frame_overhead: Option<f64>,
 }
 
@@ -253,12 +256,12 @@ impl Figures {
 /// A figure over several seeds.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Spread {
-    /// Which.
+    /// Name of the figure.
     pub name: &'static str,
-    /// The middle value; of an even number the lower one.
+    /// The median. For an even count, the lower of the two middle values.
     pub median: f64,
-    /// The worst: the least of what was delivered or sent and of `pairs_within`, the largest of all
-    /// others.
+    /// The minimum for `delivered`, `delivered_least`, `frames_sent` and `pairs_within`, and the
+    /// maximum for all other figures.
     pub worst: f64,
 }
 
@@ -277,11 +280,11 @@ pub fn spreads(outcomes: &[Outcome]) -> Vec<Spread> {
             values.push(row.iter().find(|(other, _)| *other == name)?.1);
         }
         values.sort_by(f64::total_cmp);
-        let least_is_worst = matches!(
+        let lower_is_worse = matches!(
             name,
             "delivered" | "delivered_least" | "frames_sent" | "pairs_within"
         );
-        let worst = if least_is_worst {
+        let worst = if lower_is_worse {
             values.first()
         } else {
             values.last()
@@ -305,7 +308,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_worst_share_delivered_is_the_least_and_the_worst_cost_the_largest() {
+    fn worst_is_lowest_delivery_and_highest_cost() {
         let outcome = |delivered, cost| Outcome {
             figures: Figures {
                 delivered: Some(delivered),

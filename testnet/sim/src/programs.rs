@@ -1,7 +1,7 @@
-//! The programs of one application: one that deploys and publishes, and one receiver a node.
+//! The simulated programs of one application: a publisher and one receiver per node.
 //!
-//! They do what programs do over IPC: an attachment to an application that is not known yet is
-//! tried again each second; a frame that finds the window full waits for its turn.
+//! They behave like IPC clients. An attachment to an unknown application is retried every second,
+//! and a frame waits while the send window is full.
 
 use std::time::Duration;
 
@@ -21,20 +21,20 @@ use crate::{
 
 /// The network of all simulated nodes.
 const NETWORK: &str = "main";
-/// An attachment that was refused is tried again after this.
+/// Delay before a refused attachment is retried.
 pub(crate) const RETRY: Duration = Duration::from_secs(1);
-/// A delivery's flag: this sink lost frames before this one.
+/// Delivery flag: this sink lost frames before this one.
 const LOST_BEFORE: u8 = 2;
-/// Frames of one call.
+/// Maximum frames per publish call.
 const BATCH_MAX: u64 = 64;
-/// Attachments are numbered from here on for the second application, and so on: nobody attaches so
-/// often.
+/// Attachment numbers reserved per application. No run attaches this often.
+// RENAME ATTS ATTACHMENTS_PER_APP
 const ATTS: u32 = 1 << 24;
 
-/// See the module.
+/// The publisher and the sinks of one application.
 #[derive(Debug)]
 pub(crate) struct Programs {
-    /// Where the source is, and with it the root.
+    /// The node that hosts the source and the root.
     pub(crate) root: usize,
     app: AppRef,
     spec: Spec,
@@ -42,41 +42,45 @@ pub(crate) struct Programs {
     complete: bool,
     pub(crate) payload: usize,
     pub(crate) overlay: OverlayId,
-    /// Numbers of attachments given out.
+    /// The most recently assigned attachment number.
     atts: u32,
     source: Option<u32>,
-    /// By node; none: no program, or its node is down.
+    /// The sink of each node, or `None` if the node has none or is down.
     pub(crate) sinks: Vec<Option<Sink>>,
     /// Frames that the source should have sent by now.
     due: u64,
     /// Frames sent.
     pub(crate) sent: u64,
-    /// Of these, the first that counts as due.
+    /// Number of the first frame that counts as due.
     pub(crate) counted_from: u64,
     /// Sequence of frame 0.
     seq_first: Option<u64>,
     /// Calls that found the window full.
     pub(crate) blocked: u64,
-    /// Frames given to sinks that do not live any more.
+    /// Frames delivered to sinks that no longer exist.
+    // RENAME given_before delivered_to_former_sinks
     given_before: u64,
-    /// Frames given twice, over all sinks.
+    /// Frames delivered twice, over all sinks.
     pub(crate) duplicates: u64,
-    /// Gaps of which a sink was told, over all sinks.
+    /// Gaps reported, over all sinks.
     pub(crate) gaps_told: u64,
 }
 
-/// A frame given to a sink.
+/// A frame delivered to a sink.
 #[derive(Clone, Copy, Debug)]
+// RENAME Given DeliveredFrame
 struct Given<'a> {
     att: u32,
     seq: u64,
-    /// It says that frames before it are lost.
+    /// Whether the delivery reports a gap before this frame.
+    // RENAME told gap_reported
     told: bool,
     data: &'a [u8],
 }
 
-/// What a program asks to be reminded of.
+/// An attachment to retry later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME Again Retry
 pub(crate) enum Again {
     /// Attach the source.
     Source,
@@ -85,8 +89,8 @@ pub(crate) enum Again {
 }
 
 impl Programs {
-    /// The programs of an application like `app`, its owner drawn by the seed. That of number n
-    /// has its source at node n. Panics on values out of range.
+    /// Creates the programs of application `number`, whose source runs on the node with that index.
+    /// The owner's key derives from `seed`. Panics on values out of range.
     pub(crate) fn new(app: &App, number: usize, nodes: usize, seed: &Seed) -> Self {
         let secret = seed.derive("owner", 0).bytes();
         let kind = if app.k.is_some() {
@@ -98,17 +102,17 @@ impl Programs {
             0 => "scenario".to_owned(),
             _ => format!("scenario-{number}"),
         };
-        let mut wish = Spec::new(&name, kind, 1).expect("a lawful name");
-        wish.sla.reliability = app.reliability;
-        wish.sla.deadline_ms = app.deadline_ms;
-        wish.sla.knob_milli = Some(milli(app.k.unwrap_or(app.alpha)));
-        wish.sla.curve.scale = app.worth;
+        let mut app_spec = Spec::new(&name, kind, 1).expect("the name is valid");
+        app_spec.sla.reliability = app.reliability;
+        app_spec.sla.deadline_ms = app.deadline_ms;
+        app_spec.sla.knob_milli = Some(milli(app.k.unwrap_or(app.alpha)));
+        app_spec.sla.curve.scale = app.worth;
         let owner = spec::owner_of(&secret);
         Self {
             root: number,
-            app: AppRef::new(&wish.name, owner),
-            overlay: spec::overlay_of(&wish.name, &owner),
-            spec: wish,
+            app: AppRef::new(&app_spec.name, owner),
+            overlay: spec::overlay_of(&app_spec.name, &owner),
+            spec: app_spec,
             secret,
             complete: app.reliability >= 1.0,
             payload: app.payload,
@@ -126,7 +130,8 @@ impl Programs {
         }
     }
 
-    /// Whether an event is of this application. What is of none is of no interest to programs.
+    /// Whether an event belongs to this application's programs.
+    // RENAME mean owns
     pub(crate) fn mean(&self, event: &NodeEvent) -> bool {
         let ours = |att: u32| att / ATTS == self.atts / ATTS;
         match event {
@@ -160,7 +165,7 @@ impl Programs {
             dry_run: false,
         };
         driver.command(self.root, MachineCommand::Site(deploy));
-        // All that it claims is granted.
+        // Grant the application's full utility curve.
         let worth = Command::Worth {
             overlay: self.overlay,
             curve: Box::new(self.spec.sla.curve.clone()),
@@ -168,7 +173,7 @@ impl Programs {
         driver.command(self.root, MachineCommand::Site(worth));
     }
 
-    /// The owner turns the knob: the same application in a higher version.
+    /// Changes the knob by deploying a new version of the application.
     pub(crate) fn tune(&mut self, driver: &mut Driver<OverlayNode>, alpha: f64) {
         self.spec.version += 1;
         self.spec.sla.knob_milli = Some(milli(alpha));
@@ -212,20 +217,20 @@ impl Programs {
         }
     }
 
-    /// The program of `node` is gone, as its node may be.
+    /// Removes the sink of `node` and keeps its delivery count.
     pub(crate) fn forget(&mut self, node: usize) {
         if let Some(sink) = self.sinks[node].take() {
             self.given_before += sink.given();
         }
     }
 
-    /// Frames given to all sinks so far.
+    /// Frames delivered to all sinks so far.
     pub(crate) fn given(&self) -> u64 {
         let alive: u64 = self.sinks.iter().flatten().map(Sink::given).sum();
         self.given_before + alive
     }
 
-    /// The source should have sent `due` frames by now: it sends what it may.
+    /// Publishes until `due` frames are sent or the window is full.
     pub(crate) fn publish(&mut self, driver: &mut Driver<OverlayNode>, due: u64) {
         self.due = self.due.max(due);
         while self.source.is_some() && self.sent < self.due {
@@ -250,7 +255,7 @@ impl Programs {
         Bytes::from(payload)
     }
 
-    /// Takes what a node told its programs. Adds what is wrong with it to `broken`.
+    /// Handles an event from a node and appends any violations to `broken`.
     pub(crate) fn on_event(
         &mut self,
         driver: &mut Driver<OverlayNode>,
@@ -368,7 +373,7 @@ impl Programs {
     }
 }
 
-/// A knob in whole thousandths; the largest for infinity.
+/// Converts a knob to thousandths. Infinity becomes the largest valid knob.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,

@@ -1,15 +1,14 @@
-//! What is to happen, in order of time; equal times in the order in which they were put in.
+//! The event queue, ordered by time and then by insertion.
 //!
-//! A hierarchical wheel instead of a heap: ten levels of 64 slots and one of 16. An entry lies on
-//! the level of the highest six bits in which its time differs from the time of the last entry
-//! taken. Taking one finds the first slot in use of the lowest level in use; above level 0 the slot
-//! is spread over the levels below it first. An entry that is a second away moves four times,
-//! through memory that is read and written in order, where a heap of 100,000 entries walks 17
-//! levels at random.
+//! It is a hierarchical timing wheel with ten levels of 64 slots and one of 16. An entry's level is
+//! the highest six-bit group in which its time differs from the last popped time. A pop finds the
+//! first occupied slot of the lowest occupied level. Above level 0, that slot is first cascaded
+//! into the lower levels. An entry one second ahead moves four times through sequential memory,
+//! while a heap of 100,000 entries makes 17 random accesses.
 //!
-//! *Equal times stay in order*: two entries of equal time always lie in one slot, for its place
-//! depends on their time and the last one taken only, and a slot is spread as a whole, into slots
-//! that are empty. So there is no sequence number.
+//! No sequence number is needed to keep ties in order. Entries with equal times always share a
+//! slot, because the slot depends only on their time and the last popped time. A cascade moves a
+//! whole slot into empty slots.
 
 use std::mem;
 
@@ -17,13 +16,13 @@ use opus_core::Time;
 
 const BITS: u32 = 6;
 const SLOTS: usize = 1 << BITS;
-/// Entries for which an empty slot keeps memory; a larger one gives it back, or all slots would in
-/// time be as large as the largest.
+/// Largest capacity that an empty slot keeps. Without a limit, every slot would eventually grow to
+/// the peak size.
 const KEPT: usize = 128;
 /// Six bits a level cover the 64 bits of a time.
 const LEVELS: usize = 64_usize.div_ceil(BITS as usize);
 
-/// See the module.
+/// A priority queue of timed events that is stable for equal times.
 #[derive(Debug)]
 pub(crate) struct Queue<T> {
     slots: Vec<Slot<T>>,
@@ -32,12 +31,13 @@ pub(crate) struct Queue<T> {
     /// The time of the last entry taken.
     last: u64,
     len: usize,
-    /// The entries of level 0 under way: all of one time, the next one at the end.
+    /// The entries of the current time, in reverse order.
     ready: Vec<T>,
 }
 
 #[derive(Debug)]
 struct Slot<T> {
+    // RENAME least earliest
     least: u64,
     entries: Vec<(u64, T)>,
 }
@@ -57,12 +57,12 @@ impl<T> Queue<T> {
         }
     }
 
-    /// Entries that wait.
+    /// Number of queued entries.
     pub(crate) const fn len(&self) -> usize {
         self.len
     }
 
-    /// Puts one in. Panics if it lies before the last one taken.
+    /// Inserts an entry. Panics if `at` precedes the last popped time.
     pub(crate) fn push(&mut self, at: Time, what: T) {
         assert!(at.0 >= self.last, "time went backwards");
         self.len += 1;
@@ -91,7 +91,8 @@ impl<T> Queue<T> {
         Some((Time(self.last), what))
     }
 
-    /// Makes the entries of the first time ready, if that is not after `until`.
+    /// Moves the earliest entries to `ready`, unless they are later than `until`.
+    // RENAME gather advance
     fn gather(&mut self, until: Time) -> Option<()> {
         loop {
             let level = self.used.iter().position(|&used| used != 0)?;
@@ -153,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_times_come_out_as_they_were_put_in() {
+    fn equal_times_pop_in_insertion_order() {
         let mut queue = Queue::new();
         for number in 0..5 {
             queue.push(Time(1_000_000), number);
@@ -163,7 +164,7 @@ mod tests {
         assert_eq!(queue.pop(Time(6)), None);
         assert_eq!(queue.pop(Time::MAX), Some((Time(7), 100)));
         assert_eq!(queue.pop(Time(2_000_000)), Some((Time(1_000_000), 0)));
-        // Put in while its moment is under way: after all others of that moment.
+        // An entry pushed for the current time comes after all others of that time.
         queue.push(Time(1_000_000), 5);
         let rest: Vec<i32> = std::iter::from_fn(|| Some(queue.pop(Time::MAX)?.1)).collect();
         assert_eq!(rest, [1, 2, 3, 4, 5]);
@@ -171,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn looking_ahead_does_not_keep_earlier_entries_out() {
+    fn accepts_earlier_entries_after_an_empty_pop() {
         let mut queue = Queue::new();
         queue.push(Time(5_000_000), 'b');
         assert_eq!(queue.pop(Time(1_000_000)), None);
@@ -184,7 +185,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "time went backwards")]
-    fn nothing_happens_in_the_past() {
+    fn panics_on_push_into_the_past() {
         let mut queue = Queue::new();
         queue.push(Time(10), ());
         queue.pop(Time::MAX);
@@ -193,7 +194,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_gives_what_a_sorted_set_of_time_and_number_gives(
+        fn matches_a_sorted_set(
             steps in proptest::collection::vec((0_u64..4, 0_u64..300_000, 0_u64..200_000), 1..200)
         ) {
             let mut queue = Queue::new();

@@ -1,8 +1,8 @@
-//! Scenarios of the relay: frames through the forwarding core, over links that lose them.
+//! Relay scenarios: frames pass through the forwarding core over lossy links.
 //!
-//! The code is that of the node ([`opus_relay::Forward`]) with the plans of `opus_model`;
-//! links delay and lose frames in virtual time. Who sees all nodes counts what became of each
-//! frame, whatever the cores say of themselves.
+//! They run the node's own [`opus_relay::Forward`] with plans from `opus_model`. Links delay and
+//! drop frames in virtual time. The simulator records the result of each frame itself and does not
+//! rely on the cores' counters.
 //!
 //! Source: design page relay, sections 2, 11 and 12.
 
@@ -41,7 +41,7 @@ pub use self::{
     shared::Shared,
 };
 
-/// Runs a scenario with a seed, and judges it. Errors: the scenario is not lawful.
+/// Runs a scenario with one seed and checks its expectations. Errors: the scenario is invalid.
 pub fn run_relay(scenario: &RelayScenario, seed: u64) -> Result<RelayOutcome, RelayScenarioError> {
     scenario.check()?;
     let mut totals = Totals::default();
@@ -72,12 +72,12 @@ pub fn run_relay(scenario: &RelayScenario, seed: u64) -> Result<RelayOutcome, Re
             (outcome.drift, outcome.sinks) = (Some(drift), Some(sinks));
         }
         Trial::Flows(trial) => {
-            let ran = trial.run(seed, &mut totals);
-            outcome.nodes = flows::nodes(&ran.known);
-            outcome.shared = trial.shared.map(|_| ran.shared);
-            (outcome.flows, outcome.targets) = flows::rows(ran.known);
-            (outcome.flows_measured, outcome.targets_measured) = flows::rows(ran.measured);
-            outcome.targets_apart = flows::rows(ran.apart).1;
+            let results = trial.run(seed, &mut totals);
+            outcome.nodes = flows::nodes(&results.known);
+            outcome.shared = trial.shared.map(|_| results.shared);
+            (outcome.flows, outcome.targets) = flows::rows(results.known);
+            (outcome.flows_measured, outcome.targets_measured) = flows::rows(results.measured);
+            outcome.targets_apart = flows::rows(results.apart).1;
         }
     }
     totals.tell(&mut outcome);
@@ -85,7 +85,7 @@ pub fn run_relay(scenario: &RelayScenario, seed: u64) -> Result<RelayOutcome, Re
     Ok(outcome)
 }
 
-/// Sums over all nets of a run.
+/// Totals over all networks of a run.
 #[derive(Debug, Default)]
 struct Totals {
     micros: u64,
@@ -112,6 +112,7 @@ impl Totals {
         self.hasher.update(other.hasher.finalize().as_bytes());
     }
 
+    // RENAME tell write_to
     fn tell(&self, outcome: &mut RelayOutcome) {
         outcome.virtual_s = self.micros / 1_000_000;
         outcome.events = self.events;

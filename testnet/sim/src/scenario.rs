@@ -1,4 +1,4 @@
-//! A scenario: one claim as a TOML file.
+//! The TOML format of overlay scenarios. Each file tests one claim.
 //!
 //! ```toml
 //! name = "first-light"
@@ -24,8 +24,8 @@
 //! delivered = 1.0
 //! ```
 //!
-//! Unknown keys are refused, with the line. Node 0 is the source and the root of the tree. With
-//! `apps = 2` there is a second application like `[app]` on the same nodes, its source at node 1.
+//! Unknown keys are rejected with their line number. Node 0 is the source and the root of the tree.
+//! With `apps = 2`, a second copy of `[app]` runs on the same nodes with its source at node 1.
 
 use std::fmt;
 
@@ -35,75 +35,76 @@ use thiserror::Error;
 
 use crate::{expect::Expect, small::Small};
 
-/// Nodes of one scenario.
+/// Maximum number of nodes.
 pub const NODES_MAX: usize = 12_000;
-/// Virtual seconds of one scenario: a day.
+/// Maximum duration: one day.
 pub const DURATION_S_MAX: u32 = 86_400;
-/// What frames may be worth to a sink.
+/// Maximum utility of the stream per sink.
 const WORTH_MAX: f64 = 1e6;
-/// Frames a second that a scenario's source may send.
+/// Maximum frames per second of a source.
 pub const RATE_MAX: f64 = 10_000.0;
-/// Bytes of a frame's payload: the relay's limit.
+/// Maximum payload size, which is the relay's limit.
 pub const PAYLOAD_MAX: usize = 64 << 10;
-/// The least payload: it carries a number by which receivers check it.
+/// Minimum payload size. The payload holds the frame number that receivers check.
 pub const PAYLOAD_MIN: usize = 8;
-/// The largest lawful knob.
+/// Maximum knob value.
 pub const KNOB_MAX: f64 = 16.0;
-/// What a link inside a provider may cost by its round trip.
+/// Valid range of the cost factor for links within a provider.
 const INSIDE: std::ops::RangeInclusive<f64> = 0.001..=10.0;
-/// Applications of one scenario.
+/// Maximum number of applications.
 pub const APPS_MAX: usize = 16;
-/// Most faults, and most seeds, of one scenario.
+/// Maximum number of faults and of seeds.
 pub const LIST_MAX: usize = 1_000;
 
-/// See the module.
+/// An overlay scenario.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
-    /// Of the file, without folder and extension.
+    /// File name without directory and extension.
     pub name: String,
-    /// What it proves, in a sentence.
+    /// The claim that the scenario tests, in one sentence.
     pub claim: String,
-    /// Who is how far from whom.
+    /// Source of the delays between nodes.
     pub topology: Topology,
-    /// Nodes; of a matrix all rows if not given.
+    /// Number of nodes. For a matrix, the default is all rows.
     pub nodes: Option<usize>,
     /// Virtual seconds.
     pub duration_s: u32,
-    /// Seeds that it runs with.
+    /// Seeds to run.
     pub seeds: Vec<u64>,
-    /// What links do beside delaying.
+    /// Jitter, loss and capacity of the links.
     #[serde(default)]
     pub conditions: Conditions,
     /// How messages travel.
     #[serde(default)]
     pub transport: Transport,
-    /// Whether strangers are measured by datagrams; else by a dial, as in a private network.
+    /// Whether delays to unconnected peers are measured by datagram. Otherwise nodes dial, as in a
+    /// private network.
     #[serde(default = "yes")]
     pub datagrams: bool,
-    /// Bootstrap contacts of each node but the first: nodes with lower numbers, drawn.
+    /// Bootstrap contacts per node, sampled from the nodes with lower indices.
     #[serde(default = "contacts")]
     pub contacts: usize,
     /// Nodes behind home routers.
     #[serde(default)]
     pub homes: Option<Homes>,
-    /// What links cost beside their delay.
+    /// Provider prices of the links.
     #[serde(default)]
     pub prices: Option<Prices>,
-    /// How many applications there are, all on the same nodes; 1 to 16. Number n, from 0, has its
-    /// source at node n. What is expected of figures is expected of each.
+    /// Number of applications, 1 to 16. Application n has its source at node n. The expectations
+    /// apply to each.
     #[serde(default = "one")]
     pub apps: usize,
-    /// What each of them is like.
+    /// Settings of each application.
     #[serde(default)]
     pub app: App,
-    /// What goes wrong.
+    /// Scheduled faults.
     #[serde(default)]
     pub faults: Vec<Fault>,
-    /// What must hold, for every seed.
+    /// Bounds that must hold for every seed.
     #[serde(default)]
     pub expect: Expect,
-    /// How it runs where time is short.
+    /// Reduced settings for CI.
     #[serde(default)]
     pub ci: Option<Small>,
 }
@@ -112,11 +113,11 @@ pub struct Scenario {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum Topology {
-    /// Our own generator, its size by the number of nodes, drawn by the seed.
+    /// A transit-stub topology generated from the seed and sized for the number of nodes.
     TransitStub,
     /// A square matrix of round trips in milliseconds.
     Matrix(String),
-    /// A GT-ITM graph; nodes stand at routers drawn by the seed.
+    /// A GT-ITM graph. Nodes are placed at routers chosen by the seed.
     Ts600(String),
 }
 
@@ -124,31 +125,32 @@ pub enum Topology {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Transport {
-    /// In order, late rather than lost.
+    /// Reliable and ordered. Loss shows up as delay.
     #[default]
     Streams,
-    /// Each message and each frame alone: what a link loses is lost, and holds nothing up.
+    /// Each message and frame is lost independently and does not block later ones.
     Datagrams,
 }
 
-/// Nodes that strangers cannot dial, sources among them. Only these have programs; all others help.
+/// Nodes that cannot be dialled, including the sources. Only they run programs; public nodes relay.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Homes {
-    /// Share of the nodes, 0 to 0.95.
+    /// Fraction of nodes, 0 to 0.95.
     pub share: f64,
-    /// Overlays that a public node helps at a time.
+    /// Maximum overlays for which a public node relays at a time.
     pub helped_max: usize,
 }
 
-/// Providers: each node is with one, drawn by the seed.
+/// Network providers. The seed assigns each node to one.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+// RENAME-PUB Prices ProviderSettings
 pub struct Prices {
-    /// How many; 1 to 1,000.
+    /// Number of providers, 1 to 1,000.
     pub providers: u32,
-    /// Cost of a link inside by its round trip, 0.001 to 10; a link between providers costs its
-    /// round trip.
+    /// Cost of a link within a provider as a multiple of its round trip, 0.001 to 10. A link
+    /// between providers costs its round trip.
     pub inside: f64,
 }
 
@@ -156,33 +158,35 @@ pub struct Prices {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct App {
-    /// The knob of the LAST tree, 1 to 16, or `inf`: then nobody is over the bound, and members
-    /// have the largest lawful knob.
+    /// The knob of the LAST tree, 1 to 16. With `inf`, members use the largest valid knob and the
+    /// bound is not checked.
     pub alpha: f64,
-    /// If given, every node may send: the overlay is a k-spanner, and `alpha` says nothing; 1 to
-    /// 16.
+    /// Stretch bound, 1 to 16. If set, the overlay is a k-spanner, every node may send, and `alpha`
+    /// is ignored.
     pub k: Option<f64>,
-    /// Most children of a node.
+    /// Maximum children per node.
     pub cap: u8,
-    /// 1 is the complete class.
+    /// Target fraction of frames delivered. 1 selects the complete class.
     pub reliability: f64,
-    /// Of the timed class.
+    /// Delivery deadline in the timed class.
     pub deadline_ms: u32,
-    /// What all frames are worth to a sink that hears them at once, a second.
+    /// Utility per second of the complete, undelayed stream to one sink.
     pub worth: f64,
-    /// What a millisecond of links costs a second; 0: the spec says how many copies there are.
+    /// Price per second of one millisecond of link cost. With zero, the spec alone determines the
+    /// redundancy.
     pub cost_price: f64,
-    /// Sinks attach between these moments, drawn evenly.
+    /// Window in which sinks attach, at uniformly random times.
     pub attach_s: (f64, f64),
-    /// Share of the nodes that receive.
+    /// Fraction of nodes with a sink.
     pub sinks: f64,
-    /// Frames a second; 0: none.
+    /// Frames per second. Zero disables publishing.
     pub rate: f64,
     /// Bytes of a frame.
     pub payload: usize,
-    /// The source sends between these moments; the second is at least 5 s before the end.
+    /// Window in which the source sends. It must end at least 5 s before the run does.
     pub publish_s: (f64, f64),
-    /// Frames sent before count as due to nobody: a plan is made of what links do.
+    /// Time before which frames do not count as due, so that links can be measured and planned
+    /// first.
     pub counted_s: f64,
 }
 
@@ -206,43 +210,44 @@ impl Default for App {
     }
 }
 
-/// Something that goes wrong, or right again. Numbered nodes, or a share of those that run, drawn
-/// by the seed; the source is never drawn.
+/// A fault or a repair. It affects the listed nodes or a random fraction of the running nodes.
+/// Sources are never sampled.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+// RENAME-PUB Fault ScheduledFault
 pub struct Fault {
-    /// When.
+    /// Start time.
     pub at_s: f64,
-    /// What.
+    /// Kind of fault.
     pub kind: FaultKind,
-    /// Which nodes.
+    /// Indices of the affected nodes.
     #[serde(default)]
     pub nodes: Vec<usize>,
-    /// Which share of all nodes, drawn.
+    /// Fraction of all nodes to sample instead.
     #[serde(default)]
     pub share: f64,
-    /// The drawn nodes are inner nodes of the tree, the ones with most nodes below first.
+    /// Whether to prefer inner nodes of the tree, largest subtree first.
     #[serde(default)]
     pub inner: bool,
-    /// A killed machine tells nobody: its peers find out by their timeouts.
+    /// Whether peers detect a crash only by timeout.
     #[serde(default)]
     pub silent: bool,
-    /// A partition or killed nodes come back after so long; 0: not by themselves.
+    /// Duration of a partition or crash. Zero disables automatic recovery.
     #[serde(default)]
     pub for_s: f64,
-    /// Links from here on.
+    /// New link conditions.
     #[serde(default)]
     pub conditions: Option<Conditions>,
-    /// The knob from here on, 1 to 16.
+    /// New knob value, 1 to 16.
     #[serde(default)]
     pub alpha: Option<f64>,
-    /// Whose prices change, 0 and up.
+    /// Indices of the providers whose prices change.
     #[serde(default)]
     pub providers: Vec<u32>,
-    /// What their nodes ask for one more link at their end, milliseconds, at most 10,000.
+    /// New price that their nodes charge per link end, in milliseconds. At most 10,000.
     #[serde(default)]
     pub half_ms: Option<f64>,
-    /// What links inside of them cost by their round trip, 0.001 to 10.
+    /// New cost factor for links within these providers, 0.001 to 10.
     #[serde(default)]
     pub inside: Option<f64>,
 }
@@ -253,41 +258,41 @@ pub struct Fault {
 pub enum FaultKind {
     /// Nodes are killed.
     Crash,
-    /// Killed nodes start again, with nothing but their identity: all, or those named.
+    /// The listed crashed nodes restart, or all if none are listed. They keep only their identity.
     Restart,
-    /// Nodes are cut from the others; what is sent over connections waits.
+    /// Nodes are cut off from the others. Traffic on connections is held.
     Partition,
     /// All cuts end.
     Heal,
-    /// The tree edges above the nodes are cut, both ways.
+    /// The links between the nodes and their parents are cut in both directions.
     CutParents,
-    /// Nodes are killed one by one, each to start again after ten seconds, for as long as `for_s`
-    /// says; `share` is the share of all nodes a minute.
+    /// For `for_s` seconds, the fraction `share` of all nodes crashes per minute. Each restarts
+    /// after ten seconds.
     Churn,
     /// Programs end their attachments.
     Detach,
     /// All links change.
     Conditions,
-    /// The owner turns the knob: no fault, but something that members have to cope with.
+    /// The owner changes the knob.
     Tune,
-    /// Providers change their prices: no fault either.
+    /// Providers change their prices.
     Price,
 }
 
-/// Why a text is no scenario.
+/// An invalid scenario file.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ScenarioError {
-    /// Not TOML, or not of this shape; names line and column.
+    /// Invalid TOML or an unexpected structure. The message gives line and column.
     #[error("{0}")]
     Toml(String),
-    /// A value out of its range.
+    /// A value is out of range.
     #[error("line {line}: {field} {problem}")]
     Field {
-        /// Where the key stands; 0 if it does not.
+        /// Line of the key, or 0 if it is absent.
         line: usize,
         /// The key.
         field: &'static str,
-        /// What is wrong, and what would be right.
+        /// The problem and the valid range.
         problem: String,
     },
 }
@@ -319,25 +324,25 @@ impl Scenario {
         Ok(scenario)
     }
 
-    /// Makes it as small as its file says for where time is short; gives what differs, in words.
+    /// Applies the `[ci]` settings, if any, and returns a description of each change.
     ///
-    /// Errors: it takes back what is not expected, or a number is out of its range.
+    /// Errors: `ci.without` names an unknown expectation, or a value is out of range.
     pub fn shrink(&mut self) -> Result<Vec<String>, (&'static str, String)> {
         let Some(small) = self.ci.clone() else {
             return Ok(Vec::new());
         };
-        let mut told = Vec::new();
+        let mut changes = Vec::new();
         if let Some(nodes) = small.nodes {
-            told.push(format!("{nodes} nodes"));
+            changes.push(format!("{nodes} nodes"));
             self.nodes = Some(nodes);
         }
         let applied = small.apply(&mut self.seeds, &mut self.expect);
-        told.extend(applied.map_err(|problem| ("ci", problem))?);
+        changes.extend(applied.map_err(|problem| ("ci", problem))?);
         self.check()?;
-        Ok(told)
+        Ok(changes)
     }
 
-    /// Checks every value; for scenarios that were changed by flags too.
+    /// Validates all values. Call it again after command-line flags have changed the scenario.
     pub fn check(&self) -> Result<(), (&'static str, String)> {
         ensure(
             is_name(&self.name),
@@ -379,7 +384,7 @@ impl Scenario {
             prices.check()?;
         }
         let sizes = self.ci.as_ref().and_then(|small| small.sizes.as_ref());
-        ensure(sizes.is_none(), "sizes", "are those of a hierarchy")?;
+        ensure(sizes.is_none(), "sizes", "apply only to dicast scenarios")?;
         self.app.check(f64::from(self.duration_s))?;
         ensure(
             self.faults.len() <= LIST_MAX,
@@ -390,14 +395,14 @@ impl Scenario {
         ensure(
             !self.faults.iter().any(unpriced),
             "prices",
-            "must be given where they change",
+            "must be given if a fault changes them",
         )?;
         self.faults
             .iter()
             .try_for_each(|fault| fault.check(self.duration_s, nodes))
     }
 
-    /// The moment at which the last fault is over, seconds.
+    /// Returns the time in seconds at which the last fault ends.
     pub fn faults_end_s(&self) -> f64 {
         self.faults
             .iter()
@@ -470,13 +475,13 @@ impl App {
         ensure(
             window(self.attach_s, duration_s),
             "attach_s",
-            "must rise within the duration",
+            "must be ascending and within the duration",
         )?;
         let drained = self.rate <= 0.0 || self.publish_s.1 + 5.0 <= duration_s;
         ensure(
             window(self.publish_s, duration_s) && drained,
             "publish_s",
-            "must rise and end at least 5 s before the duration does",
+            "must be ascending and end at least 5 s before the run does",
         )?;
         ensure(
             self.counted_s >= 0.0 && self.counted_s <= self.publish_s.1,
@@ -519,7 +524,8 @@ impl Fault {
         ensure(
             needs,
             "kind",
-            "needs nodes or a share, churn for_s too, conditions and tune those, price providers",
+            "lacks a key: a node fault needs nodes or a share, churn also for_s, conditions needs \
+             conditions, tune needs alpha, and price needs providers and a price",
         )?;
         ensure(
             self.inside.is_none_or(|share| INSIDE.contains(&share)),
@@ -528,8 +534,8 @@ impl Fault {
         )?;
         let half = self.half_ms.is_none_or(|ms| (0.0..=1e4).contains(&ms));
         ensure(half, "half_ms", "must be 0 to 10000")?;
-        let lawful = self.alpha.is_none_or(|alpha| (1.0..=16.0).contains(&alpha));
-        ensure(lawful, "alpha", "must be 1 to 16")?;
+        let valid = self.alpha.is_none_or(|alpha| (1.0..=16.0).contains(&alpha));
+        ensure(valid, "alpha", "must be 1 to 16")?;
         match self.conditions.map(Conditions::checked) {
             Some(Err(error)) => Err(("conditions", error.to_string())),
             Some(Ok(_)) | None => Ok(()),
@@ -582,11 +588,11 @@ fn window((from, until): (f64, f64), duration_s: f64) -> bool {
 }
 
 fn is_name(name: &str) -> bool {
-    let lawful = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
-    (1..=40).contains(&name.len()) && name.chars().all(lawful)
+    let valid = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+    (1..=40).contains(&name.len()) && name.chars().all(valid)
 }
 
-/// The first line on which `key` is given a value or a table.
+/// Returns the first line that defines `key`, or 0 if there is none.
 fn line_of(text: &str, key: &str) -> usize {
     let gives = |line: &str| {
         let line = line.trim_start_matches([' ', '[']);

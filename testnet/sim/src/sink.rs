@@ -1,7 +1,7 @@
-//! One receiving program: what it was given, what was due to it, and whether that was in order.
+//! Tracks the frames that one receiver is owed and receives, and checks their order.
 //!
-//! Frames are counted from 0 by the number that the source writes into each payload. A frame is due
-//! to a sink if it was sent while the root listed the sink's node as joined.
+//! Frames are numbered from 0 by the source, which writes the number into the payload. A frame is
+//! *due* to a sink if it was sent while the root listed the sink's node as joined.
 
 use std::ops::Range;
 
@@ -9,8 +9,9 @@ use opus_core::Time;
 
 use crate::checks::Broken;
 
-/// A sink in one life of its node.
+/// A sink during one incarnation of its node.
 #[derive(Clone, Debug)]
+// RENAME Sink SinkTracker
 pub(crate) struct Sink {
     /// Number of the attachment.
     pub(crate) att: u32,
@@ -18,15 +19,15 @@ pub(crate) struct Sink {
     pub(crate) attached: bool,
     /// Whether the class promises every frame.
     complete: bool,
-    /// Frames that are due: `from..until`, the last one perhaps open. Rising.
+    /// Ranges of due frames, ascending. The last range may be open.
     due: Vec<(u64, Option<u64>)>,
-    /// Frames given: `from..until`. Rising.
+    /// Ranges of delivered frames, ascending.
     given: Vec<(u64, u64)>,
     /// When the last frame came.
     last_at: Option<Time>,
-    /// Frames given twice.
+    /// Frames delivered twice.
     pub(crate) duplicates: u64,
-    /// Gaps among frames that were due, of which the sink was told.
+    /// Reported gaps among the due frames.
     pub(crate) gaps_told: u64,
     /// Longest time between two frames that were both due, microseconds.
     pub(crate) stall_us: Option<u64>,
@@ -47,28 +48,29 @@ impl Sink {
         }
     }
 
-    /// The root lists it as joined: frames from number `next` on are due.
+    /// Records that the root lists the sink as joined. Frames from `next` on are due.
     pub(crate) fn joined(&mut self, next: u64) {
         if self.due.last().is_none_or(|&(_, until)| until.is_some()) {
             self.due.push((next, None));
         }
     }
 
-    /// The root does not list it any more: frames from number `next` on are not due.
+    /// Records that the root no longer lists the sink. Frames from `next` on are not due.
+    // RENAME parted left
     pub(crate) fn parted(&mut self, next: u64) {
         if let Some((_, until @ None)) = self.due.last_mut() {
             *until = Some(next);
         }
     }
 
-    /// Takes a frame and says what is wrong with it. `told`: it says that frames before it are
-    /// lost.
+    /// Records a delivery and returns any violation. `gap_reported` is true if the delivery reports
+    /// lost frames before it.
     pub(crate) fn take(
         &mut self,
         now: Time,
         node: usize,
         number: u64,
-        told: bool,
+        gap_reported: bool,
     ) -> Option<Broken> {
         let expected = self.given.last().map_or(0, |&(_, until)| until);
         if number < expected {
@@ -76,10 +78,10 @@ impl Sink {
             return Some(self.out_of_order(node, expected, number));
         }
         let missed = self.first_due(expected, number).filter(|_| self.complete);
-        self.gaps_told += u64::from(missed.is_some() && told);
+        self.gaps_told += u64::from(missed.is_some() && gap_reported);
         self.keep(now, number);
         missed
-            .filter(|_| !told)
+            .filter(|_| !gap_reported)
             .map(|missed| gap(node, missed, number))
     }
 
@@ -129,12 +131,12 @@ impl Sink {
         self.due.iter().find_map(within)
     }
 
-    /// Frames given so far.
+    /// Frames delivered so far.
     pub(crate) fn given(&self) -> u64 {
         self.given.iter().map(|(from, until)| until - from).sum()
     }
 
-    /// Frames that were due, of those `counted`, and how many of these were given.
+    /// Returns the number of due frames in `counted`, and how many of them were delivered.
     pub(crate) fn due_and_given(&self, counted: &Range<u64>) -> (u64, u64) {
         let (mut due, mut given) = (0, 0);
         for &(from, until) in &self.due {
@@ -149,7 +151,8 @@ impl Sink {
     }
 }
 
-/// A sink that was cut off for longer than the hold may lose frames, but never without a word.
+/// A sink that was cut off for longer than the hold time may lose frames, but the gap must be
+/// reported.
 const GAP: &str = "a joined sink of the complete class is given every frame or told of the gap";
 
 fn gap(node: usize, missed: u64, number: u64) -> Broken {
@@ -180,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_in_order_from_before_the_first_due_one_are_right() {
+    fn accepts_ordered_frames_that_start_early() {
         let mut sink = sink(true);
         assert!(take(&mut sink, &[2, 3, 4, 5]).is_empty());
         assert_eq!(sink.due_and_given(&(0..6)), (3, 3));
@@ -189,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_is_told_in_the_complete_class_only() {
+    fn gap_is_a_violation_only_in_complete_class() {
         assert_eq!(take(&mut sink(true), &[3, 5]), [GAP]);
         assert_eq!(
             take(&mut sink(true), &[4]),
@@ -200,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_of_which_the_sink_is_told_counts_as_lost_but_breaks_nothing() {
+    fn reported_gap_counts_as_loss_without_violation() {
         let mut sink = sink(true);
         take(&mut sink, &[3]);
         assert_eq!(sink.take(Time::from_secs(9), 0, 5, true), None);
@@ -209,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_sent_while_it_was_not_listed_may_be_missing() {
+    fn frames_sent_while_unlisted_are_not_due() {
         let mut sink = sink(true);
         take(&mut sink, &[3, 4]);
         sink.parted(5);
@@ -220,13 +223,13 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_twice_and_a_frame_late_are_two_things() {
+    fn distinguishes_duplicates_from_reordering() {
         let mut sink = sink(false);
-        let told = [
+        let expected = [
             "no sink is given a frame twice",
             "frames are given in the order in which they were sent",
         ];
-        assert_eq!(take(&mut sink, &[3, 5, 5, 4]), told);
+        assert_eq!(take(&mut sink, &[3, 5, 5, 4]), expected);
         assert_eq!(sink.duplicates, 1);
     }
 }

@@ -1,55 +1,55 @@
-//! The same scenario where time is short: other numbers, and what cannot be expected of them.
-//!
-//! All kinds of scenario have it as their table `[ci]`.
+//! The `[ci]` table, which scales any kind of scenario down for short runs.
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-/// See the module.
+/// Overrides that reduce a scenario for CI.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+// RENAME Small CiOverrides
 pub struct Small {
     /// Nodes.
     pub nodes: Option<usize>,
-    /// Sizes; of the hierarchy only.
+    /// Network sizes. Dicast scenarios only.
     pub sizes: Option<Vec<usize>>,
-    /// Other values of the trial; of the relay and the market.
+    /// Overrides for values of the trial. Relay and market scenarios only.
     pub trial: toml::Table,
     /// Seeds.
     pub seeds: Option<Vec<u64>>,
-    /// Expectations that do not apply to so few nodes; the file says why.
+    /// Expectations that do not apply at the reduced size. The scenario file gives the reasons.
     pub without: Vec<String>,
 }
 
 impl Small {
-    /// Replaces the seeds and takes back expectations; gives what differs, in words.
+    /// Replaces the seeds, removes expectations and returns a description of each change.
     ///
-    /// Errors: something is taken back that is not expected.
+    /// Errors: `without` names an expectation that the scenario does not have.
     pub(crate) fn apply<E: Serialize + DeserializeOwned>(
         &self,
         seeds: &mut Vec<u64>,
         expect: &mut E,
     ) -> Result<Vec<String>, String> {
-        let mut told = Vec::new();
+        let mut changes = Vec::new();
         if let Some(few) = &self.seeds {
-            told.push(format!("seeds {few:?} instead of {seeds:?}"));
+            changes.push(format!("seeds {few:?} instead of {seeds:?}"));
             seeds.clone_from(few);
         }
         for name in &self.without {
             forget(expect, name)?;
-            told.push(format!("{name} not checked"));
+            changes.push(format!("{name} not checked"));
         }
-        Ok(told)
+        Ok(changes)
     }
 }
 
-/// Replaces values of a trial, which is a table in a table; says which, for people. Errors: there
-/// is no such value, or it is not lawful.
+/// Overrides values in the nested table of a trial and returns a description of each change.
+/// Errors: a key is unknown or a value is invalid.
+// RENAME change override_trial
 pub(crate) fn change<T: Serialize + DeserializeOwned>(
     trial: &mut T,
     to: &toml::Table,
 ) -> Result<Vec<String>, String> {
-    let told = |error: &dyn std::fmt::Display| error.to_string();
-    let mut all = toml::Table::try_from(&*trial).map_err(|error| told(&error))?;
+    let describe = |error: &dyn std::fmt::Display| error.to_string();
+    let mut all = toml::Table::try_from(&*trial).map_err(|error| describe(&error))?;
     let mut changes = Vec::new();
     for values in all.iter_mut().filter_map(|(_, trial)| trial.as_table_mut()) {
         for (key, value) in to {
@@ -60,11 +60,12 @@ pub(crate) fn change<T: Serialize + DeserializeOwned>(
     }
     *trial = all
         .try_into()
-        .map_err(|error: toml::de::Error| told(&error))?;
+        .map_err(|error: toml::de::Error| describe(&error))?;
     Ok(changes)
 }
 
-/// Takes one expectation back. Errors: there is none of this name, with the reason.
+/// Removes one expectation. Errors: there is none with this name.
+// RENAME forget remove_expectation
 fn forget<E: Serialize + DeserializeOwned>(expect: &mut E, name: &str) -> Result<(), String> {
     let mut table = toml::Table::try_from(&*expect).map_err(|error| error.to_string())?;
     if table.remove(name).is_none() {
@@ -82,7 +83,7 @@ mod tests {
     use crate::{DicastExpect, Expect};
 
     #[test]
-    fn an_expectation_of_either_kind_is_taken_back_once() {
+    fn removes_an_expectation_only_once() {
         let small = Small {
             seeds: Some(vec![1]),
             without: vec!["rdp_max".to_owned()],
@@ -94,8 +95,8 @@ mod tests {
             ..Expect::default()
         };
         let mut seeds = vec![1, 2];
-        let told = small.apply(&mut seeds, &mut expect).unwrap();
-        assert_eq!(told, ["seeds [1] instead of [1, 2]", "rdp_max not checked"]);
+        let changes = small.apply(&mut seeds, &mut expect).unwrap();
+        assert_eq!(changes, ["seeds [1] instead of [1, 2]", "rdp_max not checked"]);
         assert_eq!((expect.rdp_max, expect.delivered), (None, Some(1.0)));
         let again = small.apply(&mut seeds, &mut expect);
         assert_eq!(again, Err("rdp_max is not expected".to_owned()));

@@ -1,33 +1,34 @@
-//! The spanner that the members claim, beside what the delays make of it.
+//! Evaluates the spanner that members report against the true delays.
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 
 use opus_model::Matrix;
 
-/// A pair may be late by this much beside the factor: the contract of `opus_overlay`.
+/// Additive slack on top of the stretch factor, as specified by `opus_overlay`.
 pub const DELTA_MS: f64 = 5.0;
-/// Delays are measured in whole microseconds: a way may be this share longer than allowed.
+/// Relative tolerance on path lengths, because delays are measured in whole microseconds.
 const TOLERANCE: f64 = 1e-3;
 
 /// Edges of an undirected graph, each once, the lower end first.
 pub type Edges = [(usize, usize)];
 
-/// Pairs of members by how long their ways over the edges are.
+/// Stretch statistics over pairs of members.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
+// RENAME-PUB Pairs StretchStats
 pub struct Pairs {
-    /// Looked at.
+    /// Pairs checked.
     pub all: usize,
-    /// Over `k` times their delay and [`DELTA_MS`].
+    /// Pairs whose path exceeds `k` times their delay plus [`DELTA_MS`].
     pub over: usize,
     /// Members that the first one does not reach.
     pub unreached: usize,
-    /// Largest way by the delay, over the pairs that have one.
+    /// Maximum stretch over the connected pairs.
     pub stretch_max: f64,
-    /// Mean of it.
+    /// Mean stretch over the connected pairs.
     pub stretch_mean: f64,
 }
 
-/// The edges of which both ends say that there is one, rising. `claims`: other ends, by node.
+/// Returns the edges that both ends report. `claims` lists the neighbours of each node.
 pub fn edges(claims: &[Vec<usize>]) -> Vec<(usize, usize)> {
     let both = |&(low, high): &(usize, usize)| {
         low < high && claims.get(high).is_some_and(|back| back.contains(&low))
@@ -45,7 +46,7 @@ pub fn cost_ms(matrix: &Matrix, edges: &Edges) -> f64 {
     edges.iter().map(|&(u, v)| matrix.rtt_ms(u, v)).sum()
 }
 
-/// Edges of each node.
+/// Returns the degree of each node.
 pub fn degrees(edges: &Edges) -> Vec<usize> {
     let nodes = edges.iter().map(|&(_, high)| high + 1).max().unwrap_or(0);
     let mut degrees = vec![0; nodes];
@@ -57,22 +58,22 @@ pub fn degrees(edges: &Edges) -> Vec<usize> {
 }
 
 impl Pairs {
-    /// Pairs of each `step`th of `members` with all others, over `edges` of true delays.
+    /// Measures the stretch from every `step`th member to all other members.
     pub fn of(matrix: &Matrix, edges: &Edges, members: &[usize], k: f64, step: usize) -> Self {
         let graph = Adjacency::new(matrix, edges);
         let mut pairs = Self::default();
         let mut reached = 0;
         for (number, &from) in members.iter().step_by(step.max(1)).enumerate() {
-            let ways = graph.ways_ms(from, None, f64::INFINITY);
+            let distances = graph.ways_ms(from, None, f64::INFINITY);
             for &to in members.iter().filter(|&&to| to != from) {
                 let direct = matrix.rtt_ms(from, to);
                 let allowed = (k * direct + DELTA_MS) * (1.0 + TOLERANCE);
                 pairs.all += 1;
-                pairs.over += usize::from(ways[to] > allowed);
-                if ways[to].is_finite() {
+                pairs.over += usize::from(distances[to] > allowed);
+                if distances[to].is_finite() {
                     reached += 1;
-                    pairs.stretch_max = pairs.stretch_max.max(ways[to] / direct);
-                    pairs.stretch_mean += ways[to] / direct;
+                    pairs.stretch_max = pairs.stretch_max.max(distances[to] / direct);
+                    pairs.stretch_mean += distances[to] / direct;
                 } else if number == 0 {
                     pairs.unreached += 1;
                 }
@@ -82,7 +83,7 @@ impl Pairs {
         pairs
     }
 
-    /// Share of the pairs that are within the bound.
+    /// Fraction of pairs within the bound.
     pub fn within(&self) -> f64 {
         1.0 - self.over as f64 / self.all.max(1) as f64
     }
@@ -91,7 +92,7 @@ impl Pairs {
 /// Neighbours of each node with the delay, milliseconds.
 struct Adjacency(Vec<Vec<(usize, f64)>>);
 
-/// A delay in a heap, in nanoseconds: whole numbers are in order.
+/// Converts a delay to whole nanoseconds, which are totally ordered and can serve as heap keys.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
@@ -103,35 +104,37 @@ fn ordered(ms: f64) -> u64 {
 
 impl Adjacency {
     fn new(matrix: &Matrix, edges: &Edges) -> Self {
-        let mut around = vec![Vec::new(); matrix.len()];
+        let mut neighbours = vec![Vec::new(); matrix.len()];
         for &(u, v) in edges {
-            around[u].push((v, matrix.rtt_ms(u, v)));
-            around[v].push((u, matrix.rtt_ms(u, v)));
+            neighbours[u].push((v, matrix.rtt_ms(u, v)));
+            neighbours[v].push((u, matrix.rtt_ms(u, v)));
         }
-        Self(around)
+        Self(neighbours)
     }
 
-    /// Shortest ways from one node, up to `most` and until `to` is reached; else infinite.
-    fn ways_ms(&self, from: usize, to: Option<usize>, most: f64) -> Vec<f64> {
-        let mut ways = vec![f64::INFINITY; self.0.len()];
+    /// Returns the shortest path lengths from `from`. The search stops at `to` and ignores paths
+    /// longer than `max`. Unreached nodes are infinite.
+    // RENAME ways_ms distances_ms
+    fn ways_ms(&self, from: usize, to: Option<usize>, max: f64) -> Vec<f64> {
+        let mut distances = vec![f64::INFINITY; self.0.len()];
         let mut heap = BinaryHeap::from([Reverse((0, from))]);
-        ways[from] = 0.0;
+        distances[from] = 0.0;
         while let Some(Reverse((when, at))) = heap.pop() {
-            if when > ordered(ways[at]) {
+            if when > ordered(distances[at]) {
                 continue;
             }
             if Some(at) == to {
                 break;
             }
             for &(next, direct) in &self.0[at] {
-                let there = ways[at] + direct;
-                if there < ways[next] && there <= most {
-                    ways[next] = there;
+                let there = distances[at] + direct;
+                if there < distances[next] && there <= max {
+                    distances[next] = there;
                     heap.push(Reverse((ordered(there), next)));
                 }
             }
         }
-        ways
+        distances
     }
 }
 
@@ -144,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn the_spanner_of_the_contract() {
+    fn measures_cost_stretch_and_degrees_of_a_path() {
         let edges = [(0, 1), (1, 2), (2, 3)];
         assert!((cost_ms(&matrix(), &edges) - 26.0).abs() < 1e-9);
         let pairs = Pairs::of(&matrix(), &edges, &[0, 1, 2, 3], 1.5, 1);

@@ -1,7 +1,9 @@
-//! What happened: a hash over all of it, the last of it by node, and on request all of it.
+//! The event trace of a run: a hash of all events, the recent events per node, and an optional full
+//! recording.
 //!
-//! The hash covers (time, node, kind, peer, bytes) of every input of every node, in order. Two runs
-//! with equal seeds have equal hashes; a hash is never compared with a stored one.
+//! The hash covers time, node, kind, peer and bytes of every input in order, except for the text of
+//! commands and timeouts. Runs with equal seeds have equal hashes. Tests never compare a hash with
+//! a stored value.
 
 use std::{fmt, fmt::Write as _};
 
@@ -13,22 +15,23 @@ use self::history::{Event, History};
 
 /// Inputs of a node that a failure prints.
 pub const RECENT_MAX: usize = 50;
-/// Bytes of a recorded trace. Overflow: what follows is counted, not kept.
+/// Maximum size of a recording. Overflow: later events are only counted.
 pub const RECORD_BYTES_MAX: usize = 512 << 20;
-/// Bytes that the hash takes at a time.
+/// Bytes passed to the hasher at a time.
 const BATCH: usize = 64 << 10;
 /// Time, node, kind, peer and length before an event's bytes in the hash.
 const HEAD: usize = 25;
 /// Characters of one line of a failure's history. Overflow: cut, with an ellipsis.
 const LINE_CHARS_MAX: usize = 240;
 
-/// What kind of thing happened to a node.
+/// The kind of a traced event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
+// RENAME-PUB Kind TraceKind
 pub enum Kind {
-    /// It began to run.
+    /// The node started.
     Started = 0,
-    /// A program or the driver asked something.
+    /// The node received a command.
     Command = 1,
     /// A timer fired.
     Timeout = 2,
@@ -42,9 +45,10 @@ pub enum Kind {
     Received = 6,
     /// Frames arrived.
     Frames = 7,
-    /// It was killed.
+    /// The node crashed.
     Crashed = 8,
-    /// It told its programs something.
+    /// The node emitted an event.
+    // RENAME-PUB Told Emitted
     Told = 9,
 }
 
@@ -62,7 +66,7 @@ impl Kind {
         Self::Told,
     ];
 
-    /// The word in a failure's history.
+    /// Returns the label used in failure reports.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Started => "started",
@@ -79,10 +83,10 @@ impl Kind {
     }
 }
 
-/// The trace of a run. See the module.
+/// The trace of a run.
 pub struct Trace {
     hasher: blake3::Hasher,
-    /// What the hash has not taken yet: it is several times as fast on large pieces.
+    /// Bytes not yet hashed. The hasher is several times faster on large inputs.
     pending: Vec<u8>,
     recent: History,
     recorded: Option<Vec<u8>>,
@@ -99,8 +103,8 @@ impl fmt::Debug for Trace {
 }
 
 impl Trace {
-    /// An empty trace of `nodes` nodes, with the last `recent` events of each, at most
-    /// [`RECENT_MAX`]; with `record` every event is kept, see [`Self::recorded`].
+    /// Creates a trace for `nodes` nodes that keeps the last `recent` events of each, at most
+    /// [`RECENT_MAX`]. With `record`, it keeps all events; see [`Self::recorded`].
     pub fn new(nodes: usize, recent: usize, record: bool) -> Self {
         Self {
             hasher: blake3::Hasher::new(),
@@ -112,7 +116,7 @@ impl Trace {
         }
     }
 
-    /// Notes an event: `bytes` are a message, frames or words, by its kind.
+    /// Records an event. Depending on `kind`, `bytes` hold a message, frames or text.
     pub fn note(&mut self, at: Time, node: usize, kind: Kind, peer: Option<u32>, bytes: &[u8]) {
         self.events += 1;
         let node_index = u32::try_from(node).expect("a topology is far below 2^32 nodes");
@@ -142,10 +146,10 @@ impl Trace {
         }
     }
 
-    /// Adds words to a node's history that are no input: they are not hashed, not counted.
+    /// Adds a note to a node's history. It is neither hashed nor counted.
     pub fn remark(&mut self, at: Time, node: usize, text: &str) {
-        let told = (at, Kind::Told, None);
-        self.recent.push(node, told, text.as_bytes());
+        let head = (at, Kind::Told, None);
+        self.recent.push(node, head, text.as_bytes());
     }
 
     /// Whether [`Self::remark`] keeps anything.
@@ -171,8 +175,8 @@ impl Trace {
         events.iter().map(|event| line(event, &show)).collect()
     }
 
-    /// Everything: a sequence of CBOR arrays `[time in us, node, kind, peer or null, bytes]`.
-    /// `None` if recording was not asked for.
+    /// Returns the recording as a sequence of CBOR arrays `[time in us, node, kind, peer or null,
+    /// bytes]`, or `None` if recording is off.
     pub fn recorded(&self) -> Option<&[u8]> {
         self.recorded.as_deref()
     }
@@ -276,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hash_is_that_of_all_bytes_whatever_the_batches() {
+    fn batching_does_not_change_the_hash() {
         let mut trace = Trace::new(2, 0, false);
         let mut all = Vec::new();
         for at in 0..3_000_u64 {
@@ -298,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_last_fifty_events_of_a_node_are_shown() {
+    fn shows_only_the_last_fifty_events() {
         let mut trace = Trace::new(2, RECENT_MAX, true);
         for at in 0..60 {
             note(&mut trace, 1, at, &[7]);

@@ -1,59 +1,63 @@
-//! The tree that the members claim, beside what the network makes of it.
+//! Evaluates the tree that members report against the true delays.
 //!
-//! A [`Claim`] is what one member believes of its place. A [`Truth`] is what follows from all
-//! parents that are claimed at a moment: who hangs on the root, how late, at what cost.
+//! Each member reports its own position. Following the reported parents gives the attached members,
+//! their true delays and the cost of the tree.
 
 use std::collections::BTreeSet;
 
 use opus_model::{Stretch, Weights, last};
 use opus_net::Topology;
 
-/// A true delay may exceed the bound by this factor before its node counts as a violator: delays
-/// are measured in whole microseconds, and alpha is held in whole thousandths.
+/// Factor by which a true delay may exceed the bound. It covers rounding: delays are measured in
+/// whole microseconds, and alpha is stored in thousandths.
 pub const BOUND_TOLERANCE: f64 = 1.001;
 
-/// What one member says of its place in the tree.
+/// The tree position that one member reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+// RENAME-PUB Claim ReportedPosition
 pub struct Claim {
     /// Its parent.
     pub parent: Option<usize>,
     /// From its parent to the root.
     pub path: Vec<usize>,
-    /// Its children, rising.
+    /// Its children in ascending order.
     pub children: Vec<usize>,
     /// Its delay over the tree, microseconds of round trip.
     pub delay_us: u32,
     /// Its direct delay to the root, if measured.
     pub direct_us: Option<u32>,
-    /// The knob as it has heard of it, thousandths.
+    /// The knob value that it knows, in thousandths.
     pub alpha_milli: u32,
-    /// Changes of parent since it joined.
+    /// Parent switches since it joined.
     pub moves: u32,
 }
 
-/// Claims by node; `None`: no member at present, or dead.
+/// The reported position of each node, or `None` if it is down or not a member.
+// RENAME Claims ReportedPositions
 pub type Claims = [Option<Claim>];
 
-/// What the claimed parents come to.
+/// The true properties of the tree formed by the reported parents.
 #[derive(Clone, Debug, PartialEq)]
+// RENAME Truth TreeMetrics
 pub struct Truth {
-    /// True delay over the tree by node, microseconds of round trip; of those on the root only.
+    /// True round-trip delay over the tree in microseconds, for each attached node.
     pub delay_us: Vec<Option<u64>>,
-    /// Sum of the edges of those on the root, milliseconds.
+    /// Total edge cost of the attached nodes in milliseconds.
     pub cost_ms: f64,
-    /// Largest true relative delay penalty.
+    /// Maximum true relative delay penalty.
     pub rdp_max: f64,
-    /// Mean of it.
+    /// Mean true relative delay penalty.
     pub rdp_mean: f64,
     /// Members over the bound.
     pub violators: usize,
-    /// Nodes that should be members and do not hang on the root, over claimed parents.
+    /// Expected members without a path to the root.
     pub unattached: usize,
-    /// Members that hang on the root, without it.
+    /// Members with a path to the root, excluding the root.
     pub attached: usize,
 }
 
-/// Follows the claimed parents of each node that should be a member to the root.
+/// Evaluates the tree by following each expected member's parents to the root.
+// RENAME-PUB truth evaluate
 pub fn truth(
     topology: &Topology,
     claims: &Claims,
@@ -99,7 +103,7 @@ pub fn truth(
     result
 }
 
-/// From the parent of `node` to the root by claimed parents; `None` if it does not end there.
+/// Returns the ancestors of `node` up to the root, or `None` if the chain does not reach the root.
 pub fn chain(claims: &Claims, node: usize, root: usize) -> Option<Vec<usize>> {
     let mut chain = Vec::new();
     let mut at = node;
@@ -114,9 +118,9 @@ pub fn chain(claims: &Claims, node: usize, root: usize) -> Option<Vec<usize>> {
     Some(chain)
 }
 
-/// Loops of claimed parents, each rotated so that its lowest node comes first, rising.
+/// Returns all parent loops, each rotated to start at its lowest node.
 pub fn loops(claims: &Claims) -> BTreeSet<Vec<usize>> {
-    // 0: not seen; otherwise the number of the walk that came through first.
+    // Zero means unvisited. Other values identify the walk that first visited the node.
     let mut walk = vec![0; claims.len()];
     let mut found = BTreeSet::new();
     for start in 0..claims.len() {
@@ -140,25 +144,25 @@ pub fn loops(claims: &Claims) -> BTreeSet<Vec<usize>> {
 
 /// The loop through `start`, if following parents leads back to it.
 fn loop_from(claims: &Claims, start: usize) -> Option<Vec<usize>> {
-    let mut around = vec![start];
+    let mut cycle = vec![start];
     let mut at = claims[start].as_ref()?.parent?;
     while at != start {
-        if around.len() > claims.len() {
+        if cycle.len() > claims.len() {
             return None;
         }
-        around.push(at);
+        cycle.push(at);
         at = claims.get(at)?.as_ref()?.parent?;
     }
-    let lowest = around
+    let lowest = cycle
         .iter()
         .enumerate()
         .min_by_key(|&(_, &node)| node)
         .map_or(0, |(at, _)| at);
-    around.rotate_left(lowest);
-    Some(around)
+    cycle.rotate_left(lowest);
+    Some(cycle)
 }
 
-/// Nodes below each node by claimed parents, itself not counted.
+/// Returns the number of descendants of each node.
 pub fn below(claims: &Claims, root: usize) -> Vec<usize> {
     let mut below = vec![0; claims.len()];
     for node in 0..claims.len() {
@@ -207,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn the_truth_of_a_star_and_of_a_detour() {
+    fn evaluates_a_star_and_a_detour() {
         let star = truth(
             &line(),
             &claims(&[None, Some(0), Some(0), Some(0)]),
@@ -234,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn who_hangs_on_a_dead_node_or_a_loop_is_unattached() {
+    fn nodes_below_a_crash_or_loop_are_unattached() {
         let mut dead = claims(&[None, Some(0), Some(1), Some(2)]);
         dead[1] = None;
         assert_eq!(
@@ -249,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_loop_is_found_once_from_wherever_one_comes() {
+    fn finds_each_loop_once() {
         let looped = claims(&[Some(2), Some(3), Some(1), Some(2)]);
         assert_eq!(loops(&looped), BTreeSet::from([vec![1, 3, 2]]));
         let own = claims(&[None, Some(1)]);
@@ -263,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn the_central_tree_of_some_members_is_over_them_only() {
+    fn central_tree_spans_only_the_given_members() {
         let matrix = line().to_matrix().unwrap();
         let cost = last_cost_ms(&matrix, &[0, 1, 3], 0, 2.0).unwrap();
         assert!((cost - 30.0).abs() < 1e-9);

@@ -1,5 +1,5 @@
-//! The other scenarios of the hierarchy at sizes that a test can afford: that what goes wrong in
-//! them does go wrong, is seen, and is survived.
+//! Runs the dicast fault scenarios at small sizes. Each test checks that the fault occurs, is
+//! measured and is survived.
 
 use opus_core::testing::test_seed;
 use opus_sim::{DicastOutcome, DicastScenario, run_dicast};
@@ -7,33 +7,33 @@ use opus_sim::{DicastOutcome, DicastScenario, run_dicast};
 fn scenario(name: &str) -> DicastScenario {
     let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../scenarios");
     let file = folder.join(format!("{name}.toml"));
-    let text = std::fs::read_to_string(file).expect("it is shipped");
-    let mut scenario = DicastScenario::from_toml(&text).expect("it is lawful");
-    scenario.check().expect("it is lawful at full size");
-    assert_eq!(scenario.name, name, "a scenario is named as its file");
-    let told = scenario.shrink().expect("what it leaves out is expected");
-    assert!(!told.is_empty(), "{name} is small where time is short");
-    scenario.check().expect("it is lawful when small");
+    let text = std::fs::read_to_string(file).expect("the scenario file exists");
+    let mut scenario = DicastScenario::from_toml(&text).expect("the scenario is valid");
+    scenario.check().expect("the full scenario is valid");
+    assert_eq!(scenario.name, name, "a scenario's name must match its file");
+    let changes = scenario.shrink().expect("the [ci] table is valid");
+    assert!(!changes.is_empty(), "{name} must have a [ci] table");
+    scenario.check().expect("the reduced scenario is valid");
     scenario.sizes.clear();
     scenario.nodes = 120;
     scenario
 }
 
 fn run(scenario: &DicastScenario) -> DicastOutcome {
-    let outcome = run_dicast(scenario, test_seed(1), None).expect("it is lawful");
-    let told = || DicastOutcome {
+    let outcome = run_dicast(scenario, test_seed(1), None).expect("the scenario is valid");
+    let summary = || DicastOutcome {
         history: Vec::new(),
         ..outcome.clone()
     };
-    assert_eq!(outcome.defects, 0, "{:#?}", told());
-    assert_eq!(outcome.fence_violations, 0, "{:#?}", told());
-    assert_eq!(outcome.commands_refused, 0, "{:#?}", told());
+    assert_eq!(outcome.defects, 0, "{:#?}", summary());
+    assert_eq!(outcome.fence_violations, 0, "{:#?}", summary());
+    assert_eq!(outcome.commands_refused, 0, "{:#?}", summary());
     assert_eq!(outcome.history.len(), scenario.duration_s as usize);
     outcome
 }
 
 #[test]
-fn a_hostile_network_stalls_and_cuts_nodes_and_equal_seeds_replay_it() {
+fn hostile_network_is_survived_and_reproducible() {
     let mut scenario = scenario("dicast-hostile");
     scenario.duration_s = 130;
     let one = run(&scenario);
@@ -45,18 +45,18 @@ fn a_hostile_network_stalls_and_cuts_nodes_and_equal_seeds_replay_it() {
 }
 
 #[test]
-fn a_region_that_dies_is_noticed_and_the_rest_is_covered_again() {
+fn coverage_recovers_after_a_region_crashes() {
     let mut scenario = scenario("dicast-region");
     scenario.duration_s = 170;
     let outcome = run(&scenario);
-    let last = outcome.history.last().expect("a row a second");
+    let last = outcome.history.last().expect("the history is not empty");
     assert_eq!((last.alive, last.covered), (84, 84), "{last:?}");
     let crashed = outcome.coverage_after_crash["30"];
     assert!(crashed.t99_s.is_some(), "{crashed:?}");
 }
 
 #[test]
-fn both_sides_of_a_cut_go_on_and_become_one_tree_again() {
+fn partitioned_sides_keep_working_and_merge() {
     let mut scenario = scenario("dicast-partition");
     scenario.cuts[0].at_s = 70;
     scenario.cuts[0].for_s = 60;
@@ -81,13 +81,13 @@ fn nodes_that_leave_and_crash_come_back() {
     }
     let outcome = run(&scenario);
     let alive = |second: usize| outcome.history[second - 1].alive;
-    assert!(alive(130) < 120, "some are away: {}", alive(130));
-    let last = outcome.history.last().expect("a row a second");
+    assert!(alive(130) < 120, "some nodes must be down: {}", alive(130));
+    let last = outcome.history.last().expect("the history is not empty");
     assert_eq!((last.alive, last.covered), (120, 120), "{last:?}");
 }
 
 #[test]
-fn nodes_that_nobody_can_dial_are_members_without_posts() {
+fn undialable_nodes_join_but_never_become_agents() {
     let mut scenario = scenario("dicast-nat");
     scenario.crashes.clear();
     scenario.duration_s = 90;
@@ -98,7 +98,7 @@ fn nodes_that_nobody_can_dial_are_members_without_posts() {
 }
 
 #[test]
-fn counts_all_after_agents_restart_where_few_can_be_dialled() {
+fn counts_recover_after_restarts_with_few_public_nodes() {
     let scenario = scenario("dicast-restarts");
     let outcome = run(&scenario);
     let recovered = outcome.recovered_s.expect("all are counted again");
@@ -107,27 +107,27 @@ fn counts_all_after_agents_restart_where_few_can_be_dialled() {
 }
 
 #[test]
-fn what_liars_say_is_sent_and_moves_the_mean_by_their_range_at_most() {
+fn misreports_shift_the_mean_within_their_range() {
     let mut scenario = scenario("dicast-liars");
     scenario.liars = 0.05;
     scenario.duration_s = 100;
     scenario.steady_s = (70, 100);
     let outcome = run(&scenario);
     assert!(outcome.malformed > Some(0), "{:?}", outcome.malformed);
-    let shift = outcome.shift_over_ranges.expect("there are liars");
+    let shift = outcome.shift_over_ranges.expect("some nodes misreport");
     assert!((0.01..=1.0).contains(&shift), "{shift}");
 }
 
 #[test]
-fn agents_that_lie_are_found_and_honest_ones_are_not() {
+fn removes_misreporting_agents_and_keeps_honest_ones() {
     let mut scenario = scenario("dicast-liars");
     scenario.duration_s = 200;
     scenario.nodes = 200;
-    let lying = scenario.lying_agents.as_mut().expect("some lie");
+    let lying = scenario.lying_agents.as_mut().expect("the scenario has misreporting agents");
     (lying.at_s, lying.share) = (70, 0.5);
     let outcome = run(&scenario);
     assert!(outcome.liar_agents >= Some(2), "{:?}", outcome.liar_agents);
-    let found = outcome.liar_agents_found_s_p99.expect("some lied");
+    let found = outcome.liar_agents_found_s_p99.expect("some agents misreported");
     assert!((1.0..=120.0).contains(&found), "{found}");
     assert_eq!(outcome.honest_deposed, 0);
     assert_eq!((outcome.bound_violations, outcome.count_violations), (0, 0));
@@ -137,7 +137,7 @@ fn agents_that_lie_are_found_and_honest_ones_are_not() {
 }
 
 #[test]
-fn sixteen_keys_cost_more_than_one_and_a_network_of_two_sizes_is_compared() {
+fn sixteen_keys_cost_more_traffic_than_one() {
     let mut scenario = scenario("dicast-keys16");
     scenario.duration_s = 80;
     scenario.steady_s = (60, 80);
@@ -149,39 +149,39 @@ fn sixteen_keys_cost_more_than_one_and_a_network_of_two_sizes_is_compared() {
 }
 
 #[test]
-fn nodes_that_know_nobody_become_one_tree_through_the_directory() {
+fn nodes_without_seeds_merge_through_the_directory() {
     let mut scenario = scenario("dicast-partition");
     scenario.cuts.clear();
     (scenario.strangers, scenario.neighbours) = (true, false);
     scenario.duration_s = 150;
     let outcome = run(&scenario);
-    let last = outcome.history.last().expect("a row a second");
+    let last = outcome.history.last().expect("the history is not empty");
     assert_eq!((last.roots, last.alive, last.covered), (1, 120, 120));
     assert_eq!((outcome.bound_violations, outcome.count_violations), (0, 0));
 }
 
 #[test]
-fn what_cannot_be_is_refused_with_its_field() {
+fn rejects_invalid_values_and_names_the_field() {
     let base = scenario("dicast-hostile");
     let refused = |change: fn(&mut DicastScenario)| {
         let mut scenario = base.clone();
         change(&mut scenario);
-        let error = scenario.check().expect_err("it is not lawful");
+        let error = scenario.check().expect_err("the scenario is invalid");
         error.to_string()
     };
     assert_eq!(
         refused(|it| it.unreachable = 1.5),
-        "unreachable: have shares within 0 and 1"
+        "unreachable: fractions must be between 0 and 1"
     );
-    assert_eq!(refused(|it| it.keys = 33), "keys: is not within 1 and 32");
+    assert_eq!(refused(|it| it.keys = 33), "keys: must be between 1 and 32");
     assert_eq!(
         refused(|it| it.cuts[0].for_s = 0),
-        "cuts: last a second at least"
+        "cuts: for_s must be at least 1"
     );
     let pauses = refused(|it| it.pauses.as_mut().expect("it pauses").every_s = 0);
-    assert!(pauses.starts_with("pauses: come each second"), "{pauses}");
+    assert!(pauses.starts_with("pauses: every_s must be at least 1"), "{pauses}");
     let mut scenario = base.clone();
-    scenario.ci.as_mut().expect("it is small").without = vec!["surprise".into()];
+    scenario.ci.as_mut().expect("the scenario has a [ci] table").without = vec!["surprise".into()];
     let error = scenario.shrink().expect_err("nothing of this name");
     assert_eq!(error.to_string(), "ci.without: surprise is not expected");
 }

@@ -1,5 +1,5 @@
-//! The hierarchy of 600 nodes on a lossy wide-area network: it forms, survives crashes and cuts,
-//! and no cluster and epoch ever has two agents.
+//! Tests a hierarchy of 600 nodes on a lossy wide-area network. It must form and survive crashes
+//! and cuts, and no cluster may have two agents in one epoch.
 
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use rand::{RngExt, seq::IndexedRandom};
 const SIZE_MIN: usize = 5;
 const NODES: usize = 600;
 
+// RENAME World Testbed
 struct World {
     driver: Driver<DicastNode>,
     rng: Rng,
@@ -34,7 +35,7 @@ impl World {
             loss: Loss::Bernoulli { rate: 0.01 },
             ..Conditions::default()
         };
-        let network = Network::new(topology, conditions, seeds).expect("they are lawful");
+        let network = Network::new(topology, conditions, seeds).expect("the conditions are valid");
         let options = Options {
             transport: Transport::Datagrams,
             encode: true,
@@ -81,7 +82,7 @@ impl World {
         }
     }
 
-    /// The directory: whoever wants to know others is told of two that run.
+    /// Acts as the directory: a node that requests seeds receives two running nodes.
     fn answer(&mut self) {
         while let Some((node, event)) = self.driver.poll_event() {
             let NodeEvent::Dicast(event) = event else {
@@ -106,7 +107,7 @@ impl World {
         Hierarchy::of(&self.driver).census(&self.driver, SIZE_MIN)
     }
 
-    /// Runs until all live nodes are in one tree and no dead one is.
+    /// Runs until one tree covers all live nodes and lists no crashed node.
     fn settles_within(&mut self, seconds: u64) {
         for _ in 0..seconds {
             self.run(1);
@@ -140,7 +141,7 @@ fn six_hundred_nodes_form_one_tree_within_bounds() {
 }
 
 #[test]
-fn three_tenths_may_crash_at_once() {
+fn recovers_when_thirty_percent_crash_at_once() {
     let mut world = World::start(2);
     world.settles_within(60);
     let mut rng = Seed::new(world.seed).derive("crash", 0).rng();
@@ -153,7 +154,7 @@ fn three_tenths_may_crash_at_once() {
 }
 
 #[test]
-fn a_cut_of_a_minute_heals_into_one_tree() {
+fn trees_merge_after_a_one_minute_partition() {
     let mut world = World::start(3);
     world.settles_within(60);
     let side: Vec<usize> = (0..NODES).filter(|node| node % 5 < 2).collect();

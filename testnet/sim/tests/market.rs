@@ -1,4 +1,4 @@
-//! The scenarios of the market at a size that a test can afford.
+//! Runs the market scenarios at small sizes.
 
 use opus_core::testing::test_seed;
 use opus_sim::market::{Outcome, Scenario, run};
@@ -8,17 +8,17 @@ const HERD: &str = include_str!("../../scenarios/market-herd.toml");
 const CRASH: &str = include_str!("../../scenarios/market-agent-crash.toml");
 
 fn small(text: &str) -> Scenario {
-    let mut scenario = Scenario::from_toml(text).expect("it is lawful");
-    scenario.shrink().expect("it leaves out what it expects");
+    let mut scenario = Scenario::from_toml(text).expect("the scenario is valid");
+    scenario.shrink().expect("the [ci] table is valid");
     scenario
 }
 
 fn outcome(scenario: &Scenario, seed: u64) -> Outcome {
-    run(scenario, seed).expect("it is lawful")
+    run(scenario, seed).expect("the scenario is valid")
 }
 
 #[test]
-fn two_applications_climb_until_a_slot_is_worth_the_same_to_both() {
+fn two_applications_converge_to_equal_marginal_utility() {
     let outcome = outcome(&small(FIGURE3), test_seed(1));
     assert!(outcome.expect_failed.is_empty(), "{outcome:#?}");
     let path = outcome.path.expect("there were trades");
@@ -30,10 +30,10 @@ fn two_applications_climb_until_a_slot_is_worth_the_same_to_both() {
 }
 
 #[test]
-fn a_herd_that_runs_for_one_free_cell_gets_no_slot_twice() {
+fn contention_for_a_free_cell_does_not_oversell_it() {
     let outcome = outcome(&small(HERD), 1);
     assert!(outcome.expect_failed.is_empty(), "{outcome:#?}");
-    assert!(outcome.start < outcome.end, "the cell was worth something");
+    assert!(outcome.start < outcome.end, "the free cell must raise utility");
 }
 
 #[test]
@@ -46,23 +46,23 @@ fn equal_seeds_give_equal_trades() {
 }
 
 #[test]
-fn a_scenario_that_cannot_run_is_refused_with_its_reason() {
+fn rejects_invalid_market_scenario_with_a_reason() {
     let refused = |text: &str| run(&Scenario::from_toml(text)?, 1);
     for (from, to, why) in [
-        ("nodes = 480", "nodes = 4", "world.nodes: is not within"),
-        ("seeds = [1, 2, 3, 4, 5]", "seeds = []", "seeds: names none"),
-        ("emptied = 1", "emptied = 20", "emptied: leaves no other"),
-        ("[8, 8]", "[8, 7]", "weather.staleness: is not"),
+        ("nodes = 480", "nodes = 4", "world.nodes: must be between"),
+        ("seeds = [1, 2, 3, 4, 5]", "seeds = []", "seeds: must not be empty"),
+        ("emptied = 1", "emptied = 20", "emptied: must be less than"),
+        ("[8, 8]", "[8, 7]", "weather.staleness: must be"),
         ("trial.shock", "trial.shake", "unknown variant"),
         ("[world]", "[word]", "unknown field"),
     ] {
         let text = HERD.replacen(from, to, 1);
         assert_ne!(text, HERD);
-        let error = refused(&text).expect_err("it is not lawful").to_string();
+        let error = refused(&text).expect_err("the scenario is invalid").to_string();
         assert!(error.contains(why), "{error}");
     }
     let world = "[world]\nnodes = 480\napps = 2\n[trial.figure3]";
     let error = refused(&FIGURE3.replace("[trial.figure3]", world)).expect_err("it has its own");
-    assert_eq!(error.to_string(), "world: is given by this trial");
+    assert_eq!(error.to_string(), "world: must be absent; this trial builds its own market");
     assert!(Scenario::is_meant(HERD) && !Scenario::is_meant("kind = \"relay\""));
 }

@@ -1,4 +1,4 @@
-//! The scenarios of the relay and of replicas at a size that a test can afford.
+//! Runs the relay and replication scenarios at small sizes.
 
 use opus_core::testing::test_seed;
 use opus_sim::{
@@ -14,17 +14,17 @@ const MANY: &str = include_str!("../../scenarios/relay-many.toml");
 const DRIFT: &str = include_str!("../../scenarios/relay-drift.toml");
 
 fn small(text: &str) -> RelayScenario {
-    let mut scenario = RelayScenario::from_toml(text).expect("it is lawful");
-    scenario.shrink().expect("it leaves out what it expects");
+    let mut scenario = RelayScenario::from_toml(text).expect("the scenario is valid");
+    scenario.shrink().expect("the [ci] table is valid");
     scenario
 }
 
 fn run(scenario: &RelayScenario, seed: u64) -> RelayOutcome {
-    run_relay(scenario, seed).expect("it is lawful")
+    run_relay(scenario, seed).expect("the scenario is valid")
 }
 
 #[test]
-fn figure_5_comes_out_of_the_forwarding_core_row_by_row() {
+fn forwarding_core_reproduces_figure_5() {
     let seed = test_seed(1);
     let outcome = run(&small(FIGURE5), seed);
     assert!(
@@ -35,7 +35,7 @@ fn figure_5_comes_out_of_the_forwarding_core_row_by_row() {
 }
 
 #[test]
-fn planned_flows_reach_their_target_over_links_that_fail_together() {
+fn planned_flows_meet_targets_despite_shared_risk() {
     let seed = test_seed(0);
     let outcome = run(&small(FLOWS), seed);
     assert!(
@@ -45,16 +45,16 @@ fn planned_flows_reach_their_target_over_links_that_fail_together() {
 }
 
 #[test]
-fn two_branches_lose_nothing_and_a_standby_link_takes_over_soon() {
+fn two_paths_lose_nothing_and_standby_recovers_quickly() {
     let outcome = run(&small(FAILOVER), 1);
     assert!(outcome.expect_failed.is_empty(), "{outcome:#?}");
 }
 
 #[test]
-fn frames_in_disorder_are_each_taken_once() {
+fn accepts_each_reordered_frame_once() {
     let outcome = run(&small(DEDUP), test_seed(1));
     assert!(outcome.expect_failed.is_empty(), "{outcome:#?}");
-    let copies = outcome.copies.expect("they were counted");
+    let copies = outcome.copies.expect("the trial reports this result");
     assert!(
         copies.copies > 5_090_000 && copies.restarts == 4,
         "{copies:?}"
@@ -62,24 +62,24 @@ fn frames_in_disorder_are_each_taken_once() {
 }
 
 #[test]
-fn each_node_gets_what_many_others_send_to_all() {
+fn every_node_receives_from_all_senders() {
     let outcome = run(&small(MANY), 1);
     assert!(outcome.expect_failed.is_empty(), "{outcome:#?}");
-    assert_eq!(outcome.sinks.expect("they were counted").len(), 24);
+    assert_eq!(outcome.sinks.expect("the trial reports this result").len(), 24);
 }
 
-/// Where scenarios run after the tests, this says no more than that one holds.
+/// Skipped if the scenarios run after the tests, since it checks nothing beyond the scenario.
 #[test]
-fn links_that_fail_together_are_found_among_many_and_planned_around() {
+fn detects_and_avoids_shared_risk_links() {
     if std::env::var_os("OPUS_SCENARIOS_LATER").is_none() {
         let outcome = run(&small(CORRELATION), 0);
         assert!(outcome.expect_failed.is_empty(), "{outcome:#?}");
     }
 }
 
-/// Where scenarios run after the tests, this says no more than that one holds.
+/// Skipped if the scenarios run after the tests, since it checks nothing beyond the scenario.
 #[test]
-fn a_link_that_turns_bad_is_planned_around_within_three_seconds() {
+fn replans_around_degraded_link_within_three_seconds() {
     if std::env::var_os("OPUS_SCENARIOS_LATER").is_none() {
         let outcome = run(&small(DRIFT), 1);
         assert!(outcome.expect_failed.is_empty(), "{outcome:#?}");
@@ -96,18 +96,18 @@ fn equal_seeds_give_equal_frames() {
 }
 
 #[test]
-fn a_scenario_that_cannot_run_is_refused_with_its_reason() {
+fn rejects_invalid_relay_scenario_with_a_reason() {
     let refused = |text: &str| {
         let scenario = RelayScenario::from_toml(text)?;
         run_relay(&scenario, 1)
     };
     for (from, to, why) in [
-        ("frames = 400_000", "frames = 0", "frames: is not within"),
-        ("seeds = [1]", "seeds = []", "seeds: names none"),
+        ("frames = 400_000", "frames = 0", "frames: must be between"),
+        ("seeds = [1]", "seeds = []", "seeds: must not be empty"),
         ("trial.figure5", "trial.figure6", "unknown variant"),
     ] {
         let text = FIGURE5.replace(from, to);
-        let error = refused(&text).expect_err("it is not lawful").to_string();
+        let error = refused(&text).expect_err("the scenario is invalid").to_string();
         assert!(error.contains(why), "{error}");
     }
     assert!(RelayScenario::is_meant(FIGURE5));
@@ -115,21 +115,21 @@ fn a_scenario_that_cannot_run_is_refused_with_its_reason() {
 }
 
 #[test]
-fn more_replicas_answer_less_where_all_must_agree_and_are_not_chosen() {
+fn avoids_extra_replicas_when_all_must_agree() {
     let text = include_str!("../../scenarios/consistency.toml");
-    let mut scenario = ConsistencyScenario::from_toml(text).expect("it is lawful");
+    let mut scenario = ConsistencyScenario::from_toml(text).expect("the scenario is valid");
     scenario.world.requests = 50_000;
-    // By chance a share is off twice as much as with the requests of the file.
+    // With fewer requests than in the file, the sampling error is about twice as large.
     scenario.expect.off_max = Some(0.02);
     let seed = test_seed(1);
-    let outcome = run_consistency(&scenario, seed).expect("it is lawful");
+    let outcome = run_consistency(&scenario, seed).expect("the scenario is valid");
     assert!(
         outcome.expect_failed.is_empty(),
         "OPUS_SEED={seed}: {outcome:#?}"
     );
-    // A model that is wrong by the same everywhere would choose as well, and not hold.
+    // A uniformly biased model would choose the same replicas, so check that `off_max` can fail.
     scenario.expect.off_max = Some(0.0);
     scenario.world.requests = 5_000;
-    let outcome = run_consistency(&scenario, seed).expect("it is lawful");
+    let outcome = run_consistency(&scenario, seed).expect("the scenario is valid");
     assert!(outcome.expect_failed.contains(&"off_max".to_owned()));
 }

@@ -1,6 +1,7 @@
-//! Every shipped scenario on generated topologies holds, with one seed; `opus-testnet run` takes
-//! all of them. So does `.ci/run` after the tests, where those that say no more than that are left
-//! out.
+//! Runs the overlay scenarios on generated topologies with one seed each.
+//!
+//! `opus-testnet run` uses all seeds. CI does that after the tests, so it skips the tests here that
+//! only check a scenario's own expectations.
 
 use std::{fs, path::Path};
 
@@ -11,15 +12,15 @@ fn run(name: &str) -> Outcome {
     run_as(name, false)
 }
 
-/// `small`: of the size for where time is short.
+/// Runs a scenario, with its `[ci]` settings if `small` is true.
 fn run_as(name: &str, small: bool) -> Outcome {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scenarios");
-    let text = fs::read_to_string(folder.join(format!("{name}.toml"))).expect("it is shipped");
-    let mut scenario = Scenario::from_toml(&text).expect("it is lawful");
+    let text = fs::read_to_string(folder.join(format!("{name}.toml"))).expect("the scenario file exists");
+    let mut scenario = Scenario::from_toml(&text).expect("the scenario is valid");
     if small {
-        scenario.shrink().expect("it leaves out what it expects");
+        scenario.shrink().expect("the [ci] table is valid");
     }
-    assert_eq!(scenario.name, name, "a scenario is named as its file");
+    assert_eq!(scenario.name, name, "a scenario's name must match its file");
     assert_eq!(scenario.topology, Topology::TransitStub);
     let seed = test_seed(scenario.seeds[0]);
     let manner = Manner {
@@ -40,8 +41,8 @@ fn run_as(name: &str, small: bool) -> Outcome {
     outcome
 }
 
-/// For scenarios of which nothing else is to be said: where this is set, they run with all their
-/// seeds after the tests.
+/// Runs a scenario without further assertions. Skipped if `OPUS_SCENARIOS_LATER` is set, because
+/// the scenario then runs with all seeds after the tests.
 fn holds(name: &str) {
     if std::env::var_os("OPUS_SCENARIOS_LATER").is_none() {
         run(name);

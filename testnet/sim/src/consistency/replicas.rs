@@ -1,9 +1,9 @@
-//! Replicas over an emulated network: who answers a request, and which writes may be taken.
+//! Replicas that serve reads and writes over an emulated network.
 //!
-//! All sets of replicas meet the same requests and outages. A request asks the replicas by their
-//! distance until one answers; that one hands a write to the others, and knows by their answers
-//! who has it. For `bounded` it counts for each other replica which of its writes are missing
-//! there, and hands them over with the next one that gets through.
+//! All replica sets see the same requests and outages. A client tries the replicas in order of
+//! distance until one responds. That replica forwards a write to the others and counts their
+//! acknowledgements. For `bounded`, it tracks how many of its writes each other replica lacks, and
+//! delivers them with the next write that gets through.
 
 use std::time::Duration;
 
@@ -17,48 +17,50 @@ use rand::RngExt;
 
 use super::{World, delay_ms};
 
-/// A request or an answer.
+/// Size of a request or reply.
 const BYTES: usize = 200;
-/// Between users and the replica in their cell.
+/// Delay between users and the replica in their own cell.
 const INSIDE_MS: f64 = 1.0;
 
-/// What comes in.
+/// The request workload.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Requests {
     pub(super) count: u32,
-    /// A second, of all users.
+    /// Requests per second over all users.
     pub(super) rate: f64,
-    /// Share that writes.
+    /// Fraction of requests that are writes.
     pub(super) writes: f64,
 }
 
-/// What came of them.
+/// Result of a measurement.
 #[derive(Debug)]
 pub(super) struct Measured {
-    /// Share that was answered, by set of replicas.
+    /// Fraction of requests served, per replica set.
     pub(super) shares: Vec<f64>,
     pub(super) virtual_s: u64,
 }
 
-/// A set of replicas that agree in some way.
+/// A replica set with its consistency level.
 struct Service<'a> {
     need: Need,
     replicas: &'a [usize],
-    /// By serving replica and other one, in their order here: writes that are missing there.
+    /// Number of undelivered writes; a square matrix indexed by serving and receiving replica.
     missing: Vec<u32>,
     answered: u32,
 }
 
-/// The network as a request finds it: replicas are nodes `0..cells`, their users follow.
+/// The network at the time of one request. Nodes `0..cells` are replicas; the rest are users.
+// RENAME Moment NetworkSnapshot
 struct Moment<'a> {
     network: &'a mut Network,
     now: Time,
-    /// Answers that were asked for already, by asking and asked node.
+    /// Cached round-trip results, indexed by sender and receiver.
     known: Vec<Option<bool>>,
 }
 
 impl Moment<'_> {
-    /// Whether a question gets there and its answer back.
+    /// Whether both a request and its reply arrive.
+    // RENAME answers round_trip_succeeds
     fn answers(&mut self, from: usize, to: usize) -> bool {
         let at = from * self.network.len() + to;
         if let Some(known) = self.known[at] {
@@ -77,26 +79,26 @@ impl Moment<'_> {
 }
 
 impl Service<'_> {
-    /// Whether a request is answered. `near`: replicas by distance from its users.
+    /// Returns whether the request is served. `near` lists the replicas by distance from the user.
     fn serve(
         &mut self,
-        moment: &mut Moment<'_>,
+        snapshot: &mut Moment<'_>,
         user: usize,
         near: &[usize],
         writes: bool,
     ) -> bool {
         let mut near = near.iter().filter(|cell| self.replicas.contains(cell));
-        let server = near.find(|&&cell| moment.answers(user, cell));
+        let server = near.find(|&&cell| snapshot.answers(user, cell));
         let Some(&server) = server else { return false };
-        !writes || self.write(moment, server)
+        !writes || self.write(snapshot, server)
     }
 
-    fn write(&mut self, moment: &mut Moment<'_>, server: usize) -> bool {
+    fn write(&mut self, snapshot: &mut Moment<'_>, server: usize) -> bool {
         let count = self.replicas.len();
         let position = self.replicas.iter().position(|&cell| cell == server);
         let row = position.unwrap_or_default() * count;
         let missing = &mut self.missing[row..row + count];
-        let has = |&cell: &usize| cell == server || moment.answers(server, cell);
+        let has = |&cell: &usize| cell == server || snapshot.answers(server, cell);
         let has: Vec<bool> = self.replicas.iter().map(has).collect();
         let seen = has.iter().filter(|has| **has).count();
         match self.need.consistency {
@@ -109,19 +111,19 @@ impl Service<'_> {
                 }
                 let behind = missing.iter_mut().zip(&has).filter(|(_, has)| !**has);
                 let behind: Vec<&mut u32> = behind.map(|(missing, _)| missing).collect();
-                let room = behind.iter().all(|missing| **missing < budget(lag, count));
-                if room {
+                let within_budget = behind.iter().all(|missing| **missing < budget(lag, count));
+                if within_budget {
                     for missing in behind {
                         *missing += 1;
                     }
                 }
-                room
+                within_budget
             }
         }
     }
 }
 
-/// Gives the same requests to all sets of replicas. `sets`: positions of their cells.
+/// Sends the same requests to all replica sets. Each set lists the indices of its cells.
 pub(super) fn measure(
     world: &World,
     sites: &Sites,
@@ -147,14 +149,14 @@ pub(super) fn measure(
         let user = rng.random_range(0..world.cells);
         let writes = rng.random_bool(requests.writes);
         let nodes = network.len();
-        let mut moment = Moment {
+        let mut snapshot = Moment {
             network: &mut network,
             now,
             known: vec![None; nodes * nodes],
         };
         for service in &mut services {
             let near = sites.near(user);
-            let answered = service.serve(&mut moment, world.cells + user, near, writes);
+            let answered = service.serve(&mut snapshot, world.cells + user, near, writes);
             service.answered += u32::from(answered);
         }
     }
@@ -165,8 +167,8 @@ pub(super) fn measure(
     }
 }
 
-/// Outages of each cell's replicas, of the ways between each two cells, and of all that leads out
-/// of a region.
+/// Builds a network with outages of each cell's replicas, of the links between each pair of cells,
+/// and of all links that leave a region.
 fn network(world: &World, seed: Seed) -> Network {
     let cells = world.cells;
     let matrix = Matrix::from_fn(2 * cells, |u, v| {
@@ -180,16 +182,16 @@ fn network(world: &World, seed: Seed) -> Network {
     let topology = Topology::from(matrix.expect("there are two nodes a cell, not far apart"));
     let conditions = Conditions::default();
     let network = Network::new(topology, conditions, seed);
-    let mut network = network.expect("the default is lawful");
+    let mut network = network.expect("the default conditions are valid");
     let all = || (0..2 * cells).flat_map(|from| (0..2 * cells).map(move |to| (from, to)));
-    let mut fail = |out: f64, ways: Vec<(usize, usize)>| {
+    let mut fail = |out: f64, links: Vec<(usize, usize)>| {
         let risk = Risk {
             outage: out,
             lasts: Duration::from_secs_f64(world.outage_s),
         };
         if out > 0.0 {
             network
-                .share_risk(&ways, risk)
+                .share_risk(&links, risk)
                 .expect("the scenario was checked");
         }
     };

@@ -1,4 +1,4 @@
-//! A scenario of replicas, as a TOML file with `kind = "consistency"`.
+//! The TOML format of scenarios with `kind = "consistency"`.
 
 use std::collections::BTreeMap;
 
@@ -8,30 +8,30 @@ use serde::{Deserialize, Serialize};
 use super::{ConsistencyOutcome, Row};
 use crate::small::Small;
 
-/// Cells; each set of replicas is tried with each request.
+/// Maximum number of cells. It is small because every request is sent to every replica set.
 const CELLS_MAX: usize = 16;
 const REQUESTS_MAX: u32 = 100_000_000;
-/// Above it nothing works; below it outages are all at once or never.
+/// Maximum outage fraction. Above it, almost no request succeeds.
 const OUT_MAX: f64 = 0.9;
 
-/// See the module.
+/// A replication scenario.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ConsistencyScenario {
     /// Always `consistency`.
     pub kind: String,
-    /// Of the file, without folder and extension.
+    /// File name without directory and extension.
     pub name: String,
-    /// What it proves, in a sentence.
+    /// The claim that the scenario tests, in one sentence.
     pub claim: String,
-    /// Seeds that it runs with.
+    /// Seeds to run.
     pub seeds: Vec<u64>,
     /// Cells, outages and requests.
     pub world: World,
-    /// What is expected.
+    /// Bounds on the results.
     #[serde(default)]
     pub expect: Expect,
-    /// How it runs where time is short.
+    /// Reduced settings for CI.
     #[serde(default)]
     pub ci: Option<Small>,
 }
@@ -39,33 +39,34 @@ pub struct ConsistencyScenario {
 /// Cells, outages and requests.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+// RENAME World ConsistencyWorld
 pub struct World {
     /// Cells that have users and may have a replica, 2 to 16.
     pub cells: usize,
-    /// Regions in which they take turns.
+    /// Number of regions. Cells are assigned to them round-robin.
     pub regions: usize,
-    /// Share of the time that a cell's replicas are out, 0 to .9.
+    /// Fraction of time for which a cell's replicas are down, 0 to 0.9.
     pub cell_out: f64,
-    /// Share of the time that nothing gets from one cell to another, for each two.
+    /// Fraction of time for which the link between a pair of cells is down.
     pub link_out: f64,
-    /// Share of the time that a region is cut off from the others.
+    /// Fraction of time for which a region is cut off from the others.
     pub region_out: f64,
-    /// How long an outage lasts on average, seconds.
+    /// Mean outage duration in seconds.
     pub outage_s: f64,
-    /// Requests a second of all users.
+    /// Requests per second over all users.
     pub rate: f64,
-    /// Share of them that writes.
+    /// Fraction of requests that are writes.
     pub writes: f64,
     /// Requests of a run.
     pub requests: u32,
-    /// Fixed cost of a replica, as a share of what it is worth to answer all requests.
+    /// Fixed cost of a replica, as a fraction of the value of serving all requests.
     pub replica_cost: f64,
-    /// How replicas agree, one after the other.
+    /// Consistency levels to test.
     pub levels: Vec<Consistency>,
 }
 
 impl Default for World {
-    /// Figures of wide-area networks: links between two places are out 1 to 2 % of the time.
+    /// Typical wide-area figures: a link between two sites is down 1 to 2 % of the time.
     fn default() -> Self {
         Self {
             cells: 9,
@@ -88,32 +89,33 @@ impl Default for World {
     }
 }
 
-/// Bounds; what is not named is not checked. What is named and was not measured does not hold.
+/// Bounds on the results. Absent bounds are not checked. A bound on an unmeasured value fails.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Expect {
-    /// Most by which a prediction may differ from what is measured.
+    /// Maximum difference between predicted and measured availability.
     pub off_max: Option<f64>,
-    /// Most that any number of replicas is worth beyond what is chosen, cost included, as measured.
+    /// Maximum measured advantage of any replica count over the chosen set, net of replica cost.
     pub regret_max: Option<f64>,
     /// By level of consistency.
     pub levels: BTreeMap<String, LevelExpect>,
 }
 
-/// What is expected of a level of consistency.
+/// Bounds for one consistency level.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LevelExpect {
-    /// Fewest replicas that are chosen.
+    /// Minimum number of chosen replicas.
     pub chosen_min: Option<usize>,
-    /// Most.
+    /// Maximum number of chosen replicas.
     pub chosen_max: Option<usize>,
-    /// Least that a replica in each cell answers fewer requests than the chosen ones, as a share.
+    /// Minimum availability that is lost by placing a replica in every cell instead of the chosen
+    /// cells.
     pub worse_min: Option<f64>,
 }
 
 impl Expect {
-    /// Names of what does not hold.
+    /// Returns the names of the failed expectations.
     pub(super) fn failed(&self, out: &ConsistencyOutcome, replica_cost: f64) -> Vec<String> {
         let mut failed = Vec::new();
         let mut hold = |name: String, holds: bool| {
@@ -121,8 +123,8 @@ impl Expect {
                 failed.push(name);
             }
         };
-        if let Some(most) = self.off_max {
-            hold("off_max".to_owned(), out.off <= most);
+        if let Some(max) = self.off_max {
+            hold("off_max".to_owned(), out.off <= max);
         }
         let worth = |row: &Row| row.measured - replica_cost * row.replicas as f64;
         for chosen in out.rows.iter().filter(|row| row.chosen) {
@@ -131,23 +133,23 @@ impl Expect {
                 .rows
                 .iter()
                 .filter(|row| row.consistency == chosen.consistency);
-            if let Some(most) = self.regret_max {
+            if let Some(max) = self.regret_max {
                 let best = even.clone().map(worth).fold(0.0, f64::max);
-                hold(format!("{level}.regret_max"), best - worth(chosen) <= most);
+                hold(format!("{level}.regret_max"), best - worth(chosen) <= max);
             }
             let Some(expect) = self.levels.get(&level) else {
                 continue;
             };
-            let least = expect
+            let min = expect
                 .chosen_min
-                .is_none_or(|least| chosen.replicas >= least);
-            hold(format!("{level}.chosen_min"), least);
-            let most = expect.chosen_max.is_none_or(|most| chosen.replicas <= most);
-            hold(format!("{level}.chosen_max"), most);
+                .is_none_or(|min| chosen.replicas >= min);
+            hold(format!("{level}.chosen_min"), min);
+            let max = expect.chosen_max.is_none_or(|max| chosen.replicas <= max);
+            hold(format!("{level}.chosen_max"), max);
             let all = even.max_by_key(|row| row.replicas);
             let worse = all.map_or(0.0, |all| chosen.measured - all.measured);
-            let least = expect.worse_min.is_none_or(|least| worse >= least);
-            hold(format!("{level}.worse_min"), least);
+            let min = expect.worse_min.is_none_or(|min| worse >= min);
+            hold(format!("{level}.worse_min"), min);
         }
         let tried = |level: &&String| {
             let mut rows = out.rows.iter();
@@ -159,7 +161,7 @@ impl Expect {
     }
 }
 
-/// The scenario cannot run.
+/// An invalid scenario field.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {problem}")]
 pub struct ConsistencyScenarioError {
@@ -168,86 +170,87 @@ pub struct ConsistencyScenarioError {
 }
 
 impl ConsistencyScenario {
-    /// Reads a file. Errors: it is no TOML, lacks a key or has one too many.
+    /// Parses a scenario. Errors: invalid TOML, a missing key or an unknown key.
     pub fn from_toml(text: &str) -> Result<Self, ConsistencyScenarioError> {
-        toml::from_str(text).map_err(|error| no("file", error.to_string()))
+        toml::from_str(text).map_err(|error| invalid("file", error.to_string()))
     }
 
-    /// Whether a file is of this kind at all.
+    /// Whether `text` declares this kind of scenario.
+    // RENAME-PUB is_meant matches_kind
     pub fn is_meant(text: &str) -> bool {
         let table = text.parse::<toml::Table>();
         let kind = |table: toml::Table| table.get("kind")?.as_str().map(str::to_owned);
         table.ok().and_then(kind).as_deref() == Some("consistency")
     }
 
-    /// Makes the scenario small, as its file says. Returns what was changed, for people; none if
-    /// the file says nothing. Errors: an expectation that it leaves out does not exist.
+    /// Applies the `[ci]` settings, if any, and returns a description of each change. Errors:
+    /// `ci.without` names an unknown expectation.
     pub fn shrink(&mut self) -> Result<Vec<String>, ConsistencyScenarioError> {
         let Some(small) = self.ci.clone() else {
             return Ok(Vec::new());
         };
         let applied = small.apply(&mut self.seeds, &mut self.expect);
-        applied.map_err(|problem| no("ci.without", problem))
+        applied.map_err(|problem| invalid("ci.without", problem))
     }
 
-    /// Errors: a value is beyond its limits.
+    /// Validates the scenario. Errors: a value is out of range.
     pub fn check(&self) -> Result<(), ConsistencyScenarioError> {
         let world = &self.world;
         let share = |value: f64| (0.0..=OUT_MAX).contains(&value);
         let within = |low: f64, value: f64, high: f64| (low..=high).contains(&value);
         let checks = [
-            ("seeds", !self.seeds.is_empty(), "names none"),
+            ("seeds", !self.seeds.is_empty(), "must not be empty"),
             (
                 "world.cells",
                 (2..=CELLS_MAX).contains(&world.cells),
-                "is not 2 to 16",
+                "must be between 2 and 16",
             ),
             (
                 "world.regions",
                 (1..=world.cells).contains(&world.regions),
-                "is not within 1 and the number of cells",
+                "must be between 1 and the number of cells",
             ),
-            ("world.cell_out", share(world.cell_out), "is not 0 to .9"),
-            ("world.link_out", share(world.link_out), "is not 0 to .9"),
+            ("world.cell_out", share(world.cell_out), "must be between 0 and 0.9"),
+            ("world.link_out", share(world.link_out), "must be between 0 and 0.9"),
             (
                 "world.region_out",
                 share(world.region_out),
-                "is not 0 to .9",
+                "must be between 0 and 0.9",
             ),
             (
                 "world.outage_s",
                 within(1.0, world.outage_s, 86_400.0),
-                "is not 1 to 86,400",
+                "must be between 1 and 86,400",
             ),
             (
                 "world.rate",
                 within(0.001, world.rate, 1e6),
-                "is not .001 to 1,000,000",
+                "must be between 0.001 and 1,000,000",
             ),
             (
                 "world.writes",
                 within(0.0, world.writes, 1.0),
-                "is not 0 to 1",
+                "must be between 0 and 1",
             ),
             (
                 "world.requests",
                 (1..=REQUESTS_MAX).contains(&world.requests),
-                "is not 1 to 100,000,000",
+                "must be between 1 and 100,000,000",
             ),
             (
                 "world.replica_cost",
                 within(0.0, world.replica_cost, 1.0),
-                "is not 0 to 1",
+                "must be between 0 and 1",
             ),
-            ("world.levels", !world.levels.is_empty(), "names none"),
+            ("world.levels", !world.levels.is_empty(), "must not be empty"),
         ];
-        let wrong = checks.into_iter().find(|&(_, lawful, _)| !lawful);
+        let wrong = checks.into_iter().find(|&(_, valid, _)| !valid);
         wrong.map_or(Ok(()), |(field, _, problem)| {
-            Err(no(field, problem.to_owned()))
+            Err(invalid(field, problem.to_owned()))
         })
     }
 }
 
-const fn no(field: &'static str, problem: String) -> ConsistencyScenarioError {
+const fn invalid(field: &'static str, problem: String) -> ConsistencyScenarioError {
     ConsistencyScenarioError { field, problem }
 }

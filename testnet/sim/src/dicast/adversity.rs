@@ -1,5 +1,5 @@
-//! What goes wrong in a scenario: crashes, cuts, stalls, clocks, nodes that come and go, that
-//! nobody can dial, or that lie.
+//! Fault injection for dicast scenarios: crashes, cuts, stalls, clock skew, churn, undialable nodes
+//! and misreporting nodes.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -18,37 +18,41 @@ use crate::{
     driver::{Driver, Wake, id_of},
 };
 
-/// A node that leaves is stopped after this, also if it has not said its farewell.
+/// A leaving node is stopped after this time, even if it has not finished leaving.
+// RENAME FAREWELL LEAVE_TIMEOUT
 const FAREWELL: Duration = Duration::from_secs(4);
 
 /// Clocks differ by at most this.
 const CLOCKS_APART_US: u64 = 3_600_000_000;
 
-/// Of how many others one who wants contacts is told.
+/// Number of contacts given to a node that requests seeds.
+// RENAME NAMED CONTACTS_PER_REPLY
 const NAMED: usize = 2;
 
-/// What happens to one node at a moment.
+/// A scheduled action on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME Act Action
 pub(super) enum Act {
     /// The first start of the node of this rank.
     Start(usize),
-    /// It is told to leave.
+    /// The node receives the command to leave.
     Leave(usize),
-    /// It ends, whether it has left or not.
+    /// The node stops, whether or not it has finished leaving.
     Stop(usize),
-    /// It loses its power.
+    /// The node loses power.
     Crash(usize),
-    /// It starts again.
+    /// The node restarts.
     Return(usize),
-    /// The directory answers it.
+    /// The node receives the reply to a directory lookup.
     Answer(usize, Name),
 }
 
-/// All that was drawn, and what is in force.
+/// The sampled faults and the faults currently in effect.
+// RENAME Adversity Faults
 pub(super) struct Adversity {
     rng: Rng,
     hidden: Vec<usize>,
-    /// By node.
+    /// Per node: whether it misreports its values.
     pub(super) liars: Vec<bool>,
     cuts: Vec<(u64, CutId, bool)>,
     leaving: BTreeSet<usize>,
@@ -62,7 +66,7 @@ impl Adversity {
         seed: Seed,
     ) -> Result<Self, DicastScenarioError> {
         let mut rng = seed.derive("adversity", 0).rng();
-        // The first node is the one that all others find: it is honest and can be dialled.
+        // All other nodes bootstrap from the first node, so it stays honest and dialable.
         let others: Vec<usize> = (1..driver.len()).collect();
         let mut draw = |share: f64| {
             let count = share_of(driver.len(), share);
@@ -104,8 +108,8 @@ impl Adversity {
 }
 
 impl Run<'_> {
-    /// What holds from the beginning: who is hidden, who lies, whose clock is off, and who goes
-    /// when.
+    /// Sets up the faults that are fixed at the start: hidden nodes, misreporting nodes, clock skew
+    /// and the churn schedule.
     pub(super) fn prepare(&mut self) {
         for &node in &self.adversity.hidden {
             self.driver.hide(node);
@@ -138,13 +142,14 @@ impl Run<'_> {
         }
     }
 
+    // RENAME put schedule
     fn put(&mut self, at: Time, act: Act) {
         let after = self.agenda.range((at, 0)..=(at, usize::MAX)).next_back();
         let number = after.map_or(self.starts.len(), |((_, number), _)| number + 1);
         self.agenda.insert((at, number), act);
     }
 
-    /// The faults that begin or end with this second.
+    /// Starts and ends the faults that are due in this second.
     pub(super) fn begin_faults(&mut self, second: u64) {
         self.crash(second);
         let due = |cut: &&(u64, CutId, bool)| cut.0 == second;
@@ -165,7 +170,7 @@ impl Run<'_> {
         self.restart_public(second);
     }
 
-    /// A public node leaves or crashes, and comes back.
+    /// Makes a public node leave or crash, and schedules its restart.
     fn restart_public(&mut self, second: u64) {
         let Some(restarts) = self.scenario.restarts else {
             return;
@@ -199,7 +204,8 @@ impl Run<'_> {
         self.watch.restarted(back);
     }
 
-    /// Some agents begin to lie.
+    /// Makes some agents start misreporting.
+    // RENAME corrupt start_misreporting
     fn corrupt(&mut self, second: u64) {
         let Some(corrupt) = self.scenario.lying_agents.filter(|it| it.at_s == second) else {
             return;
@@ -243,7 +249,8 @@ impl Run<'_> {
         }
     }
 
-    /// A share of those that run, those nearest to a centre that is drawn.
+    /// Returns the fraction `share` of running nodes that is closest to a random region centre.
+    // RENAME near_one_place sample_region
     fn near_one_place(&mut self, share: f64) -> Vec<usize> {
         let centre = self
             .adversity
@@ -255,6 +262,7 @@ impl Run<'_> {
         near
     }
 
+    // RENAME some sample_running
     fn some(&mut self, share: f64) -> Vec<usize> {
         let running: Vec<usize> = self.driver.hosts().map(|(node, _)| node).collect();
         let count = share_of(running.len(), share);
@@ -289,7 +297,8 @@ impl Run<'_> {
             }
         };
         let until = second + cut.for_s;
-        // Nodes are of this network; a cut beyond the limit of cuts is none.
+        // The nodes are valid, so the only possible error is the limit on cuts. Such a cut is
+        // skipped.
         self.adversity
             .cuts
             .extend(made.ok().map(|cut| (until, cut, parts)));
@@ -318,7 +327,7 @@ impl Run<'_> {
         }
     }
 
-    /// A node says that it has no seat: it ends, if it was told to leave.
+    /// Stops a node that has left its cluster, if the scenario asked it to leave.
     pub(super) fn on_left(&mut self, node: usize) {
         self.stop(node);
     }
@@ -329,6 +338,7 @@ impl Run<'_> {
         }
     }
 
+    // RENAME return_of restart
     pub(super) fn return_of(&mut self, node: usize) {
         self.stop(node);
         if self.driver.is_running(node) {
@@ -341,20 +351,20 @@ impl Run<'_> {
         self.give_values(node);
     }
 
-    /// Tells one who wants contacts of some, as those whom it is connected to would be.
+    /// Gives a node some contacts, standing in for its connected peers.
     pub(super) fn introduce_others(&mut self, node: usize) {
         let named = self.reachable(NAMED, node).into_iter();
         let contacts = named.map(|node| Contact::bare(id_of(node))).collect();
         self.driver.command(node, found(None, contacts));
     }
 
-    /// A node asks the directory, and is answered after a while.
+    /// Schedules the reply to a directory lookup.
     pub(super) fn look_up(&mut self, node: usize, name: Name) {
         let at = self.driver.now() + self.directory.wait();
         self.put(at, Act::Answer(node, name));
     }
 
-    /// The directory answers, if it knows anything.
+    /// Delivers the reply to a directory lookup, if a record exists.
     pub(super) fn answer(&mut self, node: usize, name: Name) {
         let contacts = self.directory.contacts(self.driver.now(), name);
         if !contacts.is_empty() {
@@ -362,7 +372,7 @@ impl Run<'_> {
         }
     }
 
-    /// Some nodes that run and can be dialled, but not `node`.
+    /// Samples running, dialable nodes other than `node`.
     fn reachable(&mut self, count: usize, node: usize) -> Vec<usize> {
         let running = self.driver.hosts().map(|(other, _)| other);
         let fit = running.filter(|&other| other != node && !self.driver.is_hidden(other));
@@ -377,11 +387,11 @@ const fn found(name: Option<Name>, contacts: Vec<Contact>) -> Command {
     Command::Found { id, name, contacts }
 }
 
-/// How many of `all` a share within 0 and 1 is.
+/// Converts a fraction between 0 and 1 of `all` to a count.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
-    reason = "a share of a number of nodes is a number of nodes"
+    reason = "a fraction of a node count fits in usize"
 )]
 fn share_of(all: usize, share: f64) -> usize {
     ((all as f64 * share).round() as usize).min(all)

@@ -1,6 +1,7 @@
-//! The directory that all nodes of a scenario share: records by name, as a distributed hash table
-//! keeps them. The last who writes wins, an answer takes its time, and what was not written again
-//! in time is gone. It is asked for what anybody wrote, also during a cut.
+//! The directory shared by all nodes of a scenario, modelled on a distributed hash table.
+//!
+//! The last write wins, lookups take time, and records expire unless they are republished. Network
+//! cuts do not affect the directory.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -8,13 +9,13 @@ use opus_core::{Contact, Rng, Seed, Time};
 use opus_dicast::Name;
 use rand::RngExt;
 
-/// Three times as long as between two records of one who publishes.
+/// Record lifetime: three times the republish interval.
 const LIFETIME: Duration = Duration::from_secs(900);
 
-/// Between which an answer is under way, microseconds: a few round trips, one after the other.
+/// Range of the lookup latency in microseconds, which corresponds to a few sequential round trips.
 const WAIT_US: (u64, u64) = (200_000, 800_000);
 
-/// See the module. One record a name.
+/// Stores one record per name.
 #[derive(Debug)]
 pub(super) struct Directory {
     rng: Rng,
@@ -29,7 +30,7 @@ impl Directory {
         }
     }
 
-    /// How long an answer takes.
+    /// Samples the latency of a lookup.
     pub(super) fn wait(&mut self) -> Duration {
         Duration::from_micros(self.rng.random_range(WAIT_US.0..WAIT_US.1))
     }
@@ -53,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_record_counts_until_it_expires() {
+    fn returns_latest_record_until_it_expires() {
         let mut directory = Directory::new(Seed::new(1));
         let contact = |index| vec![Contact::bare(NodeId::from_index(index))];
         let at = Time::from_secs;

@@ -1,4 +1,4 @@
-//! What a scenario of the hierarchy expects, and which of it does not hold.
+//! Expectations of a dicast scenario and their evaluation.
 
 use std::collections::BTreeMap;
 
@@ -6,90 +6,90 @@ use serde::{Deserialize, Serialize};
 
 use super::{Crashed, DicastOutcome, Parted};
 
-/// Bounds; what is not named is not checked. That no machine breaks its contract or refuses a
-/// command is expected of every scenario.
+/// Bounds on a [`DicastOutcome`]. Absent bounds are not checked. Every scenario also expects that
+/// no machine breaks its contract or refuses a command.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct DicastExpect {
-    /// Least.
+    /// Minimum number of events handled.
     pub events_min: Option<u64>,
-    /// Most.
+    /// Maximum wall-clock time in seconds.
     pub wall_s_max: Option<f64>,
-    /// Most.
+    /// Maximum resident memory in bytes.
     pub peak_rss_bytes_max: Option<u64>,
-    /// Most.
+    /// Maximum time until the hierarchy covers all nodes.
     pub formed_s_max: Option<u64>,
-    /// Most.
+    /// Maximum leaf-to-agent delay relative to the k-means baseline.
     pub leaf_rtt_ratio_max: Option<f64>,
-    /// Most.
+    /// Maximum number of cluster size violations.
     pub size_violations_max: Option<u64>,
-    /// Most.
+    /// Maximum number of co-location violations.
     pub label_violations_max: Option<u64>,
-    /// Most.
+    /// Maximum number of fencing violations.
     pub fence_violations_max: Option<u64>,
-    /// Most.
+    /// Maximum number of lasting double memberships.
     pub double_seat_violations_max: Option<u64>,
-    /// Most.
+    /// Maximum time that a live node spends outside any cluster.
     pub orphan_s_max: Option<u64>,
-    /// Most.
+    /// Maximum bytes per second sent by the mean node.
     pub bytes_mean_max: Option<f64>,
-    /// Most.
+    /// Maximum bytes per second of the busiest node.
     pub bytes_max_max: Option<f64>,
-    /// Most, of the bytes of the mean node at each size by those at the first.
+    /// Maximum mean traffic at each network size, relative to the first size.
     pub bytes_over_first_max: Option<f64>,
-    /// Most.
+    /// Maximum memory of a leaf, 99th percentile.
     pub state_bytes_leaf_max: Option<u64>,
-    /// Least.
+    /// Minimum number of aggregates checked.
     pub answer_samples_min: Option<u64>,
-    /// Most.
+    /// Maximum number of load aggregates with invalid bounds.
     pub bound_violations_max: Option<u64>,
-    /// Most.
+    /// Maximum number of member counts with invalid bounds.
     pub count_violations_max: Option<u64>,
-    /// Most.
+    /// Maximum half width of an aggregate relative to the tolerance.
     pub half_width_over_eps_max: Option<f64>,
-    /// Most.
+    /// Maximum error of an aggregate relative to the tolerance.
     pub error_over_eps_max: Option<f64>,
-    /// Most.
+    /// Maximum shift caused by misreporting nodes, relative to what their value range permits.
     pub shift_over_ranges_max: Option<f64>,
-    /// Most.
+    /// Maximum propagation time of an eager mark.
     pub staleness_eager_s_max: Option<f64>,
-    /// Most.
+    /// Maximum propagation time of a lazy mark.
     pub staleness_lazy_s_max: Option<f64>,
-    /// Most, by the share that crashed.
+    /// Maximum time to 99 % coverage, keyed by the percentage that crashed.
     pub t99_s_max: BTreeMap<String, u64>,
-    /// Most, by the share that crashed.
+    /// Maximum time to remove 99 % of crashed members, keyed by the percentage that crashed.
     pub dead_out_99_s_max: BTreeMap<String, u64>,
-    /// Most.
+    /// Maximum time after a partition until all counts are exact.
     pub counts_right_s_max: Option<u64>,
-    /// Most.
+    /// Maximum time after a partition until 99 % of counts are within 1 %.
     pub counts_near_s_max: Option<u64>,
-    /// Most.
+    /// Maximum time after a repair until one tree covers all nodes.
     pub one_tree_s_max: Option<u64>,
-    /// Most.
+    /// Maximum time after a repair until one tree covers 99 % of nodes.
     pub near_tree_s_max: Option<u64>,
-    /// Most.
+    /// Maximum recovery time after the last restart.
     pub recovered_s_max: Option<u64>,
-    /// Least.
+    /// Minimum coverage at the end.
     pub coverage_end_min: Option<f64>,
-    /// Least.
+    /// Minimum coverage in any second.
     pub coverage_min_min: Option<f64>,
-    /// Least.
+    /// Minimum mean coverage.
     pub coverage_mean_min: Option<f64>,
-    /// Most.
+    /// Maximum number of evictions of live nodes.
     pub live_expelled_max: Option<u64>,
-    /// Most.
+    /// Maximum node-seconds in which an undialable node is an agent.
     pub posts_unreachable_max: Option<u64>,
-    /// Most.
+    /// Maximum number of honest agents removed for misreporting.
     pub honest_deposed_max: Option<u64>,
-    /// Least.
+    /// Minimum number of misreporting agents.
     pub liar_agents_min: Option<usize>,
-    /// Most.
+    /// Maximum time to detect a misreporting agent.
     pub liar_agents_found_s_max: Option<f64>,
 }
 
 impl DicastExpect {
-    /// Names of what does not hold. What was not measured does not hold. What is expected of all
-    /// sizes together is [`Self::failed_of_sizes`].
+    /// Returns the names of the failed expectations. A bound on an unmeasured value fails.
+    /// [`Self::failed_of_sizes`] checks the bound that spans all sizes.
     pub fn failed(&self, out: &DicastOutcome) -> Vec<&'static str> {
         let checks = self.of_tree(out).into_iter();
         let checks = checks.chain(self.of_answers(out));
@@ -98,8 +98,8 @@ impl DicastExpect {
         failed.map(|(name, _)| name).collect()
     }
 
-    /// The bytes of each size over those of the first, of runs with one seed; and the name of that
-    /// expectation, if it does not hold.
+    /// Compares runs of one seed at several sizes. Returns the traffic of each size relative to the
+    /// first, and the name of the expectation if it failed.
     pub fn failed_of_sizes(&self, runs: &[DicastOutcome]) -> (Vec<f64>, Option<&'static str>) {
         let bytes: Vec<f64> = runs
             .iter()
@@ -117,39 +117,39 @@ impl DicastExpect {
 
     fn of_tree(&self, out: &DicastOutcome) -> [(&'static str, bool); 13] {
         [
-            ("events", least(self.events_min, Some(out.events))),
-            ("wall_s", most(self.wall_s_max, out.wall_s)),
+            ("events", at_least(self.events_min, Some(out.events))),
+            ("wall_s", at_most(self.wall_s_max, out.wall_s)),
             (
                 "peak_rss_bytes",
-                most(self.peak_rss_bytes_max, out.peak_rss_bytes),
+                at_most(self.peak_rss_bytes_max, out.peak_rss_bytes),
             ),
-            ("formed_s", most(self.formed_s_max, out.formed_s)),
+            ("formed_s", at_most(self.formed_s_max, out.formed_s)),
             (
                 "leaf_rtt_ratio",
-                most(self.leaf_rtt_ratio_max, out.leaf_rtt_ratio),
+                at_most(self.leaf_rtt_ratio_max, out.leaf_rtt_ratio),
             ),
             (
                 "size_violations",
-                most(self.size_violations_max, Some(out.size_violations)),
+                at_most(self.size_violations_max, Some(out.size_violations)),
             ),
             (
                 "label_violations",
-                most(self.label_violations_max, out.label_violations),
+                at_most(self.label_violations_max, out.label_violations),
             ),
             (
                 "fence_violations",
-                most(self.fence_violations_max, Some(out.fence_violations)),
+                at_most(self.fence_violations_max, Some(out.fence_violations)),
             ),
             (
                 "double_seat_violations",
-                most(
+                at_most(
                     self.double_seat_violations_max,
                     Some(out.double_seat_violations),
                 ),
             ),
             (
                 "orphan_s_max",
-                most(self.orphan_s_max, Some(out.orphan_s_max)),
+                at_most(self.orphan_s_max, Some(out.orphan_s_max)),
             ),
             ("defects", out.defects == 0),
             ("penalties", out.malformed.is_some() || out.penalties == 0),
@@ -161,47 +161,47 @@ impl DicastExpect {
         [
             (
                 "bytes_per_node_per_s_mean",
-                most(self.bytes_mean_max, out.bytes_per_node_per_s_mean),
+                at_most(self.bytes_mean_max, out.bytes_per_node_per_s_mean),
             ),
             (
                 "bytes_per_node_per_s_max",
-                most(self.bytes_max_max, out.bytes_per_node_per_s_max),
+                at_most(self.bytes_max_max, out.bytes_per_node_per_s_max),
             ),
             (
                 "state_bytes_leaf_p99",
-                most(self.state_bytes_leaf_max, out.state_bytes_leaf_p99),
+                at_most(self.state_bytes_leaf_max, out.state_bytes_leaf_p99),
             ),
             (
                 "answer_samples",
-                least(self.answer_samples_min, Some(out.answer_samples)),
+                at_least(self.answer_samples_min, Some(out.answer_samples)),
             ),
             (
                 "bound_violations",
-                most(self.bound_violations_max, Some(out.bound_violations)),
+                at_most(self.bound_violations_max, Some(out.bound_violations)),
             ),
             (
                 "count_violations",
-                most(self.count_violations_max, Some(out.count_violations)),
+                at_most(self.count_violations_max, Some(out.count_violations)),
             ),
             (
                 "half_width_over_eps_p99",
-                most(self.half_width_over_eps_max, out.half_width_over_eps_p99),
+                at_most(self.half_width_over_eps_max, out.half_width_over_eps_p99),
             ),
             (
                 "error_over_eps_p99",
-                most(self.error_over_eps_max, out.error_over_eps_p99),
+                at_most(self.error_over_eps_max, out.error_over_eps_p99),
             ),
             (
                 "shift_over_ranges",
-                most(self.shift_over_ranges_max, out.shift_over_ranges),
+                at_most(self.shift_over_ranges_max, out.shift_over_ranges),
             ),
             (
                 "staleness_eager_s_p99",
-                most(self.staleness_eager_s_max, out.staleness_eager_s_p99),
+                at_most(self.staleness_eager_s_max, out.staleness_eager_s_p99),
             ),
             (
                 "staleness_lazy_s_p99",
-                most(self.staleness_lazy_s_max, out.staleness_lazy_s_p99),
+                at_most(self.staleness_lazy_s_max, out.staleness_lazy_s_p99),
             ),
         ]
     }
@@ -216,40 +216,40 @@ impl DicastExpect {
             ),
             (
                 "counts_right_s",
-                most(self.counts_right_s_max, cut(|it| it.counts_right_s)),
+                at_most(self.counts_right_s_max, cut(|it| it.counts_right_s)),
             ),
             (
                 "counts_near_s",
-                most(self.counts_near_s_max, cut(|it| it.counts_near_s)),
+                at_most(self.counts_near_s_max, cut(|it| it.counts_near_s)),
             ),
             (
                 "one_tree_s",
-                most(self.one_tree_s_max, cut(|it| it.one_tree_s)),
+                at_most(self.one_tree_s_max, cut(|it| it.one_tree_s)),
             ),
             (
                 "near_tree_s",
-                most(self.near_tree_s_max, cut(|it| it.near_tree_s)),
+                at_most(self.near_tree_s_max, cut(|it| it.near_tree_s)),
             ),
-            ("recovered_s", most(self.recovered_s_max, out.recovered_s)),
+            ("recovered_s", at_most(self.recovered_s_max, out.recovered_s)),
             (
                 "coverage_end",
-                least(self.coverage_end_min, out.coverage_end),
+                at_least(self.coverage_end_min, out.coverage_end),
             ),
             (
                 "coverage_min",
-                least(self.coverage_min_min, out.coverage_min),
+                at_least(self.coverage_min_min, out.coverage_min),
             ),
             (
                 "coverage_mean",
-                least(self.coverage_mean_min, out.coverage_mean),
+                at_least(self.coverage_mean_min, out.coverage_mean),
             ),
             (
                 "live_expelled",
-                most(self.live_expelled_max, Some(out.live_expelled)),
+                at_most(self.live_expelled_max, Some(out.live_expelled)),
             ),
             (
                 "posts_unreachable",
-                most(self.posts_unreachable_max, out.posts_unreachable),
+                at_most(self.posts_unreachable_max, out.posts_unreachable),
             ),
         ]
     }
@@ -258,26 +258,26 @@ impl DicastExpect {
         [
             (
                 "honest_deposed",
-                most(self.honest_deposed_max, Some(out.honest_deposed)),
+                at_most(self.honest_deposed_max, Some(out.honest_deposed)),
             ),
-            ("liar_agents", least(self.liar_agents_min, out.liar_agents)),
+            ("liar_agents", at_least(self.liar_agents_min, out.liar_agents)),
             (
                 "liar_agents_found_s_p99",
-                most(self.liar_agents_found_s_max, out.liar_agents_found_s_p99),
+                at_most(self.liar_agents_found_s_max, out.liar_agents_found_s_p99),
             ),
         ]
     }
 }
 
-fn most<T: PartialOrd>(limit: Option<T>, value: Option<T>) -> bool {
+fn at_most<T: PartialOrd>(limit: Option<T>, value: Option<T>) -> bool {
     limit.is_none_or(|limit| value.is_some_and(|value| value <= limit))
 }
 
-fn least<T: PartialOrd>(limit: Option<T>, value: Option<T>) -> bool {
+fn at_least<T: PartialOrd>(limit: Option<T>, value: Option<T>) -> bool {
     limit.is_none_or(|limit| value.is_some_and(|value| value >= limit))
 }
 
-/// Whether what is meant came in time after each crash that is named.
+/// Whether the time selected by `of` is within the limit for each listed crash.
 fn after(
     out: &DicastOutcome,
     limits: &BTreeMap<String, u64>,
@@ -294,7 +294,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_not_measured_does_not_hold_and_what_was_taken_back_is_not_checked() {
+    fn unmeasured_value_fails_and_absent_bound_passes() {
         let mut expect = DicastExpect {
             leaf_rtt_ratio_max: Some(1.5),
             one_tree_s_max: Some(15),
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn every_size_has_to_cost_little_more_than_the_first() {
+    fn bounds_traffic_of_each_size_relative_to_the_first() {
         let run = |bytes| DicastOutcome {
             bytes_per_node_per_s_mean: bytes,
             ..DicastOutcome::default()

@@ -1,40 +1,42 @@
-//! A row a second, for pictures.
+//! Per-second samples for plots.
 
-/// What was seen at the end of one virtual second. What was not looked at is none.
+/// The state at the end of one virtual second. Unmeasured values are `None`.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
+// RENAME-PUB Moment HistorySample
 pub struct Moment {
     /// Virtual seconds.
     pub at_s: u64,
-    /// Nodes that run.
+    /// Running nodes.
     pub alive: usize,
-    /// Of these, covered.
+    /// Running nodes that the hierarchy covers.
     pub covered: usize,
-    /// Trees.
+    /// Number of separate trees.
     pub roots: usize,
-    /// Seats of the dead.
+    /// Member entries of crashed nodes.
     pub dead_seats: usize,
-    /// Live nodes without a seat.
+    /// Live nodes outside any cluster.
     pub unseated: usize,
     /// Live nodes in the rosters of two agents of level 1.
     pub seated_twice: usize,
     /// Bytes that the mean node sent in this second.
     pub sent_mean: f64,
-    /// Bytes that the worst node sent or received in it.
+    /// Bytes that the busiest node sent or received in this second.
     pub traffic_max: u64,
-    /// Age of the answers for the load at the root, seconds: median and 99th percentile.
+    /// Age of the root-scope load aggregates in seconds: median and 99th percentile.
     pub age_s: Option<(f64, f64)>,
-    /// Half their width over the tolerance.
+    /// Half width of these aggregates relative to the tolerance.
     pub half_width_over_eps: Option<(f64, f64)>,
-    /// Their distance from the truth of the moment over the tolerance.
+    /// Error of these aggregates relative to the tolerance.
     pub error_over_eps: Option<(f64, f64)>,
 }
 
-/// Median and 99th percentile; none of nothing.
+/// Returns the median and the 99th percentile, or `None` for an empty slice.
+// RENAME middle_and_most median_and_p99
 pub(super) fn middle_and_most(values: &mut [f64]) -> Option<(f64, f64)> {
     Some((percentile(values, 50)?, percentile(values, 99)?))
 }
 
-/// The value that so many in a hundred do not exceed; none of nothing.
+/// Returns the given percentile, or `None` for an empty slice.
 pub(super) fn percentile<T: PartialOrd + Copy>(values: &mut [T], percent: usize) -> Option<T> {
     if values.is_empty() {
         return None;
@@ -50,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_median_and_the_99th_of_a_hundred() {
+    fn computes_median_and_p99() {
         let mut values: Vec<f64> = (0..100).rev().map(f64::from).collect();
         assert_eq!(middle_and_most(&mut values), Some((50.0, 99.0)));
         assert_eq!(middle_and_most(&mut []), None);

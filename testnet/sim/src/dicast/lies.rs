@@ -1,5 +1,7 @@
-//! What liars say. A lying leaf puts values into its beats that no honest node has, for more nodes
-//! than one; a lying agent tells its parent that its members have more load than they have.
+//! Message tampering for misreporting nodes.
+//!
+//! A misreporting leaf puts implausible values and inflated counts into its heartbeats. A
+//! misreporting agent overstates the load of its cluster to its parent.
 
 use opus_core::{Rng, pack::Few};
 use opus_dicast::{
@@ -14,10 +16,12 @@ use super::{
     workload::{RANGE, load_spec},
 };
 
-/// One beat in so many holds what no codec admits, and is lost as a whole.
+/// One forged value in this many is malformed, so the codec rejects the whole heartbeat.
+// RENAME MALFORMED_SELDOM MALFORMED_ONE_IN
 const MALFORMED_SELDOM: u32 = 50;
 
-/// Changes what a node says as a leaf; as an agent it is honest.
+/// Forges the heartbeats that a node sends as a leaf. Its messages as an agent are unchanged.
+// RENAME lie misreport_as_leaf
 pub(super) fn lie(message: &mut DicastEnvelope, rng: &mut Rng) {
     let DicastEnvelope::Dicast(message) = message else {
         return;
@@ -35,11 +39,12 @@ pub(super) fn lie(message: &mut DicastEnvelope, rng: &mut Rng) {
     }
 }
 
-/// Nodes of a cluster of level 1, at most.
+/// Maximum size of a level-1 cluster.
 const CLUSTER_MAX: u64 = 64;
 
-/// Changes what an agent of level 1 says of its cluster: the mean of the load is off by a tenth of
-/// the range. As a leaf it is honest, and so it is to its members.
+/// Forges a level-1 agent's report to its parent: the mean load rises by a tenth of the range. All
+/// other messages are unchanged.
+// RENAME lie_as_agent misreport_as_agent
 pub(super) fn lie_as_agent(message: &mut DicastEnvelope, _: &mut Rng) {
     let DicastEnvelope::Dicast(message) = message else {
         return;
@@ -65,6 +70,7 @@ pub(super) fn lie_as_agent(message: &mut DicastEnvelope, _: &mut Rng) {
     }
 }
 
+// RENAME nonsense forged_change
 fn nonsense(key: KeyId, rng: &mut Rng) -> Change {
     if rng.random_ratio(1, MALFORMED_SELDOM) {
         return Change::Value(key, f32::NAN);

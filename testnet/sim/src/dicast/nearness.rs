@@ -1,8 +1,8 @@
-//! How near the agents of level 1 are, beside what one could do who knew all places.
+//! Leaf-to-agent delay compared with a centralised baseline.
 //!
-//! The yardstick: as many clusters, by k-means over the true places of the same nodes, each with
-//! the member as agent whose mean round trip to the others is least. It knows no bounds on sizes,
-//! which make every lawful tree a little worse.
+//! The baseline forms the same number of clusters by k-means over the true node positions. Each
+//! cluster's agent is the member with the lowest mean round trip to the others. The baseline
+//! ignores cluster size limits, so every valid tree is slightly worse.
 
 use std::collections::BTreeMap;
 
@@ -13,8 +13,8 @@ use rand::RngExt;
 /// Rounds of k-means: later ones move the mean by less than a hundredth.
 const ROUNDS: usize = 12;
 
-/// The mean delay of the nodes to their agents over that of the yardstick. `agents`: of each seated
-/// node its agent. None if there are no two nodes in any cluster.
+/// Returns the mean leaf-to-agent delay divided by that of the baseline, or `None` if no cluster
+/// has two nodes. `agents` maps each cluster member to its agent.
 pub(super) fn leaf_rtt_ratio(
     regions: &Regions,
     agents: &BTreeMap<usize, usize>,
@@ -31,12 +31,12 @@ pub(super) fn leaf_rtt_ratio(
             .map(|(node, agent)| f64::from(regions.one_way_us(*node, *agent))),
     )?;
     let nodes: Vec<usize> = agents.keys().copied().collect();
-    let best = mean(yardstick(regions, &nodes, clusters.len(), rng).into_iter())?;
+    let best = mean(baseline(regions, &nodes, clusters.len(), rng).into_iter())?;
     (best > 0.0).then(|| ours / best)
 }
 
-/// Of all nodes but the agents, the delay to the agent in microseconds, one way.
-fn yardstick(regions: &Regions, nodes: &[usize], count: usize, rng: &mut Rng) -> Vec<f64> {
+/// Returns the one-way delay from each leaf to its baseline agent, in microseconds.
+fn baseline(regions: &Regions, nodes: &[usize], count: usize, rng: &mut Rng) -> Vec<f64> {
     let places: Vec<Place> = nodes.iter().map(|&node| regions.place(node)).collect();
     let mut members = vec![Vec::new(); count];
     for (node, cluster) in nodes.iter().zip(k_means(&places, count, rng)) {
@@ -57,7 +57,7 @@ fn yardstick(regions: &Regions, nodes: &[usize], count: usize, rng: &mut Rng) ->
     delays
 }
 
-/// The cluster of each place. `count`: at least one if there are places.
+/// Returns the cluster of each position. `count` must be positive unless `places` is empty.
 fn k_means(places: &[Place], count: usize, rng: &mut Rng) -> Vec<usize> {
     let points: Vec<[f64; 2]> = places
         .iter()
@@ -83,7 +83,8 @@ fn k_means(places: &[Place], count: usize, rng: &mut Rng) -> Vec<usize> {
     of
 }
 
-/// First centres, each drawn by its squared distance from those before: k-means++.
+/// Picks initial centres by k-means++: weighted by squared distance from the earlier centres.
+// RENAME far_apart initial_centres
 fn far_apart(points: &[[f64; 2]], count: usize, rng: &mut Rng) -> Vec<[f64; 2]> {
     let mut centres = Vec::with_capacity(count);
     let mut left = vec![f64::MAX; points.len()];
@@ -115,6 +116,7 @@ fn nearest(centres: &[[f64; 2]], point: [f64; 2]) -> usize {
     best.1
 }
 
+// RENAME square squared_distance
 fn square(a: [f64; 2], b: [f64; 2]) -> f64 {
     let (x, y) = (a[0] - b[0], a[1] - b[1]);
     x * x + y * y
@@ -136,8 +138,8 @@ mod tests {
         Regions::new(&RegionParameters::default(), 400, Seed::new(3)).unwrap()
     }
 
-    /// The agents that the yardstick itself would choose.
-    fn of_yardstick(regions: &Regions, count: usize) -> BTreeMap<usize, usize> {
+    /// The agents that the baseline would choose.
+    fn baseline_agents(regions: &Regions, count: usize) -> BTreeMap<usize, usize> {
         let nodes: Vec<usize> = (0..regions.len()).collect();
         let places: Vec<Place> = nodes.iter().map(|&node| regions.place(node)).collect();
         let of = k_means(&places, count, &mut Seed::new(1).rng());
@@ -155,12 +157,12 @@ mod tests {
     }
 
     #[test]
-    fn the_yardstick_beside_itself_is_1_and_agents_drawn_at_random_are_far() {
+    fn ratio_is_one_for_baseline_and_high_for_random_agents() {
         let regions = regions();
         let ratio = |agents: &BTreeMap<usize, usize>| {
             leaf_rtt_ratio(&regions, agents, &mut Seed::new(1).rng()).unwrap()
         };
-        let best = of_yardstick(&regions, 16);
+        let best = baseline_agents(&regions, 16);
         assert!((ratio(&best) - 1.0).abs() < 1e-9, "{}", ratio(&best));
         let anywhere: BTreeMap<usize, usize> = (0..400).map(|node| (node, node % 16)).collect();
         assert!(ratio(&anywhere) > 2.0, "{}", ratio(&anywhere));

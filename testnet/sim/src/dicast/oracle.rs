@@ -1,52 +1,61 @@
-//! What an answer may lawfully say, from all that the nodes truly had.
+//! Computes the valid range of an aggregate from the true values of all nodes.
 //!
-//! For an age `a` let A be the nodes that had a slot throughout the last `a`, and B those that were
-//! alive at some time in it, each with its least and greatest value in it. An answer is violated if
-//! no set between A less `missing` and B, with up to `double` repeats, reaches its bounds.
+//! For an aggregate of age `a`, let A be the nodes that were members throughout the last `a`
+//! seconds. Let B be the nodes that were alive at any time in that window. Each node may contribute
+//! any value between its minimum and maximum in the window. A valid set contains A except for up to
+//! `missing` nodes, is contained in B, and has up to `double` repeats. An aggregate is a violation
+//! if no valid set gives a result within its bounds.
 //!
-//! During a cut A holds the nodes of one side only. A node that lies counts as a member; its value
-//! is any within the key's range, and it may be left out: its lies may not be admitted.
+//! During a partition, A contains only the nodes of one side. A misreporting node counts as a
+//! member with any value in the key's range. It may also be omitted, because its reports may have
+//! been rejected.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::workload::RANGE;
 
-/// A node's part, as of one second.
+/// The membership of one node at a given second.
 #[derive(Clone, Copy, Debug)]
+// RENAME Part Participation
 pub(super) struct Part {
-    /// For how many whole seconds it has had a slot; none if it is not alive.
+    /// Whole seconds of continuous membership, or `None` if the node is down.
+    // RENAME seated_s member_s
     pub(super) seated_s: Option<u64>,
     /// How many seconds ago it was last alive.
     pub(super) gone_s: u64,
-    /// Whether it is on the side of a cut that is looked at; true if there is no cut.
+    /// Whether the node is on the side of the partition being checked. True without a partition.
     pub(super) here: bool,
-    /// Whether its values mean nothing.
+    /// Whether the node misreports its values.
+    // RENAME lies misreports
     pub(super) lies: bool,
 }
 
-/// What answers of one age may say.
+/// The values that aggregates of one age may contain.
 #[derive(Default)]
 struct Window {
-    /// Of the greatest values, for the greatest mean; and of the least, with their signs changed,
-    /// for the least.
+    /// The nodes' maxima, which give the maximum mean. The next field holds their negated minima,
+    /// which give the minimum mean.
+    // RENAME most maxima
     most: Side,
+    // RENAME least negated_minima
     least: Side,
-    /// Liars of A, which are not in `always`.
+    /// Misreporting nodes in A. They are not included in `always`.
     liars: usize,
 }
 
-/// One end of the values, sorted once.
+/// One extreme value per node, sorted once.
 #[derive(Default)]
+// RENAME Side Extremes
 struct Side {
-    /// Of the nodes of A, rising.
+    /// Values of the nodes in A, ascending.
     always: Vec<f64>,
     /// Their sum.
     sum: f64,
-    /// Of the nodes of B that are not in A, falling.
+    /// Values of the nodes in B but not in A, descending.
     sometimes: Vec<f64>,
 }
 
-/// See the module. Good for one second.
+/// Valid ranges for one second of the run, cached by age.
 pub(super) struct Oracle<'a> {
     past: &'a [VecDeque<f32>],
     parts: Vec<Part>,
@@ -100,7 +109,7 @@ impl<'a> Oracle<'a> {
         })
     }
 
-    /// Between which counts the truth lies.
+    /// Returns the range of valid member counts.
     pub(super) fn count(&mut self, seconds: u64, missing: u64, double: u64) -> (f64, f64) {
         let window = self.window(seconds);
         let side = &window.most;
@@ -109,7 +118,7 @@ impl<'a> Oracle<'a> {
         (always - missing as f64, ever + double as f64)
     }
 
-    /// Between which means the truth lies.
+    /// Returns the range of valid means.
     pub(super) fn mean(&mut self, seconds: u64, missing: u64, double: u64) -> (f64, f64) {
         let key = (seconds, missing, double);
         if let Some(known) = self.means.get(&key) {
@@ -144,11 +153,13 @@ impl Side {
         self.sum = self.always.iter().sum();
     }
 
-    /// The greatest mean of a set that holds `always` but for the `missing` least, and any of
-    /// `sometimes`, with the greatest repeated `double` times.
+    /// Returns the maximum mean over all valid sets. A valid set omits up to `missing` values of
+    /// `always`, includes any of `sometimes`, and repeats the largest value `double` times.
+    // RENAME greatest_mean max_mean
     fn greatest_mean(&self, missing: u64, double: u64) -> f64 {
         let mut mean = f64::NEG_INFINITY;
-        // The best set for one mean has a greater one, until it is the greatest.
+        // Iterate to a fixed point: the best set for one threshold raises the mean until it is
+        // maximal.
         loop {
             let next = self.mean_beyond(mean, missing, double);
             if next.is_infinite() || next <= mean {
@@ -158,9 +169,9 @@ impl Side {
         }
     }
 
-    /// The mean of the set that is the best if `mean` is what it has to exceed: without the least
-    /// of `always` that are below, and with those of `sometimes` that are above. Infinite if there
-    /// is nobody at all.
+    /// Returns the mean of the best set for the threshold `mean`. That set omits the smallest
+    /// values of `always` below the threshold and includes the values of `sometimes` above it.
+    /// Returns infinity if there are no values.
     fn mean_beyond(&self, mean: f64, missing: u64, double: u64) -> f64 {
         let (mut sum, mut count) = (self.sum, self.always.len() as f64);
         let ends = self.always.last().into_iter().chain(self.sometimes.first());
@@ -192,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_greatest_mean_leaves_out_the_least_and_takes_in_what_helps() {
+    fn max_mean_omits_small_values_and_includes_large_ones() {
         let mut side = Side {
             always: vec![3.0, 1.0, 2.0],
             sometimes: vec![0.0, 4.0],
@@ -203,7 +214,7 @@ mod tests {
         assert!((mean(0, 0) - 2.5).abs() < 1e-12, "1 2 3 4");
         assert!((mean(1, 0) - 3.0).abs() < 1e-12, "2 3 4");
         assert!((mean(0, 1) - 2.8).abs() < 1e-12, "1 2 3 4 4");
-        // What helped at first does not once the least are left out.
+        // Values that raise the mean at first lower it once the smallest values are omitted.
         let mut side = Side {
             always: vec![0.0, 0.0, 0.0, 5.0],
             sometimes: vec![2.0, 2.0, 2.0],
@@ -214,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_came_late_may_be_counted_and_one_that_stayed_must_be() {
+    fn recent_member_is_optional_and_stable_member_is_required() {
         let past = [
             VecDeque::from([1.0, 5.0]),
             VecDeque::from([3.0, 3.0]),
@@ -236,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn the_other_side_of_a_cut_may_be_missing_and_a_liar_may_say_what_is_in_range() {
+    fn allows_partitioned_nodes_missing_and_misreports_within_range() {
         let past = [[2.0], [2.0], [2.0]].map(VecDeque::from);
         let of = |here, lies| Part {
             seated_s: Some(9),

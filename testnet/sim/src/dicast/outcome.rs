@@ -1,4 +1,4 @@
-//! The object that a run writes.
+//! The JSON result of a dicast scenario.
 
 use std::collections::BTreeMap;
 
@@ -6,11 +6,11 @@ use serde::Serialize;
 
 use super::Moment;
 
-/// The result of one run. Keys are a contract; what did not occur or is not measured is null.
-/// `wall_s` and `peak_rss_bytes` are filled in by who has a clock.
+/// The result of one run. The JSON keys are stable, and unmeasured values are null. The caller
+/// fills in `wall_s` and `peak_rss_bytes`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct DicastOutcome {
-    /// Version of these keys.
+    /// Version of the result format.
     pub schema: u32,
     /// Name of the scenario.
     pub scenario: String,
@@ -20,15 +20,15 @@ pub struct DicastOutcome {
     pub nodes: usize,
     /// Virtual seconds.
     pub virtual_s: u32,
-    /// Share of datagrams that were lost.
+    /// Fraction of datagrams lost.
     pub loss: f64,
     /// Inputs and timeouts handled.
     pub events: u64,
-    /// Seconds of real time.
+    /// Wall-clock time in seconds.
     pub wall_s: Option<f64>,
-    /// Largest resident memory.
+    /// Peak resident memory.
     pub peak_rss_bytes: Option<u64>,
-    /// Over all events.
+    /// Hash of all events.
     pub trace_hash: String,
     /// Levels at 60 s.
     pub height: Option<u8>,
@@ -36,109 +36,111 @@ pub struct DicastOutcome {
     pub clusters: Option<usize>,
     /// When all nodes were first covered.
     pub formed_s: Option<u64>,
-    /// At 60 s: the mean round trip of the seated nodes to their agents of level 1, over that of as
-    /// many clusters by k-means on the true places, with the best member of each as agent.
+    /// Mean round trip from members to their level-1 agents at 60 s, relative to a k-means baseline
+    /// with the same number of clusters.
     pub leaf_rtt_ratio: Option<f64>,
     /// Clusters out of bounds for more than 20 s, from 30 s on.
     pub size_violations: u64,
-    /// Null: there are no labels yet.
+    /// Sites that violated co-location for more than 20 s, from 30 s on. Null without labels.
     pub label_violations: Option<u64>,
-    /// Posts seen with two agents under one cluster and epoch.
+    /// Agent roles held by two nodes for the same cluster and epoch.
     pub fence_violations: u64,
-    /// Sent by a node and second while all was steady.
+    /// Bytes sent per node and second in the steady window.
     pub bytes_per_node_per_s_mean: Option<f64>,
-    /// The worst node, sent or received.
+    /// Bytes per second sent or received by the busiest node.
     pub bytes_per_node_per_s_max: Option<f64>,
-    /// At the end, of the nodes without a post: the size of both machines and all that they have
-    /// allocated. Null where allocations are not counted.
+    /// Memory of a leaf's two machines at the end, including heap allocations. Null if allocations
+    /// are not counted.
     pub state_bytes_leaf_p99: Option<u64>,
-    /// Answers that were judged.
+    /// Number of aggregates checked.
     pub answer_samples: u64,
-    /// Answers for the load whose bounds no lawful set of nodes reaches.
+    /// Load aggregates whose bounds match no valid set of nodes.
     pub bound_violations: u64,
-    /// The same for the count of members.
+    /// Member counts whose bounds match no valid set of nodes.
     pub count_violations: u64,
-    /// Half the width of an answer over the tolerance.
+    /// Half width of an aggregate relative to the tolerance.
     pub half_width_over_eps_p99: Option<f64>,
-    /// Distance from the truth of the moment over the tolerance.
+    /// Distance from the current true value, relative to the tolerance.
     pub error_over_eps_p99: Option<f64>,
-    /// From set to seen, to 100 ms.
+    /// Propagation time of eager marks, with a resolution of 100 ms.
     pub staleness_eager_s_p99: Option<f64>,
-    /// The same for lazy marks.
+    /// Propagation time of lazy marks.
     pub staleness_lazy_s_p99: Option<f64>,
-    /// By the share that crashed, in percent.
+    /// Recovery times, keyed by the percentage of nodes that crashed.
     pub coverage_after_crash: BTreeMap<String, Crashed>,
-    /// Share of live nodes covered at the end.
+    /// Fraction of live nodes covered at the end.
     pub coverage_end: Option<f64>,
-    /// Live nodes that were put out of their cluster.
+    /// Evictions of live nodes from their cluster.
     pub live_expelled: u64,
-    /// Seconds, summed over nodes, in which one that strangers cannot dial held a post. Null if all
-    /// can be dialled.
+    /// Node-seconds in which an undialable node was an agent. Null if all nodes are dialable.
     pub posts_unreachable: Option<u64>,
-    /// Live nodes that sat in the rosters of two agents of level 1 for longer than such nodes are
-    /// told as possible doubles, 15 s.
+    /// Live nodes listed by two level-1 agents for more than 15 s. For that long, aggregates report
+    /// a joining node as a possible duplicate.
     pub double_seat_violations: u64,
-    /// The longest that a live node had no seat, in seconds.
+    /// Longest time that a live node spent outside any cluster, in seconds.
     pub orphan_s_max: u64,
-    /// The least share of live nodes covered at any second, from 60 s on.
+    /// Minimum fraction of live nodes covered in any second, from 60 s on.
     pub coverage_min: Option<f64>,
-    /// The mean of that share over these seconds.
+    /// Mean of that fraction over the same period.
     pub coverage_mean: Option<f64>,
-    /// What became of a cut that parts the network.
+    /// Convergence times around a partition.
     pub after_cut: Option<Parted>,
-    /// Whole seconds after the last restart of a public node until every node counted all members,
-    /// for 15 s at least. Null if none restarts, or not all are counted by the end.
+    /// Whole seconds from the last restart of a public node until every node counted all members
+    /// and kept doing so for 15 s. Null without restarts or without recovery.
     pub recovered_s: Option<u64>,
-    /// With liars, while all is steady: how far an answer for the load was at most beyond the means
-    /// that honest nodes had within its age, less the tolerance, over what the liars could move it
-    /// within the key's range.
+    /// Effect of misreporting nodes in the steady window. It is the largest distance of a load
+    /// aggregate from the honest means, minus the tolerance. The unit is the shift that those nodes
+    /// could cause with values inside the key's range.
     pub shift_over_ranges: Option<f64>,
-    /// Of the messages that liars sent, those that no codec admitted.
+    /// Messages from misreporting nodes that the codec rejected.
     pub malformed: Option<u64>,
-    /// Agents that did not lie and were deposed as liars.
+    /// Honest agents that were removed for misreporting.
     pub honest_deposed: u64,
-    /// Agents that lied until they were deposed, or to the end. Null if none was to lie.
+    /// Agents that misreported until their removal or the end of the run. Null if the scenario has
+    /// none.
     pub liar_agents: Option<usize>,
-    /// Seconds from their first lie until they were deposed, or to the end.
+    /// Seconds from an agent's first false report until its removal or the end of the run.
     pub liar_agents_found_s_p99: Option<f64>,
     /// Contracts that a machine or its codec broke.
     pub defects: usize,
-    /// How often a peer was penalised. Without liars nobody has a reason to.
+    /// Penalties issued. It must be zero unless nodes misreport.
     pub penalties: u64,
     /// Commands that a machine refused.
     pub commands_refused: u64,
-    /// Names of what was expected and does not hold.
+    /// Names of the failed expectations.
     pub expect_failed: Vec<&'static str>,
-    /// A row a second.
+    /// One sample per second.
     #[serde(skip)]
     pub history: Vec<Moment>,
 }
 
-/// Whole seconds after a cut, or after its end, until ...
+/// Convergence times around a partition, in whole seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+// RENAME Parted PartitionRecovery
 pub struct Parted {
-    /// ... every live node was told the number of nodes of its side, exactly.
+    /// From the partition until every live node had the exact size of its side.
     pub counts_right_s: Option<u64>,
-    /// ... 99 % of them were told that number to 1 %.
+    /// From the partition until 99 % of live nodes had that size to within 1 %.
     pub counts_near_s: Option<u64>,
-    /// ... after the end, all live nodes were covered by one tree, without a second root.
+    /// From the repair until a single tree covered all live nodes.
     pub one_tree_s: Option<u64>,
-    /// ... after the end, 99 % were covered by one tree.
+    /// From the repair until a single tree covered 99 % of live nodes.
     pub near_tree_s: Option<u64>,
 }
 
-/// Whole seconds after a crash until ...
+/// Recovery times after a crash, in whole seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+// RENAME Crashed CrashRecovery
 pub struct Crashed {
-    /// ... 99 % of the living were covered.
+    /// Until 99 % of live nodes were covered.
     pub t99_s: Option<u64>,
-    /// ... all were.
+    /// Until all live nodes were covered.
     pub t100_s: Option<u64>,
-    /// ... 99 % of the dead had left all rosters.
+    /// Until 99 % of the crashed nodes had left all rosters.
     pub dead_out_99_s: Option<u64>,
-    /// ... all had.
+    /// Until all crashed nodes had left all rosters.
     pub dead_out_all_s: Option<u64>,
-    /// Most seats of dead nodes at once.
+    /// Peak number of member entries of crashed nodes.
     #[serde(skip)]
     pub dead: usize,
 }

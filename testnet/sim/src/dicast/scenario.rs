@@ -1,104 +1,105 @@
-//! A scenario of the hierarchy, as a TOML file with `kind = "dicast"`.
+//! The TOML format of scenarios with `kind = "dicast"`.
 
 use serde::{Deserialize, Serialize};
 
 use super::DicastExpect;
 use crate::small::Small;
 
-/// Nodes of one scenario.
+/// Maximum number of nodes.
 const NODES_MAX: usize = 100_000;
 
-/// Keys of one scenario, beside the count and the marks.
+/// Maximum number of keys, excluding the member count and the marks.
 const KEYS_MAX: usize = 32;
 
-/// See the module. Times are virtual seconds.
+/// A dicast scenario. Times are virtual seconds.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DicastScenario {
     /// Always `dicast`.
     pub kind: String,
-    /// Of the file, without folder and extension.
+    /// File name without directory and extension.
     pub name: String,
-    /// What it proves, in a sentence.
+    /// The claim that the scenario tests, in one sentence.
     pub claim: String,
     /// Nodes.
     pub nodes: usize,
-    /// Runs with each of these numbers of nodes instead, and compares the bytes with the first.
+    /// Network sizes to run instead of `nodes`. Traffic is compared with that of the first size.
     #[serde(default)]
     pub sizes: Vec<usize>,
-    /// How long it runs.
+    /// Duration of the run.
     pub duration_s: u32,
-    /// Seeds that it runs with.
+    /// Seeds to run.
     pub seeds: Vec<u64>,
-    /// All nodes start within this.
+    /// Window in which all nodes start.
     pub start_s: f64,
-    /// Share of datagrams that are lost.
+    /// Fraction of datagrams lost.
     pub loss: f64,
-    /// How far delays vary, as a share of them.
+    /// Delay variation as a fraction of the delay.
     pub jitter: f64,
-    /// Share of datagrams that arrive twice.
+    /// Fraction of datagrams duplicated.
     #[serde(default)]
     pub duplicate: f64,
-    /// Share of datagrams that are held up, so that later ones overtake them.
+    /// Fraction of datagrams delayed so that later ones overtake them.
     #[serde(default)]
     pub reorder: f64,
-    /// Clocks run fast or slow by at most this, and read up to an hour more or less than others.
+    /// Maximum clock drift. If it is positive, clocks also differ by up to an hour.
     #[serde(default)]
     pub skew_ppm: u32,
-    /// Share of nodes that strangers cannot dial.
+    /// Fraction of nodes that cannot be dialled.
     #[serde(default)]
     pub unreachable: f64,
-    /// Share of nodes whose beats tell nonsense values.
+    /// Fraction of nodes that send forged values in their heartbeats.
     #[serde(default)]
     pub liars: f64,
-    /// Agents that lie.
+    /// Agents that misreport.
     #[serde(default)]
     pub lying_agents: Option<LyingAgents>,
-    /// Whether deputies look whether agents lie, as they do in nodes.
+    /// Whether deputies audit their agents, as they do in real nodes.
     #[serde(default)]
     pub audits: bool,
-    /// Whether a node that wants contacts is told of two that run, as if it were connected to them.
+    /// Whether a node that requests seeds receives two running nodes, as if it were connected to
+    /// them.
     #[serde(default)]
     pub neighbours: bool,
-    /// Whether nodes start without knowing anybody: the directory alone leads them together.
+    /// Whether nodes start without seeds and find each other only through the directory.
     #[serde(default)]
     pub strangers: bool,
-    /// Keys like the load; the first is judged.
+    /// Number of load-like keys. Only the first is checked.
     #[serde(default = "one")]
     pub keys: usize,
-    /// Their accuracy: half the width that an answer may have. A load is about 1.
+    /// Tolerance of these keys: the maximum half width of an aggregate. A load is about 1.
     #[serde(default = "eps")]
     pub eps: f32,
-    /// Bytes and accuracy are measured between these.
+    /// Window in which traffic and accuracy are measured.
     pub steady_s: (u64, u64),
-    /// Each second between these one node sets a mark of each kind.
+    /// Window in which one eager and one lazy mark are set per second.
     pub marks_s: Option<(u64, u64)>,
-    /// Between these the tenth of all nodes nearest one region has so much more load each second.
+    /// Start, end and load increase per second for the tenth of all nodes closest to one region.
     pub surge: Option<(u64, u64, f64)>,
-    /// Between these all nodes have.
+    /// Start, end and load increase per second for all nodes.
     pub drift: Option<(u64, u64, f64)>,
-    /// Crashes without a word.
+    /// Silent crashes.
     #[serde(default)]
     pub crashes: Vec<Crash>,
-    /// Ways that are cut for a while.
+    /// Temporary network cuts.
     #[serde(default)]
     pub cuts: Vec<Cut>,
     /// Nodes that stall.
     #[serde(default)]
     pub pauses: Option<Pauses>,
-    /// Nodes that come and go.
+    /// Nodes that leave and rejoin.
     #[serde(default)]
     pub churn: Option<Comings>,
     /// Public nodes that restart.
     #[serde(default)]
     pub restarts: Option<Restarts>,
-    /// Nodes that shall sit together.
+    /// Labelled sites whose nodes must be co-located.
     #[serde(default)]
     pub sites: Option<Sites>,
-    /// What is expected.
+    /// Bounds on the results.
     #[serde(default)]
     pub expect: DicastExpect,
-    /// How it runs where time is short.
+    /// Reduced settings for CI.
     #[serde(default)]
     pub ci: Option<Small>,
 }
@@ -115,119 +116,121 @@ const fn eps() -> f32 {
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Crash {
-    /// When.
+    /// Time of the crash.
     pub at_s: u64,
-    /// Which share of those alive, 0 to 1.
+    /// Fraction of live nodes that crash, 0 to 1.
     pub share: f64,
-    /// Whether they are those nearest to one place.
+    /// Whether the crash hits the nodes closest to one region instead of random nodes.
     #[serde(default)]
     pub by_region: bool,
 }
 
-/// Ways that carry nothing for a while.
+/// A temporary network cut.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Cut {
-    /// When.
+    /// Start time.
     pub at_s: u64,
-    /// For how long.
+    /// Duration.
     pub for_s: u64,
-    /// Which share of the nodes, 0 to 1.
+    /// Fraction of nodes affected, 0 to 1.
     pub share: f64,
-    /// Which ways.
+    /// The links to cut.
     pub kind: CutKind,
-    /// It comes again after so long, with nodes drawn anew; 0: it does not.
+    /// Repeat interval, with new nodes each time. Zero disables repetition.
     #[serde(default)]
     pub every_s: u64,
-    /// It does not come again from then on.
+    /// Time at which repetition stops.
     #[serde(default)]
     pub until_s: u64,
 }
 
-/// Which ways are cut.
+/// The links that a cut affects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum CutKind {
-    /// Both ways between the drawn nodes and all others.
+    /// Both directions between the sampled nodes and all others.
     Side,
-    /// The same, and the drawn nodes are those nearest to one place.
+    /// Like `Side`, with the nodes closest to one region.
     Region,
-    /// The way from each drawn node to one of its peers; the way back stays open.
+    /// One direction only, from each sampled node to one of its peers.
     OneWay,
 }
 
-/// Nodes that stall, again and again.
+/// Recurring stalls.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Pauses {
-    /// The first ones stall then.
+    /// Time of the first stall.
     pub from_s: u64,
-    /// None stalls from then on.
+    /// Time at which stalls stop.
     pub until_s: u64,
-    /// Others are drawn after so long.
+    /// Interval between stalls. Each stall hits newly sampled nodes.
     pub every_s: u64,
-    /// Which share of the nodes, 0 to 1.
+    /// Fraction of nodes that stall, 0 to 1.
     pub share: f64,
-    /// For how long.
+    /// Duration of a stall.
     pub for_s: f64,
 }
 
 /// Nodes that leave or crash, and come back as a new incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+// RENAME Comings ChurnSettings
 pub struct Comings {
-    /// The first goes not before this.
+    /// Start of the departure window.
     pub from_s: u64,
-    /// The last goes before this.
+    /// End of the departure window, exclusive.
     pub until_s: u64,
-    /// Share of all nodes that go each minute.
+    /// Fraction of all nodes that depart per minute.
     pub per_min: f64,
-    /// For how long they are away, uniformly.
+    /// Range of the downtime, sampled uniformly.
     pub away_s: (f64, f64),
-    /// Which share of them crashes without a word; the others leave.
+    /// Fraction of departures that are silent crashes. The other nodes leave gracefully.
     pub crash: f64,
 }
 
-/// Public nodes that restart one after the other, as when their owners update them. Every second
-/// one leaves first, the others crash.
+/// A rolling restart of public nodes, as during an upgrade. Nodes alternate between leaving
+/// gracefully and crashing.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Restarts {
-    /// The first one goes then.
+    /// Time of the first restart.
     pub from_s: u64,
-    /// How many restart.
+    /// Number of restarts.
     pub count: u64,
-    /// Time between two of them.
+    /// Interval between restarts.
     pub apart_s: u64,
-    /// How long each is away.
+    /// Downtime of each node.
     pub away_s: u64,
 }
 
-/// Sites, whose nodes have a label each.
+/// Sites whose nodes share a label.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Sites {
-    /// How many.
+    /// Number of sites.
     pub count: usize,
-    /// Nodes of the smallest; sizes are drawn so that there are as many small sites as large ones.
+    /// Minimum site size. Sizes are log-uniform.
     pub least: usize,
-    /// Nodes of the largest.
+    /// Maximum site size.
     pub most: usize,
-    /// Which share of the sites is scattered all over; the others stand around one place.
+    /// Fraction of sites whose nodes are scattered. The others are concentrated around one region.
     pub scattered: f64,
 }
 
-/// Agents of level 1 that tell their parents more than their members have.
+/// Level-1 agents that overstate the load of their cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+// RENAME LyingAgents MisreportingAgents
 pub struct LyingAgents {
-    /// They begin then.
+    /// Time at which they start misreporting.
     pub at_s: u64,
-    /// Which share of the agents that have another node above them, 0 to 1; one at least.
+    /// Fraction of the agents whose parent is another node, 0 to 1. At least one agent is chosen.
     pub share: f64,
 }
 
-/// The scenario cannot run.
+/// An invalid scenario field.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {problem}")]
 pub struct DicastScenarioError {
@@ -242,38 +245,39 @@ impl DicastScenarioError {
 }
 
 impl DicastScenario {
-    /// Reads a file. Errors: it is no TOML, lacks a key or has one too many.
+    /// Parses a scenario. Errors: invalid TOML, a missing key or an unknown key.
     pub fn from_toml(text: &str) -> Result<Self, DicastScenarioError> {
         toml::from_str(text).map_err(|error| DicastScenarioError::new("file", error.to_string()))
     }
 
-    /// Whether a file is of this kind at all.
+    /// Whether `text` declares this kind of scenario.
+    // RENAME-PUB is_meant matches_kind
     pub fn is_meant(text: &str) -> bool {
         let table = text.parse::<toml::Table>();
         table.is_ok_and(|table| table.get("kind").and_then(toml::Value::as_str) == Some("dicast"))
     }
 
-    /// Makes the scenario small, as its file says. Returns what was changed, for people; none if
-    /// the file says nothing. Errors: an expectation that it leaves out does not exist.
+    /// Applies the `[ci]` settings, if any, and returns a description of each change. Errors:
+    /// `ci.without` names an unknown expectation.
     pub fn shrink(&mut self) -> Result<Vec<String>, DicastScenarioError> {
         let Some(small) = self.ci.clone() else {
             return Ok(Vec::new());
         };
-        let mut told = Vec::new();
+        let mut changes = Vec::new();
         if let Some(nodes) = small.nodes {
-            told.push(format!("{nodes} nodes instead of {}", self.nodes));
+            changes.push(format!("{nodes} nodes instead of {}", self.nodes));
             self.nodes = nodes;
         }
         if let Some(sizes) = &small.sizes {
-            told.push(format!("sizes {sizes:?} instead of {:?}", self.sizes));
+            changes.push(format!("sizes {sizes:?} instead of {:?}", self.sizes));
             self.sizes.clone_from(sizes);
         }
         let applied = small.apply(&mut self.seeds, &mut self.expect);
-        told.extend(applied.map_err(|problem| DicastScenarioError::new("ci.without", problem))?);
-        Ok(told)
+        changes.extend(applied.map_err(|problem| DicastScenarioError::new("ci.without", problem))?);
+        Ok(changes)
     }
 
-    /// The numbers of nodes that it runs with.
+    /// Returns the network sizes to run.
     pub fn all_sizes(&self) -> Vec<usize> {
         if self.sizes.is_empty() {
             vec![self.nodes]
@@ -282,43 +286,43 @@ impl DicastScenario {
         }
     }
 
-    /// Errors: a value is beyond its limits.
+    /// Validates the scenario. Errors: a value is out of range.
     pub fn check(&self) -> Result<(), DicastScenarioError> {
-        let no = |field, problem: &str| Err(DicastScenarioError::new(field, problem.to_owned()));
+        let invalid = |field, problem: &str| Err(DicastScenarioError::new(field, problem.to_owned()));
         let fits = |nodes: &usize| (2..=NODES_MAX).contains(nodes);
         if !fits(&self.nodes) {
-            return no("nodes", "is not within 2 and 100,000");
+            return invalid("nodes", "must be between 2 and 100,000");
         }
         if !self.sizes.iter().all(fits) {
-            return no("sizes", "are not within 2 and 100,000");
+            return invalid("sizes", "must be between 2 and 100,000");
         }
         if !(1..=86_400).contains(&self.duration_s) {
-            return no("duration_s", "is not within 1 s and a day");
+            return invalid("duration_s", "must be between 1 s and one day");
         }
         if !(0.0..=f64::from(self.duration_s)).contains(&self.start_s) {
-            return no("start_s", "is not within the duration");
+            return invalid("start_s", "must be within the duration");
         }
         if !(0.0..1.0).contains(&self.loss) || !(0.0..1.0).contains(&self.jitter) {
-            return no("loss", "and jitter are shares below 1");
+            return invalid("loss", "loss and jitter must be at least 0 and below 1");
         }
         if self.seeds.is_empty() {
-            return no("seeds", "names none");
+            return invalid("seeds", "must not be empty");
         }
         if self.steady_s.0 >= self.steady_s.1 {
-            return no("steady_s", "ends before it begins");
+            return invalid("steady_s", "ends before it begins");
         }
         if !(1..=KEYS_MAX).contains(&self.keys) {
-            return no("keys", "is not within 1 and 32");
+            return invalid("keys", "must be between 1 and 32");
         }
         if self.skew_ppm > crate::driver::SKEW_PPM_MAX.unsigned_abs() {
-            return no("skew_ppm", "is more than a tenth");
+            return invalid("skew_ppm", "must be at most 100,000");
         }
         self.check_shares()?;
         self.check_faults()
     }
 
     fn check_shares(&self) -> Result<(), DicastScenarioError> {
-        let no = |field, problem: &str| Err(DicastScenarioError::new(field, problem.to_owned()));
+        let invalid = |field, problem: &str| Err(DicastScenarioError::new(field, problem.to_owned()));
         let alone = [
             ("duplicate", self.duplicate),
             ("reorder", self.reorder),
@@ -335,43 +339,43 @@ impl DicastScenario {
         let shares = alone.into_iter().chain(pauses).chain(churn).chain(agents);
         for (field, share) in shares.chain(crashes).chain(cuts).chain(sites) {
             if !(0.0..=1.0).contains(&share) {
-                return no(field, "have shares within 0 and 1");
+                return invalid(field, "fractions must be between 0 and 1");
             }
         }
         Ok(())
     }
 
     fn check_faults(&self) -> Result<(), DicastScenarioError> {
-        let no = |field, problem: &str| Err(DicastScenarioError::new(field, problem.to_owned()));
+        let invalid = |field, problem: &str| Err(DicastScenarioError::new(field, problem.to_owned()));
         if self.cuts.iter().any(|it| it.for_s == 0) {
-            return no("cuts", "last a second at least");
+            return invalid("cuts", "for_s must be at least 1");
         }
         if let Some(pauses) = &self.pauses
             && (pauses.every_s == 0 || !(0.001..=3_600.0).contains(&pauses.for_s))
         {
-            return no(
+            return invalid(
                 "pauses",
-                "come each second at most and last 1 ms to an hour",
+                "every_s must be at least 1, and for_s between 1 ms and one hour",
             );
         }
         if self.restarts.is_some_and(|it| it.away_s < 5) {
-            return no("restarts", "keep nodes away for 5 s at least");
+            return invalid("restarts", "away_s must be at least 5");
         }
         if let Some(sites) = &self.sites
             && (sites.least == 0 || sites.most < sites.least)
         {
-            return no("sites", "have one node at least, and at most no fewer");
+            return invalid("sites", "`min` must be between 1 and `max`");
         }
         if let Some(churn) = &self.churn {
             if !(0.0..=60.0).contains(&churn.per_min) {
-                return no("churn", "takes 0 to 60 times all nodes a minute");
+                return invalid("churn", "per_min must be between 0 and 60");
             }
-            let (least, most) = churn.away_s;
-            if !(5.0..=86_400.0).contains(&least) || !(least..=86_400.0).contains(&most) {
-                return no("churn", "keeps nodes away for 5 s to a day");
+            let (min, max) = churn.away_s;
+            if !(5.0..=86_400.0).contains(&min) || !(min..=86_400.0).contains(&max) {
+                return invalid("churn", "away_s must be between 5 s and one day");
             }
             if churn.from_s >= churn.until_s {
-                return no("churn", "ends before it begins");
+                return invalid("churn", "ends before it begins");
             }
         }
         Ok(())
@@ -382,7 +386,7 @@ impl DicastScenario {
     }
 
     pub(super) fn is_marked(&self, second: u64) -> bool {
-        // The last marks have time to be seen.
+        // Leave time for the last marks to propagate.
         self.marks_s
             .is_some_and(|(from, to)| (from..to.saturating_sub(4)).contains(&second))
     }
@@ -404,7 +408,7 @@ impl Cut {
 }
 
 impl Pauses {
-    /// Whether some begin at this second.
+    /// Whether a stall begins at this second.
     pub(super) fn begin(&self, second: u64) -> bool {
         (self.from_s..self.until_s).contains(&second)
             && (second - self.from_s).is_multiple_of(self.every_s)

@@ -1,4 +1,4 @@
-//! Which nodes are of which site: some sites stand around one place, others are scattered.
+//! Assigns nodes to sites. A site is either concentrated around one region or scattered.
 
 use opus_core::Seed;
 use opus_dicast::label::Label;
@@ -7,10 +7,10 @@ use rand::{RngExt, seq::SliceRandom};
 
 use super::scenario::Sites;
 
-/// Of so many hundredths of all nodes a site is drawn at most: the others have none.
+/// Maximum percentage of nodes that belong to a site.
 const LABELLED_PERCENT: usize = 60;
 
-/// Of each node its label, if it has one.
+/// Returns the label of each node, if it has one.
 pub(super) fn draw(
     sites: &Sites,
     regions: &Regions,
@@ -21,7 +21,7 @@ pub(super) fn draw(
     let mut labels = vec![None; nodes];
     let mut left = nodes * LABELLED_PERCENT / 100;
     for site in 0..sites.count {
-        // As many small sites as large ones.
+        // Site sizes are log-uniform.
         let exponent: f64 = rng.random_range(0.0..=1.0);
         let (least, most) = (sites.least as f64, sites.most as f64);
         let size = least * (most / least).powf(exponent);
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sites_are_as_many_and_as_large_as_said() {
+    fn site_count_and_sizes_match_the_settings() {
         let seed = Seed::new(3);
         let regions = Regions::new(&RegionParameters::default(), 2_000, seed).unwrap();
         let sites = Sites {

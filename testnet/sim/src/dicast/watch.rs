@@ -1,4 +1,4 @@
-//! What is looked at while a scenario runs.
+//! Per-second measurements of a running dicast scenario.
 
 mod cut;
 mod judge;
@@ -27,40 +27,50 @@ use crate::{
     hierarchy::{Census, Hierarchy},
 };
 
-/// From this second on every answer is judged.
+/// Second from which every aggregate is checked.
+// RENAME JUDGED_FROM ANSWER_CHECK_FROM_S
 const JUDGED_FROM: u64 = 60;
-/// From this second on clusters have to be within bounds, ...
+/// Second from which cluster sizes are checked.
+// RENAME SIZED_FROM SIZE_CHECK_FROM_S
 const SIZED_FROM: u64 = 30;
-/// ... but for so long.
+/// Seconds for which a cluster may violate its size limits.
+// RENAME SIZED_WITHIN SIZE_GRACE_S
 const SIZED_WITHIN: u64 = 20;
 
 #[derive(Default)]
+// RENAME Marks MarkDelays
 struct Marks {
     set: Vec<Time>,
-    /// Of each node, how many it has seen.
+    /// Number of marks that each node has seen.
     seen: Vec<usize>,
-    /// Seconds from set to seen.
+    /// Propagation times in seconds.
     waits: Vec<f64>,
 }
 
+// RENAME Watch Monitor
 pub(super) struct Watch {
     scenario: DicastScenario,
     pub(super) refused: u64,
     liars: Vec<bool>,
     parts: Vec<Part>,
+    // RENAME seats memberships
     seats: Seats,
+    // RENAME together colocation
     together: Together,
     cut: Option<Parts>,
+    // RENAME misfits wrong_size_since
     misfits: BTreeMap<u64, u64>,
     marks: [Marks; 2],
+    // RENAME halves half_widths
     halves: Vec<f64>,
     errors: Vec<f64>,
     before: Option<Snapshot>,
-    /// A second ago.
+    /// Traffic totals one second ago.
     latest: Option<Snapshot>,
     crash: Option<(u64, String)>,
-    /// Shares covered, from when answers are judged.
+    /// Coverage per second, from the time at which aggregates are checked.
     coverage: Vec<f64>,
+    // RENAME lying misreporting
     lying: Liars,
     recovery: Recovery,
     out: DicastOutcome,
@@ -112,7 +122,7 @@ impl Watch {
         self.marks[which].set.push(at);
     }
 
-    pub(super) fn look_for_marks(&mut self, driver: &Driver<DicastNode>, now: Time) {
+    pub(super) fn poll_marks(&mut self, driver: &Driver<DicastNode>, now: Time) {
         for (marks, key) in self.marks.iter_mut().zip(MARKS) {
             marks.seen.resize(self.parts.len(), 0);
             for (node, host) in driver.hosts() {
@@ -134,8 +144,8 @@ impl Watch {
         }
     }
 
-    /// One look a second. `second`: now.
-    pub(super) fn look(
+    /// Takes the measurements for the current `second`.
+    pub(super) fn observe(
         &mut self,
         driver: &Driver<DicastNode>,
         hierarchy: &Hierarchy<'_>,
@@ -154,28 +164,28 @@ impl Watch {
         if second == JUDGED_FROM {
             self.out.height = Some(census.height);
             self.out.clusters = Some(census.clusters);
-            self.look_at_nearness(driver, hierarchy, regions);
+            self.measure_leaf_delay(driver, hierarchy, regions);
         }
-        self.look_at_sizes(hierarchy, second, size_min);
-        self.look_at_sites(driver, hierarchy, second, size_min);
-        self.look_at_crash(census.covered, census.alive, census.dead_seats, second);
-        let mut moment = Moment {
+        self.check_sizes(hierarchy, second, size_min);
+        self.check_sites(driver, hierarchy, second, size_min);
+        self.measure_crash(census.covered, census.alive, census.dead_seats, second);
+        let mut sample = Moment {
             at_s: second,
             ..Moment::default()
         };
-        self.look_at_seats(driver, hierarchy, &mut moment);
-        self.look_at_coverage(&census, hierarchy.roots, &mut moment);
-        self.look_at_bytes(driver, second, &mut moment);
-        self.look_at_cut(driver, hierarchy, &census, second);
-        self.look_at_liars(driver, second);
-        self.look_at_recovery(driver, second);
+        self.check_memberships(driver, hierarchy, &mut sample);
+        self.measure_coverage(&census, hierarchy.roots, &mut sample);
+        self.measure_bytes(driver, second, &mut sample);
+        self.measure_partition(driver, hierarchy, &census, second);
+        self.measure_misreporting(driver, second);
+        self.measure_recovery(driver, second);
         if second >= JUDGED_FROM && !self.is_lied_to(second) {
-            self.judge(driver, second, workload, &mut moment);
+            self.judge(driver, second, workload, &mut sample);
         }
-        self.out.history.push(moment);
+        self.out.history.push(sample);
     }
 
-    fn look_at_nearness(
+    fn measure_leaf_delay(
         &mut self,
         driver: &Driver<DicastNode>,
         hierarchy: &Hierarchy<'_>,
@@ -189,25 +199,25 @@ impl Watch {
         self.out.leaf_rtt_ratio = leaf_rtt_ratio(regions, &agents, &mut rng);
     }
 
-    fn look_at_coverage(&mut self, census: &Census, roots: usize, moment: &mut Moment) {
+    fn measure_coverage(&mut self, census: &Census, roots: usize, sample: &mut Moment) {
         let share = census.covered as f64 / census.alive.max(1) as f64;
         self.out.coverage_end = Some(share);
-        if moment.at_s >= JUDGED_FROM {
+        if sample.at_s >= JUDGED_FROM {
             self.coverage.push(share);
         }
-        moment.alive = census.alive;
-        moment.covered = census.covered;
-        moment.roots = roots;
-        moment.dead_seats = census.dead_seats;
+        sample.alive = census.alive;
+        sample.covered = census.covered;
+        sample.roots = roots;
+        sample.dead_seats = census.dead_seats;
     }
 
-    fn look_at_bytes(&mut self, driver: &Driver<DicastNode>, second: u64, moment: &mut Moment) {
+    fn measure_bytes(&mut self, driver: &Driver<DicastNode>, second: u64, sample: &mut Moment) {
         let now = driver.traffic();
         let running = || (0..self.parts.len()).filter(|&node| driver.is_running(node));
         if let Some(latest) = &self.latest {
             let usage = now.usage(latest, running());
-            moment.sent_mean = usage.sent_mean;
-            moment.traffic_max = usage.worst_node.map_or(0, |node| {
+            sample.sent_mean = usage.sent_mean;
+            sample.traffic_max = usage.worst_node.map_or(0, |node| {
                 let passed = now.nodes[node].since(&latest.nodes[node]);
                 passed.sent.max(passed.received)
             });
@@ -225,7 +235,7 @@ impl Watch {
         self.latest = Some(now);
     }
 
-    fn look_at_sizes(&mut self, hierarchy: &Hierarchy<'_>, second: u64, size_min: usize) {
+    fn check_sizes(&mut self, hierarchy: &Hierarchy<'_>, second: u64, size_min: usize) {
         let now = hierarchy.misfits(size_min);
         self.misfits.retain(|id, _| now.contains(id));
         for id in now {
@@ -236,7 +246,7 @@ impl Watch {
         }
     }
 
-    fn look_at_crash(&mut self, covered: usize, alive: usize, dead: usize, second: u64) {
+    fn measure_crash(&mut self, covered: usize, alive: usize, dead: usize, second: u64) {
         let Some((at, name)) = &self.crash else {
             return;
         };
@@ -250,7 +260,7 @@ impl Watch {
                 *slot = Some(after);
             }
         };
-        // From the first second in which the loss shows.
+        // Skip the second of the crash, in which its effect is not yet visible.
         if after >= 1 {
             set(&mut crashed.t99_s, covered * 100 >= alive * 99);
             set(&mut crashed.t100_s, covered == alive);
@@ -269,7 +279,7 @@ impl Watch {
         self.told_of_liars();
         let [eager, lazy] = std::mem::take(&mut self.marks);
         let mut out = self.out;
-        // A mark that a node has not seen at the end counts as seen after the rest of the time.
+        // A mark that a node never saw counts as seen at the end of the marking window.
         let unseen = |marks: Marks| {
             let mut waits = marks.waits;
             let end = scenario
@@ -320,8 +330,8 @@ impl Watch {
     }
 }
 
-/// What the machines of a node without a post take, the 99th percentile: their own size, and what
-/// is given back when they go.
+/// Returns the 99th percentile of a leaf's memory: the size of its machines plus the bytes freed
+/// when they are dropped.
 fn state_bytes(driver: Driver<DicastNode>, weigh: Weigh<'_>) -> Option<u64> {
     let leaves = driver
         .into_hosts()

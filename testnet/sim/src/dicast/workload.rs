@@ -1,4 +1,4 @@
-//! The values of all nodes: loads that walk, and marks.
+//! The values of all nodes: loads that follow a random walk, and marks.
 
 use std::collections::VecDeque;
 
@@ -12,27 +12,27 @@ use rand::RngExt;
 
 use super::{DicastScenario, LOAD, MARKS, MORE};
 
-/// Least and greatest load.
+/// Minimum and maximum load.
 pub(super) const RANGE: (f64, f64) = (0.0, 100.0);
 
 /// Mean and shape of the nodes' steps (Pareto), which a factor of their region scales.
 const STEP_MEAN: f64 = 0.004;
 const STEP_SHAPE: f64 = 1.2;
 
-/// How fast a load returns to 1.
+/// Rate per second at which a load reverts to 1.
 const RETURN: f64 = 0.01;
 
-/// Values of a node that are remembered, a second each.
+/// Number of past values kept per node, one per second.
 pub(super) const PAST_MAX: usize = 90;
 
 pub(super) struct Workload {
     rng: Rng,
     step: Vec<f64>,
     load: Vec<f64>,
-    /// Of each node, the newest last, as all nodes see them.
+    /// Past loads of each node as dicast admits them, newest last.
     pub(super) past: Vec<VecDeque<f32>>,
     marks: [Vec<f64>; 2],
-    /// Further keys: of each its values by node.
+    /// Values of the additional keys, indexed by key and node.
     more: Vec<Vec<f64>>,
     more_rng: Rng,
     marked: bool,
@@ -90,7 +90,7 @@ impl Workload {
         }
     }
 
-    /// The values of this second.
+    /// Advances all values by one second and returns the commands that set them.
     pub(super) fn step(&mut self, second: u64) -> Vec<(usize, Command)> {
         let within = |it: Option<(u64, u64, f64)>| {
             it.filter(|(from, to, _)| (*from..*to).contains(&second))
@@ -115,7 +115,7 @@ impl Workload {
         all.collect()
     }
 
-    /// The values of a node of all keys but the marks.
+    /// Returns the commands that set a node's values, except for the marks.
     pub(super) fn values_of(&self, node: usize) -> impl Iterator<Item = Command> {
         let first = std::iter::once((LOAD, self.load[node]));
         let more = (MORE..)
@@ -128,7 +128,7 @@ impl Workload {
         })
     }
 
-    /// What is aggregated, as commands of the first node.
+    /// Returns the commands with which the first node defines the keys.
     pub(super) fn specs(&self) -> Vec<Command> {
         let mark = KeySpec::new(Function::Sum, self.spec.range, 0.0);
         let mut keys = vec![(LOAD, self.spec)];
@@ -137,7 +137,7 @@ impl Workload {
             keys.push((MARKS[1], mark));
         }
         let more = (MORE..).map(KeyId).zip(&self.more);
-        // Told within their filters, not with each change, in a node's own cluster too.
+        // These keys are filtered even within a node's own cluster, so not every change is sent.
         let filtered = KeySpec {
             exact_in_cluster: false,
             ..self.spec
@@ -151,7 +151,7 @@ impl Workload {
         self.load[node]
     }
 
-    /// One more mark of a node.
+    /// Adds one mark at a node.
     pub(super) fn mark(&mut self, node: usize, which: usize) -> Command {
         let marks = &mut self.marks[which][node];
         *marks += 1.0;
@@ -167,7 +167,7 @@ pub(super) fn load_spec(eps: f32) -> KeySpec {
     KeySpec::new(Function::Mean, RANGE, eps)
 }
 
-/// Box and Muller.
+/// Samples a standard normal variable (Box-Muller).
 fn normal(rng: &mut Rng) -> f64 {
     let (u, v): (f64, f64) = (rng.random_range(1e-12..1.0), rng.random_range(0.0..1.0));
     libm::sqrt(-2.0 * libm::log(u)) * libm::cos(std::f64::consts::TAU * v)

@@ -1,21 +1,22 @@
-//! What each node sent and received, in bytes as dicast's scenarios count them.
+//! Per-node traffic accounting.
 //!
-//! A message costs its encoded body and 28 bytes for each started 1,200: the headers of UDP over
-//! IPv4 and of a QUIC packet. A dial costs 2,500 bytes at each of both sides, sent and received,
-//! for the handshakes of Noise and of the protocols' names; one that fails costs the dialler what
-//! it sent. A lost message was sent; a doubled one is received twice; what reaches no connection is
-//! not received. Frames are counted by the same rule, apart.
+//! A message costs its encoded body plus 28 bytes for each started 1,200, which cover the packet
+//! headers. A dial costs each side 2,500 bytes in each direction for the Noise handshake and
+//! protocol negotiation. A failed dial costs only what the dialler sent.
+//!
+//! A lost message counts as sent, and a duplicated one as received twice. A message that finds no
+//! connection is not received. Frames follow the same rule but are counted separately.
 
 use opus_core::Time;
 
 /// Bytes of headers for each started [`PACKET_BYTES`].
 pub const HEADER_BYTES: u64 = 28;
-/// What one packet takes of a body: 1,280 is the least MTU of IPv6, less headers.
+/// Body bytes per packet: the minimum IPv6 MTU of 1,280, less headers.
 pub const PACKET_BYTES: u64 = 1_200;
 /// What a dial costs each side; an estimate, about 5 kB in all.
 pub const DIAL_BYTES: u64 = 2_500;
 
-/// Totals of one node over all its lives. Only the difference of two snapshots means something.
+/// Traffic totals of one node over all its incarnations. Subtract two snapshots to get a window.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
     /// Bytes of messages and dials that it sent.
@@ -30,11 +31,11 @@ pub struct Traffic {
     pub messages_sent: u64,
     /// Messages that it received.
     pub messages_received: u64,
-    /// Sides of dials that it paid for, failed ones too.
+    /// Dials that the node took part in, including failed ones.
     pub dials: u64,
 }
 
-/// All nodes' totals at a moment.
+/// The totals of all nodes at one time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Snapshot {
     /// When it was taken.
@@ -43,20 +44,20 @@ pub struct Snapshot {
     pub nodes: Vec<Traffic>,
 }
 
-/// What passed in a window, of messages and dials, in bytes per second and node.
+/// Message and dial traffic in a window, in bytes per second and node.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Usage {
-    /// Sent, the mean over the nodes asked for.
+    /// Mean send rate of the selected nodes.
     pub sent_mean: f64,
-    /// Received, the mean over the same.
+    /// Mean receive rate of the selected nodes.
     pub received_mean: f64,
-    /// The worst of them, sent or received, whichever is more.
+    /// Highest send or receive rate of any selected node.
     pub worst: f64,
-    /// Which one that is; none if none was asked for.
+    /// The node with that rate, or `None` if the selection is empty.
     pub worst_node: Option<usize>,
 }
 
-/// What a body of so many bytes costs on the wire.
+/// Returns the wire size of a message with a body of `body` bytes.
 pub const fn wire_bytes(body: usize) -> u64 {
     let body = body as u64;
     let packets = body.div_ceil(PACKET_BYTES);
@@ -66,7 +67,7 @@ pub const fn wire_bytes(body: usize) -> u64 {
 }
 
 impl Traffic {
-    /// What was added since `earlier`, an earlier state of the same node.
+    /// Returns the traffic since `earlier`, a previous state of the same node.
     #[must_use]
     pub const fn since(&self, earlier: &Self) -> Self {
         Self {
@@ -90,7 +91,7 @@ impl Traffic {
         self.messages_received += 1;
     }
 
-    /// One side of a dial; `answered`: the other side said something.
+    /// Counts one side of a dial. `answered` is true if the other side responded.
     pub(super) const fn dialled(&mut self, answered: bool) {
         self.sent += DIAL_BYTES;
         if answered {
@@ -101,8 +102,8 @@ impl Traffic {
 }
 
 impl Snapshot {
-    /// What the nodes of `of` used between `earlier` and this. All zero if no time passed or no
-    /// node is asked for. Panics if a node is beyond either snapshot.
+    /// Returns the usage of the nodes in `of` since `earlier`. The result is zero if no time passed
+    /// or `of` is empty. Panics if a node is missing from either snapshot.
     pub fn usage(&self, earlier: &Self, of: impl IntoIterator<Item = usize>) -> Usage {
         let seconds = self.at.since(earlier.at).as_secs_f64();
         let mut usage = Usage::default();
@@ -149,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn usage_is_the_difference_per_second_and_names_the_worst() {
+    fn usage_reports_rates_and_the_busiest_node() {
         let traffic = |sent, received| Traffic {
             sent,
             received,

@@ -1,14 +1,13 @@
-//! What a node's clock reads: time that runs a little fast or slow, and may have jumped ahead.
+//! A node's local clock, with drift and forward jumps.
 
 use std::time::Duration;
 
 use opus_core::Time;
 
-/// The most that a clock may run fast or slow, in parts per million: a tenth. A quartz is off by
-/// 200 at worst.
+/// Maximum drift in parts per million (10 %). A real quartz drifts by at most 200 ppm.
 pub const SKEW_PPM_MAX: i32 = 100_000;
 
-/// A clock that read `reads` at the moment `since` and gains `ppm` microseconds a second.
+/// A clock that showed `reads` at virtual time `since` and gains `ppm` microseconds per second.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Clock {
     since: Time,
@@ -17,7 +16,7 @@ pub(super) struct Clock {
 }
 
 impl Clock {
-    /// What it reads at `at`, which is not before it was set.
+    /// Returns the reading at `at`, which must not precede the last call to `set`.
     pub(super) fn read(&self, at: Time) -> Time {
         let passed = at.0.saturating_sub(self.since.0);
         let passed = if self.ppm == 0 {
@@ -29,7 +28,8 @@ impl Clock {
         Time(self.reads.0.saturating_add(passed))
     }
 
-    /// The first moment at which it reads `reading` or later.
+    /// Returns the first virtual time at which the clock shows at least `reading`.
+    // RENAME moment_of virtual_time_of
     pub(super) fn moment_of(&self, reading: Time) -> Time {
         let ahead = reading.0.saturating_sub(self.reads.0);
         let ahead = if self.ppm == 0 {
@@ -41,7 +41,8 @@ impl Clock {
         Time(self.since.0.saturating_add(ahead))
     }
 
-    /// From `at` on it runs `ppm` fast and reads `ahead` more. It never reads less than before.
+    /// Moves the clock forward by `ahead` and sets its drift from `at` on. The clock stays
+    /// monotonic.
     pub(super) fn set(&mut self, at: Time, ahead: Duration, ppm: i32) {
         *self = Self {
             since: at,
@@ -50,7 +51,7 @@ impl Clock {
         };
     }
 
-    /// Microseconds that it gains in a million.
+    /// Local microseconds per virtual second.
     const fn rate(&self) -> u32 {
         1_000_000_u32.saturating_add_signed(self.ppm)
     }
@@ -78,7 +79,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_never_goes_back_and_a_deadline_is_due_at_its_first_moment(
+        fn clock_is_monotonic_and_deadlines_convert_exactly(
             changes in proptest::collection::vec(
                 (1_u64..10_000_000, 0_u64..5_000_000, -200_000_i32..200_000), 1..20
             ),

@@ -1,8 +1,8 @@
-//! Connections: made after one round trip, lost when an end dies, a cut stands or nobody wants it.
+//! Connection setup and teardown. A connection ends on a crash, a lasting cut or an idle timeout.
 //!
-//! Both ends learn of a new connection at the same moment, one round trip after the dial. The end
-//! that closes, or whose peer is killed, is told at once or one way later. Each connection has a
-//! number; what is under way on a connection that was replaced or closed is dropped.
+//! Both ends learn of a new connection one round trip after the dial. The closing end learns of a
+//! close immediately, and its peer one one-way delay later. Each connection has a number, and
+//! packets in flight on a closed or replaced connection are dropped.
 
 use std::time::Duration;
 
@@ -21,12 +21,12 @@ use crate::{driver::id_of, trace::Kind};
 const DIAL_BACK: Duration = Duration::from_secs(2);
 
 impl<H: Host> Driver<H> {
-    /// Whether `node` takes `peer` for connected.
+    /// Whether `node` considers itself connected to `peer`.
     pub fn is_connected(&self, node: usize, peer: usize) -> bool {
         self.nodes[node].links.get(peer).is_some()
     }
 
-    /// Peers that `node` takes for connected, rising.
+    /// Returns the peers that `node` considers connected, in ascending order.
     pub fn peers_of(&self, node: usize) -> impl Iterator<Item = usize> {
         self.nodes[node].links.peers()
     }
@@ -53,7 +53,8 @@ impl<H: Host> Driver<H> {
         self.rest(node, peer);
     }
 
-    /// Starts the idle time of one end if nobody there wants the connection.
+    /// Starts the idle timer at one end, unless that end still needs the connection.
+    // RENAME rest start_idle_timer
     fn rest(&mut self, node: usize, peer: usize) {
         if self.wants(node, peer) {
             return;
@@ -125,7 +126,7 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// A dead process on a living machine answers that nobody listens.
+    /// Whether the peer's machine can refuse a dial, as it does when only the process has crashed.
     fn is_reachable(&self, from: usize, to: usize) -> bool {
         !self.nodes[to].silent && !self.nodes[to].hidden && !self.is_cut(from, to)
     }
@@ -157,11 +158,11 @@ impl<H: Host> Driver<H> {
 
     fn connect(&mut self, one: usize, other: usize) {
         let relayed = self.nodes[one].hidden && self.nodes[other].hidden;
-        self.connections = self.connections.checked_add(1).expect("a run is too short");
+        self.connections = self.connections.checked_add(1).expect("a run makes fewer than 2^32 connections");
         self.counts.connections += 1;
         let connection = self.connections;
         for (node, peer) in [(one, other), (other, one)] {
-            // What is left of an earlier connection whose end has not been noticed yet.
+            // Close an earlier connection whose loss this end has not noticed yet.
             if let Some(stale) = self.connection(node, peer) {
                 self.disconnected(node, peer, stale);
             }
@@ -202,7 +203,7 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// Whether nothing but a measurement wants this connection.
+    /// Whether the connection is needed only for a delay measurement.
     fn only_measures(&self, node: usize, peer: usize) -> bool {
         let state = &self.nodes[node];
         let host = state.host.as_ref().filter(|_| !state.kept.contains(&peer));
@@ -224,7 +225,7 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// `node` notices that this connection is gone, unless it knows already.
+    /// Notifies `node` that the connection is closed, unless it already knows.
     pub(super) fn disconnected(&mut self, node: usize, peer: usize, connection: u32) {
         if self.connection(node, peer) != Some(connection) {
             return;
@@ -242,7 +243,7 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// A circuit between two hidden nodes is up, or down.
+    /// Notifies a host that a circuit to another hidden node opened or closed.
     fn circuit(&mut self, node: usize, peer: usize, is_up: bool) {
         self.mutate(node, |host, now| host.circuit(now, id_of(peer), is_up));
     }
@@ -309,5 +310,5 @@ impl<H: Host> Driver<H> {
     }
 }
 
-/// What the end of a connection takes on the wire.
+/// Wire size of a connection close.
 pub(super) const CLOSE_BYTES: usize = 40;

@@ -1,8 +1,8 @@
-//! Messages that travel alone, without a connection: as a datagram of the node's own socket does.
+//! Connectionless messages, which model datagrams on the node's own socket.
 //!
-//! They take the delay, jitter and loss of the link, and the size that every sealed datagram has.
-//! A node that strangers cannot dial hears only whom it wrote to a moment ago, as behind a router
-//! that translates addresses.
+//! They are subject to the link's delay, jitter and loss, and have the fixed size of a sealed
+//! datagram. A hidden node behaves as if behind a NAT: it only receives from peers to which it
+//! recently sent.
 
 use std::time::Duration;
 
@@ -14,14 +14,17 @@ use super::{
     parcels::{Content, Parcel},
 };
 
-/// Stands for the number of a connection where there is none; real ones begin at 1.
+/// Connection number of a datagram. Real connection numbers start at 1.
+// RENAME ALONE NO_CONNECTION
 pub(super) const ALONE: u32 = 0;
 
-/// How long a router lets answers in after a datagram went out: the least that routers do.
+/// Lifetime of a NAT mapping after an outgoing datagram. This is the minimum among common routers.
+// RENAME LET_IN NAT_MAPPING_LIFETIME
 const LET_IN: Duration = Duration::from_secs(30);
 
 impl<H: Host> Driver<H> {
     /// Sends a message without a connection.
+    // RENAME throw send_datagram
     pub(super) fn throw(&mut self, from: usize, to: usize, mut message: H::Message) {
         self.tampered(from, &mut message);
         let mut bytes = self.parcels.scratch();
@@ -47,7 +50,8 @@ impl<H: Host> Driver<H> {
         self.carry(from, to, ALONE, parcel);
     }
 
-    /// Whether a datagram of `from` that has come as far as `to` reaches its host.
+    /// Whether a datagram from `from` passes the NAT of `to` and finds a running host.
+    // RENAME lets_in accepts_datagram
     pub(super) fn lets_in(&self, from: usize, to: usize) -> bool {
         let node = &self.nodes[to];
         let asked = node.thrown.get(&from);

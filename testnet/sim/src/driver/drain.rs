@@ -1,4 +1,4 @@
-//! A host's inputs and timers, and what it answers: *one mutation, then drain*.
+//! Delivers inputs and timeouts to a host and drains its outputs ("one mutation, then drain").
 
 use std::time::Duration;
 
@@ -51,7 +51,8 @@ impl<H: Host> Driver<H> {
         self.settle(node);
     }
 
-    /// Drains a host after a mutation and arms its timer. A stalled one keeps its answers.
+    /// Drains a host after a mutation and arms its timer. A stalled host keeps its outputs.
+    // RENAME settle drain
     pub(super) fn settle(&mut self, node: usize) {
         if self.nodes[node].stalled {
             return;
@@ -73,8 +74,8 @@ impl<H: Host> Driver<H> {
                     }
                 }
                 Output::Event(event) => {
-                    let words = self.trace.remembers().then(|| H::note(&event));
-                    if let Some(text) = words.flatten() {
+                    let text = self.trace.remembers().then(|| H::note(&event));
+                    if let Some(text) = text.flatten() {
                         self.trace.remark(self.now, node, &text);
                     }
                     self.events.push_back((node, event));
@@ -89,8 +90,9 @@ impl<H: Host> Driver<H> {
         self.arm(node);
     }
 
-    /// Sees to it that a timeout is due when the host's next one is. An earlier one that is under
-    /// way already will look again: a deadline that moves on with each message costs nothing.
+    /// Schedules a timeout for the host's next deadline, unless an earlier one is pending. The
+    /// earlier timeout re-arms when it fires, so a deadline that moves with every message costs
+    /// nothing.
     pub(super) fn arm(&mut self, node: usize) {
         let state = &mut self.nodes[node];
         let Some(deadline) = state.host.as_ref().and_then(Host::poll_timeout) else {
@@ -106,7 +108,7 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// What the clock of a node reads: the present moment, unless its clock is skewed.
+    /// Returns the node's local time, which differs from virtual time if its clock is skewed.
     pub fn local_time(&self, node: usize) -> Time {
         self.nodes[node].clock.read(self.now)
     }

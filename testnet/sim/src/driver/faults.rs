@@ -1,4 +1,4 @@
-//! Faults: killed nodes, restarts, cuts and their repair, bad links, clocks that are off.
+//! Fault injection: crashes, restarts, cuts, degraded links and clock skew.
 
 use std::time::Duration;
 
@@ -15,8 +15,9 @@ use super::{
 use crate::trace::Kind;
 
 impl<H: Host> Driver<H> {
-    /// Kills the host of `node`. Its peers are told by its machine one way later; or, if `silent`,
-    /// because the machine lost its power, by their own timeouts. False if it did not run.
+    /// Kills the host of `node`. Its peers see the connection close after a one-way delay. If
+    /// `silent`, the machine loses power and peers notice only by timeout. Returns false if the
+    /// host was not running.
     pub fn crash(&mut self, node: usize, silent: bool) -> bool {
         if self.nodes[node].host.take().is_none() {
             return false;
@@ -43,7 +44,7 @@ impl<H: Host> Driver<H> {
         true
     }
 
-    /// When `peer` notices that `node` is gone: after all that it sent before.
+    /// Returns the time at which `peer` notices the crash, which is after all earlier messages.
     fn noticed_at(&mut self, node: usize, peer: usize, silent: bool) -> Time {
         let silence = self.now + self.options.silence;
         if silent {
@@ -58,7 +59,7 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// Runs `host` on a node that was killed. False if it runs already.
+    /// Starts `host` on a crashed node. Returns false if the node is running.
     pub fn restart(&mut self, node: usize, host: H) -> bool {
         if self.is_running(node) {
             return false;
@@ -69,37 +70,37 @@ impl<H: Host> Driver<H> {
         true
     }
 
-    /// Cuts `side` from all others, both ways. Errors: [`FaultError`].
+    /// Cuts `side` off from all other nodes in both directions. Errors: [`FaultError`].
     pub fn partition(&mut self, side: &[usize]) -> Result<CutId, FaultError> {
         let cut = self.network.partition(side, Effect::Drop)?;
         self.watch_silence();
         Ok(cut)
     }
 
-    /// Cuts the way from each of `from` to each of `to`; the way back stays open.
-    /// Errors: [`FaultError`].
+    /// Cuts the links from each of `from` to each of `to`, in that direction only. Errors:
+    /// [`FaultError`].
     pub fn cut_one_way(&mut self, from: &[usize], to: &[usize]) -> Result<CutId, FaultError> {
         let cut = self.network.cut_one_way(from, to, Effect::Drop)?;
         self.watch_silence();
         Ok(cut)
     }
 
-    /// Cuts both ways between each of `one` and each of `other`. Errors: [`FaultError`].
+    /// Cuts both directions between each of `one` and each of `other`. Errors: [`FaultError`].
     pub fn cut(&mut self, one: &[usize], other: &[usize]) -> Result<CutId, FaultError> {
         let cut = self.network.cut(one, other, Effect::Drop)?;
         self.watch_silence();
         Ok(cut)
     }
 
-    /// Cuts single ways, each (from, to); the ways back stay open. Errors: [`FaultError`].
+    /// Cuts the directed links given as (from, to). Errors: [`FaultError`].
     pub fn cut_ways(&mut self, ways: &[(usize, usize)]) -> Result<CutId, FaultError> {
         let cut = self.network.cut_ways(ways, Effect::Drop)?;
         self.watch_silence();
         Ok(cut)
     }
 
-    /// Clogs both ways between `side` and all others: nothing is lost, also no datagram, but all
-    /// waits for the repair. Errors: [`FaultError`].
+    /// Holds all traffic between `side` and the other nodes until the repair. Nothing is lost, not
+    /// even datagrams. Errors: [`FaultError`].
     pub fn hold(&mut self, side: &[usize]) -> Result<CutId, FaultError> {
         let cut = self.network.partition(side, Effect::Hold)?;
         self.watch_silence();
@@ -112,20 +113,20 @@ impl<H: Host> Driver<H> {
         self.after_repair();
     }
 
-    /// Ends one cut. False if it is not in force.
+    /// Ends one cut. Returns false if it is not active.
     pub fn repair(&mut self, cut: CutId) -> bool {
         let repaired = self.network.repair(cut);
         self.after_repair();
         repaired
     }
 
-    /// Puts all links under other conditions. Errors: nothing changes.
+    /// Replaces the default link conditions. On error, the state is unchanged.
     pub fn set_conditions(&mut self, conditions: Conditions) -> Result<(), BadConditions> {
         self.network.set_conditions(conditions)
     }
 
-    /// Gives the links from each of `from` to each of `to` conditions of their own.
-    /// Errors: [`ShapeError`].
+    /// Overrides the conditions of the links from each of `from` to each of `to`. Errors:
+    /// [`ShapeError`].
     pub fn shape(
         &mut self,
         from: &[usize],
@@ -135,21 +136,21 @@ impl<H: Host> Driver<H> {
         self.network.shape(from, to, shape)
     }
 
-    /// Ends a shape. False if it is not in force.
+    /// Removes an override. Returns false if it is not active.
     pub fn unshape(&mut self, shape: ShapeId) -> bool {
         self.network.unshape(shape)
     }
 
-    /// From the present on the clock of a node reads `ahead` more and runs `ppm` parts per million
-    /// fast, or slow if negative; at most [`super::SKEW_PPM_MAX`] either way. What it reads never
-    /// decreases. A machine's clock: it outlives the node's process.
+    /// Moves a node's clock forward by `ahead` and sets its drift to `ppm`, clamped to
+    /// ±[`super::SKEW_PPM_MAX`]. The clock stays monotonic. It belongs to the machine, so the skew
+    /// survives a restart.
     pub fn skew(&mut self, node: usize, ahead: Duration, ppm: i32) {
         let now = self.now;
         self.nodes[node].clock.set(now, ahead, ppm);
         self.arm(node);
     }
 
-    /// Whether a cut stands between two nodes, in either direction.
+    /// Whether a cut separates two nodes in either direction.
     pub fn is_cut(&self, one: usize, other: usize) -> bool {
         let up = self.network.is_up(one) && self.network.is_up(other);
         up && !self.is_open_both_ways(one, other)
@@ -160,7 +161,7 @@ impl<H: Host> Driver<H> {
         self.release_held();
     }
 
-    /// Pairs over which neither a cut nor a pause stands any more are not silent.
+    /// Clears the silence timers of pairs that are no longer cut or paused.
     pub(super) fn forget_silences(&mut self) {
         let mut silent = std::mem::take(&mut self.silent_since);
         silent.retain(|&(one, other), _| {
@@ -170,14 +171,14 @@ impl<H: Host> Driver<H> {
         self.silent_since = silent;
     }
 
-    /// Connections over a cut break when it has stood for the silence timeout.
+    /// Starts the silence timer of every connection that crosses a cut.
     fn watch_silence(&mut self) {
         for one in 0..self.nodes.len() {
             self.watch_silence_of(one, Self::is_cut);
         }
     }
 
-    /// The same for the connections of one node, as far as they are `silent`.
+    /// Starts the silence timer of each connection of `one` for which `silent` is true.
     pub(super) fn watch_silence_of(
         &mut self,
         one: usize,

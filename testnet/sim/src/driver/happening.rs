@@ -1,4 +1,4 @@
-//! What the queue holds, and the state of one node.
+//! Scheduled events and per-node driver state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use opus_core::Time;
 
 use super::{account::Traffic, clock::Clock, links::Links, parcels::Ticket, settings::Tallies};
 
-/// A node's index, in half the bytes of a `usize`: the queue moves these a lot.
+/// A node index stored in 32 bits, which keeps queue entries small.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Index(u32);
 
@@ -21,6 +21,7 @@ impl Index {
 }
 
 #[derive(Clone, Copy, Debug)]
+// RENAME Happening Scheduled
 pub(super) enum Happening {
     Timeout {
         node: Index,
@@ -37,7 +38,7 @@ pub(super) enum Happening {
         to: Index,
         incarnations: (u32, u32),
     },
-    /// A dial whose failure is certain already.
+    /// A dial that is already known to fail.
     DialFailed {
         from: Index,
         to: Index,
@@ -49,13 +50,13 @@ pub(super) enum Happening {
         peer: Index,
         connection: u32,
     },
-    /// Nothing passed for a while, if the cut or the pause still stands.
+    /// The silence timeout of a connection. Ignored if the cut or pause has ended.
     Silence {
         one: Index,
         other: Index,
         connection: u32,
     },
-    /// Nobody wanted the connection for a while, if that is still so.
+    /// The idle timeout of a connection. Ignored if either end needs the connection again.
     Idle {
         one: Index,
         other: Index,
@@ -80,20 +81,21 @@ pub(super) enum Happening {
 }
 
 #[derive(Debug)]
+// RENAME Node NodeState
 pub(super) struct Node<H> {
     pub(super) host: Option<H>,
-    /// The next timeout in the queue that counts; not later than the host's.
+    /// The queued timeout that is still valid. It is never later than the host's deadline.
     pub(super) armed: Option<Time>,
     pub(super) links: Links,
     /// Peers that the host dialled and did not release.
     pub(super) wanted: BTreeSet<usize>,
     /// Bootstrap contacts that the node itself keeps connected.
     pub(super) kept: BTreeSet<usize>,
-    /// Sends nothing when killed: the machine lost its power, not only its process.
+    /// Whether the last crash was a power failure, after which the machine sends nothing.
     pub(super) silent: bool,
-    /// Strangers cannot dial it; see `Driver::hide`.
+    /// Whether the node cannot be dialled; see `Driver::hide`.
     pub(super) hidden: bool,
-    /// Handles nothing; see `Driver::pause`.
+    /// Whether the node is paused; see `Driver::pause`.
     pub(super) stalled: bool,
     pub(super) clock: Clock,
     pub(super) tallies: Tallies,
@@ -101,6 +103,7 @@ pub(super) struct Node<H> {
     /// When each peer was last pinged; bounded by the nodes.
     pub(super) pinged: BTreeMap<usize, Time>,
     /// When a hidden node last sent a datagram to each peer; bounded by the nodes.
+    // RENAME thrown nat_mappings
     pub(super) thrown: BTreeMap<usize, Time>,
 }
 

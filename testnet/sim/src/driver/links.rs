@@ -1,24 +1,26 @@
-//! The connections of one node as it knows them, sorted by peer in one piece of memory: most nodes
-//! have a handful, and each message looks twice.
+//! A node's connection table, sorted by peer in contiguous memory. Most nodes have few connections,
+//! and each message needs two lookups.
 
 use opus_core::Time;
 
 /// One end of a connection.
 #[derive(Clone, Copy, Debug)]
+// RENAME Link ConnectionEnd
 pub(super) struct Link {
     /// Frames wait for the capacity of the link or for the end of a cut.
     pub(super) blocked: bool,
-    /// Since when this end does not want it.
+    /// Time at which this end stopped needing the connection.
     pub(super) idle_since: Option<Time>,
-    /// It leads through a circuit relay: no frames.
+    /// Whether the connection runs through a circuit relay, which carries no frames.
     pub(super) relayed: bool,
 }
 
-/// See the module. Bounded by the nodes.
+/// The connections of one node. Bounded by the number of nodes.
 #[derive(Clone, Debug, Default)]
+// RENAME Links ConnectionTable
 pub(super) struct Links {
-    /// Peer and number of the connection, rising by peer; beside the rest, which messages do not
-    /// need. A number is equal at both ends, once both know of it.
+    /// Peer and connection number, sorted by peer. Messages need only these, so the remaining state
+    /// is stored separately. Both ends of a connection use the same number.
     ends: Vec<(u32, u32)>,
     links: Vec<Link>,
 }
@@ -38,7 +40,7 @@ impl Links {
         Some(&mut self.links[at])
     }
 
-    /// Puts a link in, in place of an earlier one.
+    /// Inserts a connection, replacing any earlier one to the same peer.
     pub(super) fn insert(&mut self, peer: usize, connection: u32, link: Link) {
         match self.find(peer) {
             Ok(at) => {
@@ -60,13 +62,13 @@ impl Links {
         }
     }
 
-    /// Peer, number and the rest, by peer, rising.
+    /// Returns peer, connection number and state, sorted by peer.
     pub(super) fn iter(&self) -> impl Iterator<Item = (usize, u32, &Link)> {
         let ends = self.ends.iter().zip(&self.links);
         ends.map(|(&(peer, connection), link)| (peer as usize, connection, link))
     }
 
-    /// Rising.
+    /// Returns the peers in ascending order.
     pub(super) fn peers(&self) -> impl Iterator<Item = usize> {
         self.ends.iter().map(|&(peer, _)| peer as usize)
     }
@@ -82,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_are_found_and_told_in_the_order_of_their_peers() {
+    fn finds_connections_and_lists_them_by_peer() {
         let mut links = Links::default();
         for (connection, peer) in [(0, 9), (1, 2), (2, 5), (3, 2)] {
             let link = Link {
@@ -92,14 +94,14 @@ mod tests {
             };
             links.insert(peer, connection, link);
         }
-        let told = |links: &Links| {
-            let told = links.iter().map(|(peer, connection, _)| (peer, connection));
-            told.collect::<Vec<_>>()
+        let listed = |links: &Links| {
+            let listed = links.iter().map(|(peer, connection, _)| (peer, connection));
+            listed.collect::<Vec<_>>()
         };
-        assert_eq!(told(&links), [(2, 3), (5, 2), (9, 0)]);
+        assert_eq!(listed(&links), [(2, 3), (5, 2), (9, 0)]);
         links.remove(5);
         links.remove(6);
-        assert_eq!(told(&links), [(2, 3), (9, 0)]);
+        assert_eq!(listed(&links), [(2, 3), (9, 0)]);
         assert!(links.get(5).is_none() && links.get_mut(9).is_some());
         assert_eq!((links.connection(9), links.connection(5)), (Some(0), None));
     }

@@ -1,39 +1,43 @@
-//! What is under way: messages and frames, each in a numbered place that is used again.
+//! A slab of the messages and frames in flight.
 //!
-//! An entry of the queue then holds a number instead of the message, and a message's bytes lie in
-//! memory that an earlier one left: in the steady state nothing is allocated.
+//! Queue entries hold a slab index instead of the message, and freed entries keep their byte
+//! buffers. The steady state therefore allocates nothing.
 
 use bytes::Bytes;
 
-/// Bytes of memory that an empty place keeps; a message of most protocols is far smaller.
+/// Largest buffer that a free entry keeps. Most messages are far smaller.
 const KEPT_BYTES: usize = 256;
 
-/// The number of a place.
+/// Index of a slab entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME Ticket PacketKey
 pub(super) struct Ticket(u32);
 
-/// Something under way.
+/// A message or a batch of frames in flight.
 #[derive(Clone, Debug)]
+// RENAME Parcel Packet
 pub(super) struct Parcel<M> {
-    /// A message as it stands on the wire; empty for frames.
+    /// The encoded message. Empty for frames.
     pub(super) bytes: Vec<u8>,
     pub(super) content: Content<M>,
 }
 
-/// See [`Parcel`].
+/// The payload of a packet.
 #[derive(Clone, Debug)]
 pub(super) enum Content<M> {
     /// A message that is decoded from its bytes by the receiver.
     Encoded,
-    /// A message as the sender had it.
+    /// A message that is delivered without decoding.
     Message(M),
     /// Whole frames with their length fields.
     Frames(Bytes),
 }
 
-/// All that is under way. Bounded by what waits in the queue, in cuts and at stalled nodes.
+/// All packets in flight. Bounded by the event queue and the buffers of cuts and stalled nodes.
 #[derive(Debug)]
+// RENAME Parcels PacketSlab
 pub(super) struct Parcels<M> {
+    // RENAME places entries
     places: Vec<Parcel<M>>,
     free: Vec<u32>,
 }
@@ -46,59 +50,60 @@ impl<M: Clone> Parcels<M> {
         }
     }
 
-    /// Memory for the bytes of the next message.
+    /// Returns a reusable buffer for the next message.
     pub(super) fn scratch(&mut self) -> Vec<u8> {
         let free = self.free.last();
-        free.map_or_else(Vec::new, |&place| {
-            std::mem::take(&mut self.places[place as usize].bytes)
+        free.map_or_else(Vec::new, |&index| {
+            std::mem::take(&mut self.places[index as usize].bytes)
         })
     }
 
     pub(super) fn put(&mut self, parcel: Parcel<M>) -> Ticket {
-        if let Some(place) = self.free.pop() {
-            self.places[place as usize] = parcel;
-            return Ticket(place);
+        if let Some(index) = self.free.pop() {
+            self.places[index as usize] = parcel;
+            return Ticket(index);
         }
-        let place = u32::try_from(self.places.len()).expect("memory ends before 2^32 messages");
+        let index = u32::try_from(self.places.len()).expect("memory ends before 2^32 messages");
         self.places.push(parcel);
-        Ticket(place)
+        Ticket(index)
     }
 
-    pub(super) fn get(&self, ticket: Ticket) -> &Parcel<M> {
-        &self.places[ticket.0 as usize]
+    pub(super) fn get(&self, key: Ticket) -> &Parcel<M> {
+        &self.places[key.0 as usize]
     }
 
-    /// The same once more.
-    pub(super) fn double(&mut self, ticket: Ticket) -> Ticket {
-        let copy = self.get(ticket).clone();
+    /// Duplicates a packet.
+    // RENAME double duplicate
+    pub(super) fn double(&mut self, key: Ticket) -> Ticket {
+        let copy = self.get(key).clone();
         self.put(copy)
     }
 
-    /// Takes it out. Give its bytes to [`Self::free`] afterwards.
-    pub(super) fn take(&mut self, ticket: Ticket) -> Parcel<M> {
+    /// Takes a packet out. Pass its bytes to [`Self::free`] afterwards.
+    pub(super) fn take(&mut self, key: Ticket) -> Parcel<M> {
         let empty = Parcel {
             bytes: Vec::new(),
             content: Content::Encoded,
         };
-        std::mem::replace(&mut self.places[ticket.0 as usize], empty)
+        std::mem::replace(&mut self.places[key.0 as usize], empty)
     }
 
-    /// Frees the place of what was taken out, and keeps its memory.
-    pub(super) fn free(&mut self, ticket: Ticket, mut bytes: Vec<u8>) {
+    /// Frees the entry of a taken packet and keeps its buffer for reuse.
+    pub(super) fn free(&mut self, key: Ticket, mut bytes: Vec<u8>) {
         if bytes.capacity() <= KEPT_BYTES {
             bytes.clear();
-            self.places[ticket.0 as usize].bytes = bytes;
+            self.places[key.0 as usize].bytes = bytes;
         }
-        self.free.push(ticket.0);
+        self.free.push(key.0);
     }
 
-    /// It never arrives.
-    pub(super) fn discard(&mut self, ticket: Ticket) {
-        let parcel = self.take(ticket);
-        self.free(ticket, parcel.bytes);
+    /// Drops a packet.
+    pub(super) fn discard(&mut self, key: Ticket) {
+        let parcel = self.take(key);
+        self.free(key, parcel.bytes);
     }
 
-    /// Parcels under way.
+    /// Number of packets in flight.
     #[cfg(test)]
     pub(super) fn len(&self) -> usize {
         self.places.len() - self.free.len()

@@ -1,4 +1,4 @@
-//! What a driver is given, and what it counts and finds.
+//! Driver options, counters and defect reports.
 
 use std::time::Duration;
 
@@ -9,15 +9,16 @@ use crate::trace::RECENT_MAX;
 /// How messages travel.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Transport {
-    /// As over a connection: in order, late rather than lost.
+    /// Reliable and ordered, as on a connection. Loss shows up as delay.
     #[default]
     Streams,
-    /// Each message and each frame alone: lost, doubled, overtaken as the conditions say.
+    /// Each message and frame is lost, duplicated or reordered independently.
     Datagrams,
 }
 
 /// Settings of a driver.
 #[derive(Clone, Debug)]
+// RENAME-PUB Options DriverOptions
 pub struct Options {
     /// How messages travel.
     pub transport: Transport,
@@ -25,19 +26,20 @@ pub struct Options {
     pub encode: bool,
     /// Whether the whole trace is kept.
     pub record: bool,
-    /// The last events of each node that are kept for a failure, at most
-    /// [`crate::trace::RECENT_MAX`]; 0 saves some 2 kB a node.
+    /// Recent events kept per node for failure reports, at most [`crate::trace::RECENT_MAX`]. Zero
+    /// saves about 2 kB per node.
     pub recent: usize,
-    /// Whether circuit relays lead to hidden nodes. Two of them then exchange control messages, but
-    /// no frames. A public node gets a direct connection, since the hidden one dials it back.
+    /// Whether hidden nodes are reachable through circuit relays. Two hidden nodes can then
+    /// exchange control messages, but no frames. A public node gets a direct connection, because
+    /// the hidden node dials back.
     pub circuits: bool,
-    /// A dial into a cut, or to a machine that is silent, fails after this.
+    /// Timeout of a dial across a cut or to a powered-off machine.
     pub dial_timeout: Duration,
-    /// A connection over which nothing passes breaks after this: QUIC's idle timeout in libp2p.
+    /// Time after which a silent connection breaks. Matches QUIC's idle timeout in libp2p.
     pub silence: Duration,
-    /// A connection that nobody wants closes after this, as the node sets it.
+    /// Time after which an unneeded connection closes. Matches the node's setting.
     pub idle: Duration,
-    /// A node dials a lost bootstrap contact again after this.
+    /// Delay before a lost bootstrap contact is dialled again.
     pub redial: Duration,
 }
 
@@ -57,14 +59,15 @@ impl Default for Options {
     }
 }
 
-/// What was counted, over all nodes.
+/// Counters over all nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+// RENAME-PUB Counts DriverCounts
 pub struct Counts {
     /// Control messages sent.
     pub messages: u64,
-    /// Their encoded bytes; of a datagram all that is sealed.
+    /// Encoded bytes of these messages. A datagram counts with its sealed size.
     pub message_bytes: u64,
-    /// Of the messages, those sent alone, without a connection.
+    /// Messages sent as datagrams.
     pub datagrams: u64,
     /// Writes of frames.
     pub writes: u64,
@@ -74,43 +77,44 @@ pub struct Counts {
     pub connections: u64,
     /// Dials that failed.
     pub dials_failed: u64,
-    /// Penalties told by hosts.
+    /// Penalties issued by hosts.
     pub penalties: u64,
     /// Messages that did not decode.
     pub malformed: u64,
     /// Writes of frames that the receiver refused.
     pub refused: u64,
-    /// Commands and messages that a stalled node had no room for, and messages that a cut had none
-    /// for.
+    /// Commands and messages dropped because the buffer of a stalled node or a cut was full.
     pub overflowed: u64,
 }
 
-/// What one node sent.
+/// Send counters of one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+// RENAME Tallies SendCounters
 pub struct Tallies {
     /// Control messages of all protocols.
     pub messages: u64,
-    /// Of these, those of the overlay.
+    /// Overlay messages.
     pub overlay: u64,
-    /// Delay measurements begun: pings to a peer that was not pinged for a while.
+    /// Delay measurements started, counted as pings to a peer that was not pinged recently.
     pub probes: u64,
-    /// Of these, those of a pair that either end had measured within ten minutes: for so long a
-    /// measurement is fresh.
+    /// Measurements of a pair that either end had measured in the last ten minutes, so that a fresh
+    /// result existed.
+    // RENAME again repeated_probes
     pub again: u64,
-    /// Bytes sent to measure delays: questions, answers, and this side of dials that nothing but a
-    /// measurement wanted, by the rule of [`super::account`].
+    /// Bytes sent for delay measurements: pings, replies and dials made only to measure. See
+    /// [`super::account`] for the cost model.
     pub probe_bytes: u64,
 }
 
-/// A defect of a host that the driver itself sees.
+/// A contract violation by a host, detected by the driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Defect {
-    /// When.
+    /// Time of the violation.
     pub at: Time,
-    /// Which node.
+    /// The offending node.
     pub node: usize,
-    /// The sentence that does not hold.
+    /// Statement of the violated contract.
     pub sentence: &'static str,
-    /// What was found instead.
+    /// Observed value.
     pub got: String,
 }

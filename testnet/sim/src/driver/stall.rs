@@ -1,8 +1,8 @@
-//! Pauses: a node that stalls handles nothing; what reaches it waits in order and is handled late.
+//! Process pauses. A stalled node handles nothing, and its inputs are buffered in order.
 //!
-//! The machine lives: packets to it wait in its buffers, the process does not run. A dial to it is
-//! answered when it goes on, or fails after the dial's timeout. If it stalls for as long as the
-//! silence timeout, its peers take its connections for broken, and so does it afterwards.
+//! The machine stays up while the process is stopped. A dial to it completes when it resumes, or
+//! fails after the dial timeout. If the pause reaches the silence timeout, the peers close their
+//! connections, and the node sees this when it resumes.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -16,17 +16,17 @@ use super::{
     happening::{Happening, Index},
 };
 
-/// Commands and messages that wait at a stalled node. Overflow: the newest is dropped and counted,
-/// as from a full buffer. What happened to its connections always waits, some few for each.
+/// Maximum commands and messages buffered at a stalled node. Overflow: the newest is dropped and
+/// counted. Connection events are always buffered, since there are few per connection.
 pub const STALLED_MAX: usize = 4_096;
 
-/// What a node handles first when it goes on: real loops differ, and a protocol must bear both.
+/// The order of work when a node resumes. Real event loops differ, so protocols must handle both.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Wake {
-    /// All that waited, then the timers that became due meanwhile.
+    /// Buffered inputs first, then expired timers.
     #[default]
     InputsFirst,
-    /// The timers that became due, then what waited.
+    /// Expired timers first, then buffered inputs.
     TimersFirst,
 }
 
@@ -34,7 +34,7 @@ pub enum Wake {
 #[derive(Debug)]
 pub(super) struct Stalls<C> {
     nodes: BTreeMap<usize, Stall<C>>,
-    /// Pauses so far, to tell a pause from an earlier one of the same node.
+    /// Number of pauses so far, which distinguishes successive pauses of one node.
     pauses: u32,
 }
 
@@ -45,11 +45,12 @@ struct Stall<C> {
     wake: Wake,
     /// In order. See [`STALLED_MAX`].
     waiting: VecDeque<Waiting<C>>,
-    /// Commands and messages among them.
+    /// Number of commands and messages in `waiting`.
     bounded: usize,
 }
 
 #[derive(Debug)]
+// RENAME Waiting Deferred
 enum Waiting<C> {
     Command(C),
     Happening(Happening),
@@ -65,8 +66,8 @@ impl<C> Default for Stalls<C> {
 }
 
 impl<H: Host> Driver<H> {
-    /// Stalls a running node for a while. Inputs wait in order, at most [`STALLED_MAX`]; timers
-    /// fire late. False if it does not run or is stalled already.
+    /// Stalls a running node. Up to [`STALLED_MAX`] inputs are buffered in order, and timers fire
+    /// late. Returns false if the node is not running or is already stalled.
     pub fn pause(&mut self, node: usize, lasts: Duration, wake: Wake) -> bool {
         if !self.is_running(node) || self.nodes[node].stalled {
             return false;
@@ -106,7 +107,7 @@ impl<H: Host> Driver<H> {
         stall.map_or(0, |stall| stall.bounded)
     }
 
-    /// The stalled node that `what` has to wait for, if any.
+    /// Returns the stalled node that blocks this event, if any.
     pub(super) fn stalled_for(&self, what: &Happening) -> Option<usize> {
         if self.stalls.nodes.is_empty() {
             return None;
@@ -120,14 +121,15 @@ impl<H: Host> Driver<H> {
             | Happening::Redial { from: node, .. }
             | Happening::Writable { from: node, .. } => stalled(node),
             Happening::Dialled { from, to, .. } => stalled(from).or_else(|| stalled(to)),
-            // What is due while it stalls is due when it goes on; a silence is its peer's too.
+            // Timers are checked on resume, and a silence timeout also concerns the peer.
             Happening::Timeout { .. } | Happening::Silence { .. } | Happening::Resume { .. } => {
                 None
             }
         }
     }
 
-    /// Puts `what` off until `node` goes on.
+    /// Defers an event until `node` resumes.
+    // RENAME put_off defer
     pub(super) fn put_off(&mut self, node: usize, what: Happening) {
         if let Happening::Dialled {
             from,
@@ -167,7 +169,8 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// Puts a command off. False: it was dropped.
+    /// Defers a command. Returns false if it was dropped.
+    // RENAME put_off_command defer_command
     pub(super) fn put_off_command(&mut self, node: usize, command: H::Command) -> bool {
         if !self.has_room(node) {
             self.counts.overflowed += 1;
@@ -180,7 +183,7 @@ impl<H: Host> Driver<H> {
         true
     }
 
-    /// The end of a pause: what waited happens.
+    /// Ends a pause and processes the buffered inputs.
     pub(super) fn on_resume(&mut self, node: usize, pause: u32) {
         let stall = self.stalls.nodes.get(&node);
         if stall.is_none_or(|stall| stall.pause != pause) {
@@ -206,7 +209,7 @@ impl<H: Host> Driver<H> {
         self.settle(node);
     }
 
-    /// A stalled node was killed: what waited is lost with it.
+    /// Drops the buffered inputs of a stalled node that crashed.
     pub(super) fn end_stall(&mut self, node: usize) {
         self.nodes[node].stalled = false;
         let Some(stall) = self.stalls.nodes.remove(&node) else {
@@ -217,7 +220,7 @@ impl<H: Host> Driver<H> {
                 Waiting::Happening(Happening::Arrival { parcel, .. }) => {
                     self.parcels.discard(parcel);
                 }
-                // The dead node is the other end of a dial: it happens, and fails.
+                // The other end of this dial is still waiting, so let the dial run and fail.
                 Waiting::Happening(what @ Happening::Dialled { .. }) => {
                     self.schedule(self.now, what);
                 }
@@ -226,6 +229,7 @@ impl<H: Host> Driver<H> {
         }
     }
 
+    // RENAME has_room has_capacity
     fn has_room(&self, node: usize) -> bool {
         self.waiting_at(node) < STALLED_MAX
     }

@@ -1,28 +1,27 @@
-//! Nodes unlike others: whom strangers cannot dial, and who do not say what their machines say.
+//! Nodes that cannot be dialled, and nodes that tamper with their outgoing messages.
 
 use opus_core::Rng;
 
 use super::{Driver, Host};
 
-/// Changes a message on its way out of a node. The draws are the node's own.
+/// Modifies an outgoing message, using a generator that belongs to the sending node.
 pub type Tamper<M> = fn(&mut M, &mut Rng);
 
 impl<H: Host> Driver<H> {
-    /// From the present on dials to `node` are swallowed, as by a router that translates addresses,
-    /// and fail after the dial's timeout. What it dials itself works both ways. With
-    /// [`super::Options::circuits`], relays lead to it.
+    /// Puts `node` behind a NAT: incoming dials are dropped and time out. Its outgoing connections
+    /// work in both directions. With [`super::Options::circuits`], it is reachable through relays.
     pub fn hide(&mut self, node: usize) {
         self.nodes[node].hidden = true;
     }
 
-    /// Whether strangers cannot dial the node.
+    /// Whether the node cannot be dialled.
     pub fn is_hidden(&self, node: usize) -> bool {
         self.nodes[node].hidden
     }
 
-    /// From the present on each message of `node` is changed before it is sent. With
-    /// [`super::Options::encode`] its receiver reads what the bytes say, and refuses what no codec
-    /// admits; that is no defect of a node that tampers.
+    /// Applies `how` to each message that `node` sends from now on. With
+    /// [`super::Options::encode`], the receiver decodes the bytes and rejects malformed messages.
+    /// These do not count as defects of the sender.
     pub fn tamper(&mut self, node: usize, how: Tamper<H::Message>, rng: Rng) {
         self.tampers.insert(node, (how, rng));
     }

@@ -1,4 +1,4 @@
-//! The driver alone, with a host that does what it is told and notes what it hears.
+//! Tests of the driver with a scripted host that executes commands and records its inputs.
 
 use bytes::{Bytes, BytesMut};
 use opus_core::{Deadline, Input, Lane, Malformed, Output, Seed};
@@ -12,29 +12,29 @@ mod accounts;
 mod datagrams;
 mod faults;
 
-/// Sends, dials and waits by command; frames in a queue; hears all.
+/// Sends, dials and sets timers on command, and emits an event for every input.
 #[derive(Debug, Default)]
-struct Parrot {
-    outputs: VecDeque<Output<u64, Heard>>,
+struct ScriptedHost {
+    outputs: VecDeque<Output<u64, Observed>>,
     frames: BTreeMap<NodeId, VecDeque<u64>>,
     woken: VecDeque<NodeId>,
     alarm: Option<Time>,
-    /// A defective one is due again at once.
+    /// Simulates a defect: the timer is due again immediately after it fires.
     spins: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Wish {
+enum Script {
     Dial(usize),
     Release(usize),
     Send(usize, u64),
-    Throw(usize, u64),
+    SendDatagram(usize, u64),
     Frames(usize, u64),
     Alarm(Time),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Heard {
+enum Observed {
     Up(usize),
     Down(usize),
     Failed(usize),
@@ -47,57 +47,57 @@ fn index(id: NodeId) -> usize {
     id.index() as usize
 }
 
-impl Parrot {
-    fn say(&mut self, peer: usize, message: u64, lane: Lane) {
+impl ScriptedHost {
+    fn send(&mut self, peer: usize, message: u64, lane: Lane) {
         let to = id_of(peer);
         self.outputs.push_back(Output::Send { to, message, lane });
     }
 }
 
-impl Host for Parrot {
-    type Command = Wish;
+impl Host for ScriptedHost {
+    type Command = Script;
     type Message = u64;
-    type Event = Heard;
+    type Event = Observed;
 
-    fn handle(&mut self, _now: Time, input: Input<Wish, u64>) {
-        let heard = match input {
-            Input::Command(Wish::Dial(peer)) => {
+    fn handle(&mut self, _now: Time, input: Input<Script, u64>) {
+        let events = match input {
+            Input::Command(Script::Dial(peer)) => {
                 self.outputs.push_back(Output::Dial(id_of(peer)));
                 return;
             }
-            Input::Command(Wish::Release(peer)) => {
+            Input::Command(Script::Release(peer)) => {
                 self.outputs.push_back(Output::Release(id_of(peer)));
                 return;
             }
-            Input::Command(Wish::Send(peer, message)) => {
-                self.say(peer, message, Lane::Control);
+            Input::Command(Script::Send(peer, message)) => {
+                self.send(peer, message, Lane::Control);
                 return;
             }
-            Input::Command(Wish::Throw(peer, message)) => {
-                self.say(peer, message, Lane::Datagram);
+            Input::Command(Script::SendDatagram(peer, message)) => {
+                self.send(peer, message, Lane::Datagram);
                 return;
             }
-            Input::Command(Wish::Frames(peer, count)) => {
+            Input::Command(Script::Frames(peer, count)) => {
                 self.frames.entry(id_of(peer)).or_default().extend(0..count);
                 self.woken.push_back(id_of(peer));
                 return;
             }
-            Input::Command(Wish::Alarm(at)) => {
+            Input::Command(Script::Alarm(at)) => {
                 self.alarm = Some(at);
                 return;
             }
-            Input::Connected(peer) => Heard::Up(index(peer)),
-            Input::Disconnected(peer) => Heard::Down(index(peer)),
-            Input::DialFailed(peer) => Heard::Failed(index(peer)),
-            Input::Received { from, message } => Heard::Message(index(from), message),
+            Input::Connected(peer) => Observed::Up(index(peer)),
+            Input::Disconnected(peer) => Observed::Down(index(peer)),
+            Input::DialFailed(peer) => Observed::Failed(index(peer)),
+            Input::Received { from, message } => Observed::Message(index(from), message),
         };
-        self.outputs.push_back(Output::Event(heard));
+        self.outputs.push_back(Output::Event(events));
     }
 
     fn handle_timeout(&mut self, now: Time) {
         if self.alarm.is_some_and(|at| at <= now) {
             self.alarm = self.spins.then_some(now);
-            self.outputs.push_back(Output::Event(Heard::Alarm));
+            self.outputs.push_back(Output::Event(Observed::Alarm));
         }
     }
 
@@ -108,7 +108,7 @@ impl Host for Parrot {
         })
     }
 
-    fn poll_output(&mut self) -> Option<Output<u64, Heard>> {
+    fn poll_output(&mut self) -> Option<Output<u64, Observed>> {
         self.outputs.pop_front()
     }
 
@@ -133,7 +133,7 @@ impl Host for Parrot {
     fn received(&mut self, _now: Time, peer: NodeId, frame: Bytes) -> bool {
         let number = u64::from_le_bytes(*frame.first_chunk().unwrap());
         self.outputs
-            .push_back(Output::Event(Heard::Frame(index(peer), number)));
+            .push_back(Output::Event(Observed::Frame(index(peer), number)));
         true
     }
 
@@ -149,152 +149,152 @@ impl Host for Parrot {
         Tally::Ping
     }
 
-    fn note(_event: &Heard) -> Option<String> {
+    fn note(_event: &Observed) -> Option<String> {
         None
     }
 }
 
 /// Three nodes, 20 ms of round trip between any two.
-fn driver_with(conditions: Conditions, options: Options) -> Driver<Parrot> {
+fn driver_with(conditions: Conditions, options: Options) -> Driver<ScriptedHost> {
     let matrix = Matrix::parse("0 20 20\n20 0 20\n20 20 0").unwrap();
     let network = Network::new(matrix.into(), conditions, Seed::new(1)).unwrap();
     let mut driver = Driver::new(network, options);
     for node in 0..3 {
-        driver.start(node, Parrot::default());
+        driver.start(node, ScriptedHost::default());
     }
     driver
 }
 
-fn driver() -> Driver<Parrot> {
+fn driver() -> Driver<ScriptedHost> {
     driver_with(Conditions::default(), Options::default())
 }
 
-/// Everything that is heard until `ms`, with the milliseconds and the hearer.
-fn heard(driver: &mut Driver<Parrot>, ms: u64) -> Vec<(u64, usize, Heard)> {
-    let mut heard = Vec::new();
+/// Runs until `ms` and returns each event with its time in milliseconds and its node.
+fn events_until(driver: &mut Driver<ScriptedHost>, ms: u64) -> Vec<(u64, usize, Observed)> {
+    let mut events = Vec::new();
     while driver.step(Time::from_millis(ms)) {
         while let Some((node, what)) = driver.poll_event() {
-            heard.push((driver.now().as_micros() / 1_000, node, what));
+            events.push((driver.now().as_micros() / 1_000, node, what));
         }
     }
-    heard
+    events
 }
 
-fn connected(conditions: Conditions) -> Driver<Parrot> {
+fn connected(conditions: Conditions) -> Driver<ScriptedHost> {
     let mut driver = driver_with(conditions, Options::default());
-    driver.command(0, Wish::Dial(1));
-    heard(&mut driver, 100);
+    driver.command(0, Script::Dial(1));
+    events_until(&mut driver, 100);
     assert!(driver.is_connected(0, 1) && driver.is_connected(1, 0));
     driver
 }
 
 #[test]
-fn a_dial_connects_both_after_a_round_trip_and_a_message_takes_half_of_one() {
+fn dial_takes_a_round_trip_and_message_takes_half() {
     let mut driver = driver();
-    driver.command(0, Wish::Dial(1));
-    driver.command(1, Wish::Dial(0));
+    driver.command(0, Script::Dial(1));
+    driver.command(1, Script::Dial(0));
     assert_eq!(
-        heard(&mut driver, 50),
-        [(20, 0, Heard::Up(1)), (20, 1, Heard::Up(0))]
+        events_until(&mut driver, 50),
+        [(20, 0, Observed::Up(1)), (20, 1, Observed::Up(0))]
     );
-    driver.command(0, Wish::Send(1, 7));
-    driver.command(0, Wish::Send(2, 7));
-    let to_connected_only = [(60, 1, Heard::Message(0, 7))];
-    assert_eq!(heard(&mut driver, 99), to_connected_only);
+    driver.command(0, Script::Send(1, 7));
+    driver.command(0, Script::Send(2, 7));
+    let to_connected_only = [(60, 1, Observed::Message(0, 7))];
+    assert_eq!(events_until(&mut driver, 99), to_connected_only);
     assert_eq!(driver.counts().connections, 1);
 }
 
 #[test]
-fn a_killed_process_is_noticed_by_a_message_and_a_silent_one_by_a_timeout() {
+fn crash_closes_connection_and_power_failure_times_out() {
     for (silent, at) in [(false, 110), (true, 10_100)] {
         let mut driver = connected(Conditions::default());
         driver.crash(1, silent);
-        assert_eq!(heard(&mut driver, 20_000), [(at, 0, Heard::Down(1))]);
+        assert_eq!(events_until(&mut driver, 20_000), [(at, 0, Observed::Down(1))]);
     }
 }
 
 #[test]
-fn a_dial_to_the_dead_fails_after_a_round_trip_or_a_timeout() {
+fn dial_to_crashed_node_is_refused_or_times_out() {
     for (silent, at) in [(false, 20), (true, 10_000)] {
         let mut driver = driver();
         driver.crash(1, silent);
-        driver.command(0, Wish::Dial(1));
-        assert_eq!(heard(&mut driver, 20_000), [(at, 0, Heard::Failed(1))]);
+        driver.command(0, Script::Dial(1));
+        assert_eq!(events_until(&mut driver, 20_000), [(at, 0, Observed::Failed(1))]);
     }
 }
 
 #[test]
-fn what_was_under_way_to_a_dead_node_does_not_reach_its_next_life() {
+fn messages_in_flight_do_not_reach_next_incarnation() {
     let mut driver = connected(Conditions::default());
-    driver.command(0, Wish::Send(1, 7));
+    driver.command(0, Script::Send(1, 7));
     driver.crash(1, false);
-    driver.restart(1, Parrot::default());
-    driver.command(1, Wish::Dial(0));
-    let heard = heard(&mut driver, 1_000);
+    driver.restart(1, ScriptedHost::default());
+    driver.command(1, Script::Dial(0));
+    let events = events_until(&mut driver, 1_000);
     assert!(
-        !heard
+        !events
             .iter()
-            .any(|(_, _, what)| matches!(what, Heard::Message(..))),
-        "{heard:?}"
+            .any(|(_, _, what)| matches!(what, Observed::Message(..))),
+        "{events:?}"
     );
-    assert_eq!(heard.last(), Some(&(120, 0, Heard::Up(1))), "{heard:?}");
+    assert_eq!(events.last(), Some(&(120, 0, Observed::Up(1))), "{events:?}");
 }
 
 #[test]
-fn a_short_cut_delays_and_keeps_order_and_a_long_one_breaks_the_connection() {
+fn short_cut_delays_messages_and_long_cut_disconnects() {
     let mut driver = connected(Conditions::default());
     let cut = driver.partition(&[1]).unwrap();
     for number in 0..3 {
-        driver.command(0, Wish::Send(1, number));
+        driver.command(0, Script::Send(1, number));
     }
-    driver.command(0, Wish::Frames(1, 2));
-    assert!(heard(&mut driver, 5_000).is_empty());
+    driver.command(0, Script::Frames(1, 2));
+    assert!(events_until(&mut driver, 5_000).is_empty());
     driver.repair(cut);
-    let late: Vec<Heard> = heard(&mut driver, 6_000)
+    let late: Vec<Observed> = events_until(&mut driver, 6_000)
         .into_iter()
         .map(|(.., what)| what)
         .collect();
     let order = [
-        Heard::Message(0, 0),
-        Heard::Message(0, 1),
-        Heard::Message(0, 2),
-        Heard::Frame(0, 0),
-        Heard::Frame(0, 1),
+        Observed::Message(0, 0),
+        Observed::Message(0, 1),
+        Observed::Message(0, 2),
+        Observed::Frame(0, 0),
+        Observed::Frame(0, 1),
     ];
     assert_eq!(late, order);
     driver.partition(&[1]).unwrap();
-    driver.command(0, Wish::Send(1, 9));
-    let broken = [(16_000, 0, Heard::Down(1)), (16_000, 1, Heard::Down(0))];
-    assert_eq!(heard(&mut driver, 60_000), broken);
+    driver.command(0, Script::Send(1, 9));
+    let broken = [(16_000, 0, Observed::Down(1)), (16_000, 1, Observed::Down(0))];
+    assert_eq!(events_until(&mut driver, 60_000), broken);
     driver.repair_all();
     assert!(
-        heard(&mut driver, 90_000).is_empty(),
-        "what was held is lost with the connection"
+        events_until(&mut driver, 90_000).is_empty(),
+        "held messages are lost with the connection"
     );
 }
 
 #[test]
-fn a_bootstrap_contact_is_dialled_until_it_is_there() {
+fn redials_bootstrap_contact_until_connected() {
     let mut driver = driver();
     driver.crash(1, false);
     driver.keep(0, 1);
-    heard(&mut driver, 7_000);
-    driver.restart(1, Parrot::default());
-    let up = heard(&mut driver, 20_000);
-    assert_eq!(up, [(10_060, 0, Heard::Up(1)), (10_060, 1, Heard::Up(0))]);
+    events_until(&mut driver, 7_000);
+    driver.restart(1, ScriptedHost::default());
+    let up = events_until(&mut driver, 20_000);
+    assert_eq!(up, [(10_060, 0, Observed::Up(1)), (10_060, 1, Observed::Up(0))]);
 }
 
 #[test]
-fn a_connection_that_nobody_wants_closes_after_a_minute() {
+fn idle_connection_closes_after_a_minute() {
     let mut driver = connected(Conditions::default());
-    assert!(heard(&mut driver, 120_000).is_empty(), "it is wanted");
-    driver.command(0, Wish::Release(1));
-    let closed = [(180_000, 0, Heard::Down(1)), (180_010, 1, Heard::Down(0))];
-    assert_eq!(heard(&mut driver, 300_000), closed);
+    assert!(events_until(&mut driver, 120_000).is_empty(), "the connection is still needed");
+    driver.command(0, Script::Release(1));
+    let closed = [(180_000, 0, Observed::Down(1)), (180_010, 1, Observed::Down(0))];
+    assert_eq!(events_until(&mut driver, 300_000), closed);
 }
 
 #[test]
-fn loss_on_streams_is_delay_and_on_datagrams_it_is_loss() {
+fn loss_delays_streams_and_drops_datagrams() {
     let conditions = Conditions {
         loss: Loss::Bernoulli { rate: 0.3 },
         ..Conditions::default()
@@ -305,22 +305,22 @@ fn loss_on_streams_is_delay_and_on_datagrams_it_is_loss() {
             ..Options::default()
         };
         let mut driver = driver_with(conditions, options);
-        driver.command(0, Wish::Dial(1));
-        heard(&mut driver, 100);
+        driver.command(0, Script::Dial(1));
+        events_until(&mut driver, 100);
         for number in 0..200 {
-            driver.command(0, Wish::Send(1, number));
+            driver.command(0, Script::Send(1, number));
         }
-        let all = heard(&mut driver, 60_000);
+        let all = events_until(&mut driver, 60_000);
         all.into_iter()
-            .filter(|(.., what)| matches!(what, Heard::Message(..)))
+            .filter(|(.., what)| matches!(what, Observed::Message(..)))
             .collect::<Vec<_>>()
     };
     let streamed = arrived(Transport::Streams);
     let numbers: Vec<u64> = streamed
         .iter()
         .filter_map(|(.., what)| match what {
-            Heard::Message(_, number) => Some(*number),
-            Heard::Up(_) | Heard::Down(_) | Heard::Failed(_) | Heard::Frame(..) | Heard::Alarm => {
+            Observed::Message(_, number) => Some(*number),
+            Observed::Up(_) | Observed::Down(_) | Observed::Failed(_) | Observed::Frame(..) | Observed::Alarm => {
                 None
             }
         })
@@ -331,35 +331,35 @@ fn loss_on_streams_is_delay_and_on_datagrams_it_is_loss() {
 }
 
 #[test]
-fn a_narrow_link_presses_back_on_frames() {
+fn slow_link_applies_back_pressure_to_frames() {
     let conditions = Conditions {
         bytes_per_s: Some(100_000),
         ..Conditions::default()
     };
     let mut driver = connected(conditions);
-    driver.command(0, Wish::Frames(1, 1_000));
-    heard(&mut driver, 1_100);
+    driver.command(0, Script::Frames(1, 1_000));
+    events_until(&mut driver, 1_100);
     let waiting = driver.host(0).unwrap().frames[&id_of(1)].len();
     assert!(
         (700..=900).contains(&waiting),
         "{waiting} of 1000 frames of 1 KiB after 1 s"
     );
-    let all = heard(&mut driver, 30_000);
+    let all = events_until(&mut driver, 30_000);
     assert_eq!(
         all.last().map(|(.., what)| *what),
-        Some(Heard::Frame(0, 999))
+        Some(Observed::Frame(0, 999))
     );
 }
 
 #[test]
-fn a_timer_fires_once_at_its_time_and_a_spinning_host_is_a_defect() {
+fn timer_fires_once_and_spinning_is_a_defect() {
     let mut driver = driver();
-    driver.command(2, Wish::Alarm(Time::from_millis(30)));
-    driver.command(2, Wish::Alarm(Time::from_millis(40)));
-    assert_eq!(heard(&mut driver, 100), [(40, 2, Heard::Alarm)]);
+    driver.command(2, Script::Alarm(Time::from_millis(30)));
+    driver.command(2, Script::Alarm(Time::from_millis(40)));
+    assert_eq!(events_until(&mut driver, 100), [(40, 2, Observed::Alarm)]);
     assert!(driver.defects().is_empty());
     driver.mutate(2, |host, _| host.spins = true);
-    driver.command(2, Wish::Alarm(Time::from_millis(150)));
+    driver.command(2, Script::Alarm(Time::from_millis(150)));
     for _ in 0..100 {
         driver.step(Time::from_millis(200));
     }
@@ -371,11 +371,11 @@ fn a_timer_fires_once_at_its_time_and_a_spinning_host_is_a_defect() {
 fn pings_close_together_are_one_measurement() {
     let mut driver = connected(Conditions::default());
     for _ in 0..4 {
-        driver.command(0, Wish::Send(1, 0));
+        driver.command(0, Script::Send(1, 0));
     }
     assert_eq!(driver.tallies_of(0).probes, 1);
-    heard(&mut driver, 20_000);
-    driver.command(0, Wish::Send(1, 0));
+    events_until(&mut driver, 20_000);
+    driver.command(0, Script::Send(1, 0));
     assert_eq!(driver.tallies_of(0).probes, 2);
     assert_eq!(driver.tallies_of(1).probes, 0);
 }

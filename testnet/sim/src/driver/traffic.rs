@@ -1,8 +1,8 @@
 //! Messages and frames over a connection.
 //!
-//! A message is posted when a host says so. Frames are pulled from a host while the link takes
-//! them: at most 64 KiB wait for a link's capacity or the end of a cut, so that a slow link presses
-//! back on the host as a full socket would.
+//! Messages are sent as soon as a host emits them. Frames are pulled from a host only while the
+//! link accepts them. At most 64 KiB wait for link capacity or for the end of a cut, so a slow link
+//! applies back-pressure as a full socket would.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -19,26 +19,29 @@ use super::{
 };
 use crate::{driver::id_of, host::Tally, trace::Kind};
 
-/// Bytes asked of a host at a time, and what may wait for a link.
+/// Bytes pulled from a host at a time, and the maximum backlog of a link.
 const BUDGET: usize = 64 << 10;
-/// What a message costs beside its body: the header of a QUIC packet and of UDP over IPv4.
+/// Per-message header overhead.
 const OVERHEAD_BYTES: usize = 28;
-/// Messages that wait for the end of a cut, of one direction. Overflow: the newest is dropped, as
-/// from a full lane; frames are not pulled meanwhile.
+/// Maximum messages held by a cut, per direction. Overflow: the newest is dropped, as from a full
+/// send queue. Frames are not pulled during a cut.
 const HELD_MAX: usize = 4_096;
 
-/// Pings to one peer that follow each other within this time are one measurement: longer than a
-/// lost ping's timeout and than the time between pings to a watched peer.
+/// Pings to one peer within this interval count as one measurement. It exceeds both the ping
+/// timeout and the ping interval for a watched peer.
 const PINGS_APART: Duration = Duration::from_secs(10);
 
-/// For so long nobody needs to measure a pair anew.
+/// Time for which a measurement stays fresh.
 const FRESH: Duration = Duration::from_secs(600);
 
-/// What waits for the end of a cut, in order.
+/// Packets held by a cut, in order, with their connection numbers.
+// RENAME Held HeldPackets
 pub(super) type Held = VecDeque<(u32, Ticket)>;
 
 impl<H: Host> Driver<H> {
-    /// Sends a message if the peer is connected; drops it otherwise, as the contract says.
+    /// Sends a message if the peer is connected and drops it otherwise, as the machine contract
+    /// specifies.
+    // RENAME post send_message
     pub(super) fn post(&mut self, from: usize, to: usize, mut message: H::Message) {
         let Some(connection) = self.connection(from, to) else {
             return;
@@ -59,7 +62,7 @@ impl<H: Host> Driver<H> {
         self.carry(from, to, connection, parcel);
     }
 
-    /// `on_wire`: what the message costs, bytes.
+    /// Updates the send counters for a message of `on_wire` bytes.
     pub(super) fn tally(&mut self, from: usize, to: usize, tally: Tally, on_wire: u64) {
         let now = self.now;
         let node = &mut self.nodes[from];
@@ -109,7 +112,7 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// Puts whole frames on their way: together on a stream, else each in a datagram of its own.
+    /// Sends whole frames: in one write on a stream, or one datagram each.
     fn write(&mut self, from: usize, to: usize, connection: u32, mut frames: Bytes) {
         self.counts.writes += 1;
         self.counts.frame_bytes += frames.len() as u64;
@@ -128,7 +131,7 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// No more frames until the capacity is free; or until the cut is repaired, which pumps anew.
+    /// Stops pulling frames until the link has capacity again or the cut is repaired.
     fn block(&mut self, from: usize, to: usize, connection: u32, waiting: u64) {
         if let Some(link) = self.link_mut(from, to, connection) {
             link.blocked = true;
@@ -152,6 +155,7 @@ impl<H: Host> Driver<H> {
         }
     }
 
+    // RENAME carry transmit
     pub(super) fn carry(&mut self, from: usize, to: usize, connection: u32, parcel: Ticket) {
         let Parcel { bytes, content } = self.parcels.get(parcel);
         let bytes = match content {
@@ -191,14 +195,14 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// What waited for the end of a cut is lost with its connection.
+    /// Drops the held packets of a closed connection.
     pub(super) fn drop_held(&mut self, from: usize, to: usize) {
         for (_, parcel) in self.held.remove(&(from, to)).into_iter().flatten() {
             self.parcels.discard(parcel);
         }
     }
 
-    /// After a repair: what was held goes on, and frames are pulled again.
+    /// Sends the held packets after a repair and resumes pulling frames.
     pub(super) fn release_held(&mut self) {
         for ((from, to), held) in std::mem::take(&mut self.held) {
             for (connection, parcel) in held {
@@ -214,7 +218,7 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// Pulls frames for all peers again for which they waited. A stalled node waits on.
+    /// Resumes pulling frames for all blocked peers, unless the node is stalled.
     pub(super) fn unblock(&mut self, node: usize) {
         if self.nodes[node].stalled {
             return;
@@ -237,20 +241,20 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    pub(super) fn on_arrival(&mut self, from: usize, to: usize, connection: u32, ticket: Ticket) {
-        let heard = if connection == ALONE {
+    pub(super) fn on_arrival(&mut self, from: usize, to: usize, connection: u32, key: Ticket) {
+        let accepted = if connection == ALONE {
             self.lets_in(from, to)
         } else {
             self.connection(to, from) == Some(connection)
         };
-        if !heard {
-            self.parcels.discard(ticket);
+        if !accepted {
+            self.parcels.discard(key);
             return;
         }
-        let Parcel { bytes, content } = self.parcels.take(ticket);
+        let Parcel { bytes, content } = self.parcels.take(key);
         let message = match content {
             Content::Frames(frames) => {
-                self.parcels.free(ticket, bytes);
+                self.parcels.free(key, bytes);
                 self.nodes[to].traffic.frames_received += wire_bytes(frames.len());
                 self.note(to, Kind::Frames, Some(from), &frames);
                 self.read_frames(to, id_of(from), frames);
@@ -268,15 +272,15 @@ impl<H: Host> Driver<H> {
         self.nodes[to].traffic.message_received(size);
         self.note(to, Kind::Received, Some(from), &bytes);
         let message = message.or_else(|| self.read(from, &bytes));
-        self.parcels.free(ticket, bytes);
+        self.parcels.free(key, bytes);
         if let Some(message) = message {
             let from = id_of(from);
             self.input(to, Input::Received { from, message });
         }
     }
 
-    /// Honest nodes are refused by nobody, unless datagrams were lost: then the ends of an edge may
-    /// disagree on it for longer than the frames' grace.
+    /// Counts refused frames. On streams this is a defect. With datagram loss, the ends of an edge
+    /// may disagree for longer than the grace period for frames.
     fn on_refused(&mut self, to: usize, from: NodeId) {
         self.counts.refused += 1;
         if self.options.transport == Transport::Streams {
@@ -289,7 +293,8 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// Decodes what `from` sent. A receiver clamps only what no honest node says.
+    /// Decodes a message from `from`. A message from an honest node must re-encode to the same
+    /// bytes, because receivers clamp only invalid values.
     fn read(&mut self, from: usize, bytes: &[u8]) -> Option<H::Message> {
         let sentence = "every message decodes to what was sent";
         match H::decode(bytes) {
@@ -334,7 +339,7 @@ impl<H: Host> Driver<H> {
     }
 }
 
-/// Bytes of the first of some frames, its length field included; all that is there if it says more.
+/// Returns the size of the first frame including its length field, limited to the available bytes.
 fn first_frame(frames: &Bytes) -> usize {
     let length = frames.first_chunk().map(|head| u32::from_le_bytes(*head));
     let length = length.and_then(|length| usize::try_from(length).ok()?.checked_add(4));

@@ -1,4 +1,4 @@
-//! One application of a run: its programs, and what is measured of its overlay.
+//! One application of a run, with its programs and the measurements of its overlay.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::{
     scenario::{App, Scenario},
 };
 
-/// See the module.
+/// The programs of an application and their measurements.
 #[derive(Debug)]
 pub(super) struct Application {
     pub(super) programs: Programs,
@@ -24,7 +24,7 @@ pub(super) struct Application {
 }
 
 impl Application {
-    /// The application of this number: its source is the node of the same number.
+    /// Creates application `number`, whose source runs on the node with the same index.
     pub(super) fn new(
         scenario: &Scenario,
         number: usize,
@@ -37,8 +37,8 @@ impl Application {
         })
     }
 
-    /// Sends what is due. Frame n is due n / rate seconds after the beginning. Gives when to send
-    /// on; `None`: all is sent.
+    /// Sends the frames that are due. Frame n is due n / rate seconds after publishing starts.
+    /// Returns the next send time, or `None` when all frames are sent.
     pub(super) fn publish(&mut self, driver: &mut Driver<OverlayNode>, app: &App) -> Option<Time> {
         let now = driver.now();
         let passed = now.since(at(app.publish_s.0));
@@ -50,36 +50,36 @@ impl Application {
         (self.programs.sent < all).then(|| now + pause)
     }
 
-    /// The look of each second.
-    pub(super) fn look(&mut self, driver: &Driver<OverlayNode>) -> Vec<Broken> {
+    /// Runs the per-second checks.
+    pub(super) fn observe(&mut self, driver: &Driver<OverlayNode>) -> Vec<Broken> {
         let sent = (self.programs.sent, self.programs.given());
-        self.measure.look(driver, self.programs.overlay, sent)
+        self.measure.observe(driver, self.programs.overlay, sent)
     }
 
-    /// Looks for what is awaited. True: not yet, look again.
+    /// Polls for attachment and convergence. Returns true if polling must continue.
     pub(super) fn watch(&mut self, driver: &Driver<OverlayNode>) -> bool {
         self.measure.watch(driver, self.programs.overlay)
     }
 
-    /// The owner turns the knob.
+    /// Changes the knob to `alpha`.
     pub(super) fn tune(&mut self, driver: &mut Driver<OverlayNode>, alpha: f64) {
         self.measure.turn(driver, self.programs.overlay, alpha);
         self.programs.tune(driver, alpha);
     }
 
-    /// The node is killed, and its program with it.
+    /// Records that a node crashed together with its program.
     pub(super) fn on_crash(&mut self, node: usize) {
         self.measure.down[node] = true;
         self.programs.forget(node);
     }
 
-    /// The receiving program of `node` ends, and none follows it.
+    /// Detaches the sink of `node` permanently.
     pub(super) fn detach(&mut self, driver: &mut Driver<OverlayNode>, node: usize) {
         self.measure.wanted[node] = false;
         self.programs.detach_sink(driver, node);
     }
 
-    /// All but what only the experiment knows.
+    /// Returns the outcome, without the fields that the experiment fills in.
     pub(super) fn outcome(&self, driver: &Driver<OverlayNode>) -> Outcome {
         self.measure.outcome(driver, &self.programs)
     }

@@ -1,4 +1,4 @@
-//! What goes wrong in a scenario, and to whom.
+//! Fault injection for overlay scenarios.
 
 use std::time::Duration;
 
@@ -13,9 +13,10 @@ use crate::{
     tree,
 };
 
-/// So long after a change of prices the tree must have followed: 25 ticks.
+/// Time that the tree has to adapt to a price change: 25 ticks.
+// RENAME FOLLOWED PRICE_SETTLE_TIME
 const FOLLOWED: Duration = Duration::from_secs(125);
-/// How long a node of a churn stays down.
+/// Downtime of a node under churn.
 const CHURN_DOWN: Duration = Duration::from_secs(10);
 
 impl Experiment<'_> {
@@ -92,7 +93,7 @@ impl Experiment<'_> {
         Ok(())
     }
 
-    /// Tells nodes what their links cost from here on, and who measures it.
+    /// Sends the current link prices to `nodes` and updates the costs used for measurement.
     pub(super) fn set_prices(&mut self, nodes: impl IntoIterator<Item = usize>) {
         let Some(prices) = &self.prices else {
             return;
@@ -108,7 +109,7 @@ impl Experiment<'_> {
         }
     }
 
-    /// The owner turns the knob; until the next turn, what that takes is counted.
+    /// Changes the knob and starts measuring the convergence.
     fn tune(&mut self, alpha: f64) {
         for app in &mut self.apps {
             app.tune(&mut self.driver, alpha);
@@ -116,8 +117,8 @@ impl Experiment<'_> {
         self.begin_watch(self.driver.now());
     }
 
-    /// The nodes that a fault names, or those it draws: running ones, never a source. The tree that
-    /// counts is that of the first application.
+    /// Returns the nodes that a fault lists, or samples running nodes other than sources. Inner
+    /// nodes are those of the first application's tree.
     fn nodes_of(&self, fault: &Fault, index: usize) -> Vec<usize> {
         if fault.share <= 0.0 {
             return fault.nodes.clone();
@@ -129,7 +130,7 @@ impl Experiment<'_> {
             let programs = &self.apps[0].programs;
             let claims = measure::claims(&self.driver, programs.overlay);
             let below = tree::below(&claims, programs.root);
-            // Stable: equal ones stay in the order drawn.
+            // The sort is stable, so ties keep their random order.
             nodes.sort_by_key(|&node| std::cmp::Reverse(below[node]));
         }
         nodes.truncate(count(fault.share, all));
@@ -137,7 +138,8 @@ impl Experiment<'_> {
         nodes
     }
 
-    /// The running nodes at which no source is.
+    /// Returns the running nodes that host no source.
+    // RENAME mortals crash_candidates
     fn mortals(&self) -> Vec<usize> {
         let is_source = |node| self.apps.iter().any(|app| app.programs.root == node);
         (0..self.driver.len())
@@ -176,7 +178,7 @@ impl Experiment<'_> {
         self.await_attached(now);
     }
 
-    /// Cuts each node from its present parent in the first application's tree, both ways.
+    /// Cuts the link between each node and its current parent in the first application's tree.
     fn cut_parents(&mut self, nodes: &[usize]) -> Result<Vec<opus_net::CutId>, FaultError> {
         let claims = measure::claims(&self.driver, self.apps[0].programs.overlay);
         let mut cuts = Vec::new();
@@ -190,8 +192,8 @@ impl Experiment<'_> {
 
     fn plan_churn(&mut self, fault: &Fault, index: usize) {
         let mut rng = self.seed.derive("churn", index as u64).rng();
-        let deaths = count(fault.share * fault.for_s / 60.0, self.driver.len());
-        for _ in 0..deaths {
+        let crashes = count(fault.share * fault.for_s / 60.0, self.driver.len());
+        for _ in 0..crashes {
             let when = at(fault.at_s + fault.for_s * rng.random::<f64>());
             self.plan(when, Due::Churn);
         }
@@ -209,7 +211,7 @@ impl Experiment<'_> {
     }
 }
 
-/// So many of `all` that a share is reached.
+/// Converts a fraction of `all` to a count, rounding up.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,

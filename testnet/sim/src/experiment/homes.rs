@@ -1,4 +1,4 @@
-//! Nodes behind home routers, and public ones that help them.
+//! Nodes behind home routers, and the public nodes that relay for them.
 
 use opus_core::Contact;
 use opus_site::help::{Command, Reach};
@@ -12,15 +12,15 @@ use crate::{
     scenario::{Homes, Scenario},
 };
 
-/// Most children of a node: a full one takes some more that only forward for others.
+/// Maximum children per node. A full node accepts a few extra children that only forward.
 pub(super) fn children_max(scenario: &Scenario) -> usize {
     let cap = usize::from(scenario.app.cap);
     cap + scenario.homes.map_or(0, |_| cap.div_ceil(4))
 }
 
 impl Experiment<'_> {
-    /// Draws the nodes that strangers cannot dial. Sources are among them, the node after the last
-    /// source is not. Bootstrap contacts are public.
+    /// Samples the hidden nodes. Sources are always hidden, and the node after the last source is
+    /// always public. Bootstrap contacts are public.
     pub(super) fn hide(&mut self, homes: Homes, nodes: usize) {
         let mut rng = self.seed.derive("homes", 0).rng();
         let sources = self.scenario.apps;
@@ -38,7 +38,7 @@ impl Experiment<'_> {
         }
     }
 
-    /// Whether programs run at a node: where homes are given, only there.
+    /// Whether programs run at a node. With `homes` set, they run only on hidden nodes.
     pub(super) fn has_programs(&self, node: usize) -> bool {
         self.scenario.homes.is_none() || self.driver.is_hidden(node)
     }
@@ -62,7 +62,8 @@ impl Experiment<'_> {
         }
     }
 
-    /// Public nodes that help more overlays than they may.
+    /// Returns a violation for each public node that helps more overlays than its limit.
+    // RENAME overburdened overloaded_helpers
     pub(super) fn overburdened(&self) -> Vec<Broken> {
         let Some(homes) = self.scenario.homes else {
             return Vec::new();

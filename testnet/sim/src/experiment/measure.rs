@@ -1,4 +1,4 @@
-//! What is measured while a scenario runs: the truth each second, and how long things took.
+//! Measurements of a running overlay scenario: the true tree each second, and convergence times.
 
 use opus_core::{NodeId, OverlayId, Time};
 use opus_model::{Matrix, MatrixError, Stretch, Weights, lower_bound, mst};
@@ -17,38 +17,40 @@ use crate::{
     tree::{self, Claim, Truth},
 };
 
-/// Checks a tick: a row of the history every five seconds, as often as a member ticks at rest.
+/// Checks per history row. A row every five seconds matches the tick rate of an idle member.
 const CHECKS_PER_TICK: u32 = 5;
 
-/// The exact bound takes the square of the members in time and memory.
+/// Maximum members for the exact lower bound, which takes quadratic time and memory.
 const BOUND_MEMBERS_MAX: usize = 2_000;
 
 /// Bytes before a frame's payload, its length field included.
 const HEADER_BYTES: usize = 64;
 
-/// See the module.
+/// The measurements of one overlay.
 #[derive(Debug)]
+// RENAME Measure Measurements
 pub(super) struct Measure {
     /// The node at the root.
     root: usize,
     matrix: Matrix,
-    /// What links cost, milliseconds, if not their round trips.
+    /// Link costs in milliseconds, if they differ from the round-trip times.
     costs: Option<Matrix>,
-    /// The largest cost by the central LAST's just before prices changed, and when the tree should
-    /// have followed.
+    /// Largest cost relative to the centralised LAST before a price change. The next field is the
+    /// same ratio after the settling time.
     price_before: Option<f64>,
     price_after: Option<f64>,
     alpha: f64,
-    /// Of a spanner.
+    /// Stretch bound, if the overlay is a spanner.
     k: Option<f64>,
     checks: TreeChecks,
-    /// Nodes with a receiving program, as the scenario has it.
+    /// Per node: whether the scenario gives it a sink.
     pub(super) wanted: Vec<bool>,
-    /// Nodes that were killed and not started again.
+    /// Per node: whether it has crashed and not restarted.
     pub(super) down: Vec<bool>,
+    // RENAME looks check_count
     looks: u32,
     history: Vec<Row>,
-    /// Since when all members are awaited at the root.
+    /// Start of the current wait for all members to attach.
     awaited_since: Option<Time>,
     attached_at: Option<Time>,
     repair_us_max: Option<u64>,
@@ -56,7 +58,7 @@ pub(super) struct Measure {
     turns: Turns,
 }
 
-/// What every node claims of its place at present.
+/// Returns the tree position that each node currently reports.
 pub(super) fn claims(driver: &Driver<OverlayNode>, overlay: OverlayId) -> Vec<Option<Claim>> {
     let index = |id: NodeId| usize::try_from(id.index()).unwrap_or(usize::MAX);
     let claim = |node| {
@@ -78,7 +80,7 @@ pub(super) fn claims(driver: &Driver<OverlayNode>, overlay: OverlayId) -> Vec<Op
     (0..driver.len()).map(claim).collect()
 }
 
-/// The edges of a spanner that every node claims at present.
+/// Returns the spanner neighbours that each node currently reports.
 fn meshes(driver: &Driver<OverlayNode>, overlay: OverlayId) -> Vec<Vec<usize>> {
     let index = |id: NodeId| usize::try_from(id.index()).unwrap_or(usize::MAX);
     let ends = |node| {
@@ -91,7 +93,7 @@ fn meshes(driver: &Driver<OverlayNode>, overlay: OverlayId) -> Vec<Vec<usize>> {
 }
 
 impl Measure {
-    /// Nothing measured yet, of the overlay whose root is the node `root`.
+    /// Creates empty measurements for the overlay rooted at `root`.
     pub(super) fn new(
         topology: &Topology,
         scenario: &Scenario,
@@ -126,21 +128,21 @@ impl Measure {
         })
     }
 
-    /// The look of each second. `(sent, given)`: frames so far.
-    pub(super) fn look(
+    /// Runs the per-second checks. `sent` and `given` count the frames sent and delivered so far.
+    pub(super) fn observe(
         &mut self,
         driver: &Driver<OverlayNode>,
         overlay: OverlayId,
         (sent, given): (u64, u64),
     ) -> Vec<Broken> {
         let claims = claims(driver, overlay);
-        let meets = |one: usize, other: usize| {
+        let reachable = |one: usize, other: usize| {
             let both = driver.is_running(one) && other < driver.len() && driver.is_running(other);
             both && !driver.is_cut(one, other)
         };
-        let broken = self.checks.look(driver.now(), &claims, meets);
+        let broken = self.checks.observe(driver.now(), &claims, reachable);
         self.turns
-            .look(driver.now(), || Effort::of(driver, &claims));
+            .observe(driver.now(), || Effort::of(driver, &claims));
         self.looks += 1;
         if self.looks.is_multiple_of(CHECKS_PER_TICK) {
             let truth = self.truth(driver, &claims);
@@ -157,15 +159,15 @@ impl Measure {
                 delivered: given,
             };
             if let Some(k) = self.k {
-                self.look_at_mesh(driver, overlay, k, &mut row);
+                self.measure_mesh(driver, overlay, k, &mut row);
             }
             self.history.push(row);
         }
         broken
     }
 
-    /// The truth of a spanner: pairs of some members with all others.
-    fn look_at_mesh(
+    /// Measures the stretch of a spanner from a sample of members to all others.
+    fn measure_mesh(
         &self,
         driver: &Driver<OverlayNode>,
         overlay: OverlayId,
@@ -189,12 +191,12 @@ impl Measure {
         row.mean_rdp = pairs.stretch_mean;
     }
 
-    /// A fault, or the beginning: from `since` on all members are awaited at the root.
+    /// Starts timing, from `since`, how long all members take to attach.
     pub(super) fn await_attached(&mut self, since: Time) {
         self.awaited_since = Some(since);
     }
 
-    /// Looks whether all members hang on the root. True: not yet, look again.
+    /// Polls for attachment and convergence. Returns true if polling must continue.
     pub(super) fn watch(&mut self, driver: &Driver<OverlayNode>, overlay: OverlayId) -> bool {
         let now = driver.now();
         let due = self.awaited_since.filter(|&since| now >= since);
@@ -220,7 +222,7 @@ impl Measure {
         turning
     }
 
-    /// The owner turns the knob: from here on members are held to `alpha`.
+    /// Records a knob change. Members are checked against `alpha` from now on.
     pub(super) fn turn(&mut self, driver: &Driver<OverlayNode>, overlay: OverlayId, alpha: f64) {
         let effort = Effort::of(driver, &claims(driver, overlay));
         self.alpha = alpha;
@@ -242,31 +244,31 @@ impl Measure {
         truth
     }
 
-    /// From here on links cost this.
+    /// Replaces the link costs.
     pub(super) fn set_costs(&mut self, costs: Result<Matrix, MatrixError>) {
         self.costs = costs.ok();
     }
 
-    /// Prices are about to change.
+    /// Records the cost ratio just before a price change.
     pub(super) fn before_price(&mut self, driver: &Driver<OverlayNode>, overlay: OverlayId) {
         let ratio = self.over_last(driver, overlay);
         self.price_before = larger(self.price_before, ratio);
     }
 
-    /// The tree should have followed the prices.
+    /// Records the cost ratio at the end of the settling time.
     pub(super) fn after_price(&mut self, driver: &Driver<OverlayNode>, overlay: OverlayId) {
         let ratio = self.over_last(driver, overlay);
         self.price_after = larger(self.price_after, ratio);
     }
 
-    /// Cost at present by that of the central LAST.
+    /// Returns the current cost relative to the centralised LAST.
     fn over_last(&self, driver: &Driver<OverlayNode>, overlay: OverlayId) -> Option<f64> {
         let truth = self.truth(driver, &claims(driver, overlay));
         let last_ms = tree::last_cost_ms(self.weights(), &self.members(), self.root, self.alpha)?;
         Some(truth.cost_ms / last_ms)
     }
 
-    /// Delays, and what links cost.
+    /// Returns the link delays and costs.
     fn weights(&self) -> Weights<'_> {
         let costs = self.costs.as_ref().unwrap_or(&self.matrix);
         Weights::new(&self.matrix, costs).unwrap_or_else(|_| (&self.matrix).into())
@@ -280,7 +282,7 @@ impl Measure {
             .map(|(&wanted, &down)| wanted && !down)
     }
 
-    /// The root, and who else should be a member.
+    /// Returns the root and all other expected members.
     fn members(&self) -> Vec<usize> {
         let here = |(node, here): (usize, bool)| here.then_some(node);
         std::iter::once(self.root)
@@ -288,7 +290,7 @@ impl Measure {
             .collect()
     }
 
-    /// What is different where the overlay is a spanner.
+    /// Replaces the tree figures in `out` with spanner figures.
     fn on_spanner(
         &self,
         driver: &Driver<OverlayNode>,
@@ -322,7 +324,7 @@ impl Measure {
         out.edges = Some(edges);
     }
 
-    /// All but what only the experiment knows.
+    /// Returns the outcome, without the fields that the experiment fills in.
     pub(super) fn outcome(&self, driver: &Driver<OverlayNode>, programs: &Programs) -> Outcome {
         let claims = claims(driver, programs.overlay);
         let nodes = driver.len();
@@ -433,7 +435,9 @@ impl Measure {
             }),
         }
     }
-    /// Cost by the exact lower bound of trees within alpha; of few enough members.
+    /// Returns the cost relative to the exact lower bound for trees within alpha, or `None` if
+    /// there are too many members.
+    // RENAME times cost_over_lower_bound
     fn times(&self, among: Weights<'_>, cost_ms: f64) -> Option<f64> {
         let alpha = Stretch::new(self.alpha).ok()?;
         let few = (2..=BOUND_MEMBERS_MAX).contains(&among.len());
@@ -441,12 +445,14 @@ impl Measure {
     }
 }
 
-/// What the sinks of an application got.
+/// Delivery totals over the sinks of an application.
 #[derive(Debug, Default)]
+// RENAME Got Deliveries
 struct Got {
     due: u64,
     given: u64,
-    /// Share that the sink got which lacks most.
+    /// Delivered fraction of the worst sink.
+    // RENAME least fraction_min
     least: Option<f64>,
     stall_us: Option<u64>,
 }
@@ -469,14 +475,15 @@ impl Got {
     }
 }
 
-/// How many times the optimum the cost is at most, as the root says.
+/// Returns the root's upper bound on the ratio of cost to optimum.
+// RENAME told reported_cost_ratio
 fn told(driver: &Driver<OverlayNode>, programs: &Programs) -> Option<f64> {
     let root = driver.host(programs.root)?;
     let sums = root.overlay().status(programs.overlay)?.sums;
     sums.times_milli().map(|milli| milli as f64 / 1e3)
 }
 
-/// The larger of both, as far as there are any.
+/// Returns the larger of two optional values.
 fn larger(one: Option<f64>, other: Option<f64>) -> Option<f64> {
     one.into_iter().chain(other).reduce(f64::max)
 }

@@ -1,4 +1,4 @@
-//! Providers of a scenario: who is with whom, and what their links cost.
+//! Assigns nodes to network providers and computes link costs.
 
 use opus_core::Seed;
 use opus_model::{Matrix, MatrixError};
@@ -8,12 +8,13 @@ use rand::RngExt;
 
 use crate::scenario::{self, Fault};
 
-/// What links cost at present.
+/// The current provider prices.
 #[derive(Clone, Debug)]
+// RENAME Prices ProviderPrices
 pub(super) struct Prices {
-    /// Of each node.
+    /// Provider of each node.
     provider: Vec<usize>,
-    /// Of each provider.
+    /// Tariff of each provider.
     tariffs: Vec<Tariff>,
 }
 
@@ -24,7 +25,7 @@ struct Tariff {
 }
 
 impl Prices {
-    /// All at the same price, nodes drawn by the seed.
+    /// Assigns nodes to random providers, which all start with the same tariff.
     pub(super) fn new(prices: scenario::Prices, nodes: usize, seed: &Seed) -> Self {
         let mut rng = seed.derive("providers", 0).rng();
         let providers = index(prices.providers);
@@ -38,7 +39,7 @@ impl Prices {
         }
     }
 
-    /// Some providers change theirs.
+    /// Applies a price fault to the providers that it lists.
     pub(super) fn change(&mut self, fault: &Fault) {
         for &provider in &fault.providers {
             let Some(tariff) = self.tariffs.get_mut(index(provider)) else {
@@ -53,7 +54,7 @@ impl Prices {
         }
     }
 
-    /// What the operator of `node` tells it.
+    /// Returns the commands that configure the prices of `node`.
     pub(super) fn commands(&self, node: usize) -> [Command; 2] {
         let provider = self.provider[node];
         let Tariff {
@@ -67,7 +68,8 @@ impl Prices {
         [Command::Provider(Some(inside)), Command::Price { half_us }]
     }
 
-    /// Costs of all links, milliseconds, as members reckon them: in whole microseconds.
+    /// Returns all link costs in milliseconds, rounded to whole microseconds as members compute
+    /// them.
     pub(super) fn costs(&self, topology: &Topology) -> Result<Matrix, MatrixError> {
         Matrix::from_fn(topology.len(), |u, v| self.cost_us(topology, u, v) / 1e3)
     }
@@ -80,8 +82,8 @@ impl Prices {
         } else {
             1_000
         };
-        let way_us = topology.rtt_us(u, v) * u64::from(permille) / 1_000;
-        (way_us + u64::from(near.half_us) + u64::from(far.half_us)).max(1) as f64
+        let path_us = topology.rtt_us(u, v) * u64::from(permille) / 1_000;
+        (path_us + u64::from(near.half_us) + u64::from(far.half_us)).max(1) as f64
     }
 }
 
@@ -103,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn costs_are_of_the_way_inside_or_not_and_of_both_ends() {
+    fn cost_includes_provider_discount_and_both_endpoint_prices() {
         let matrix = Matrix::parse("0 10 20\n10 0 30\n20 30 0").unwrap();
         let topology = Topology::from(matrix);
         let tariff = |half_us, inside_permille| Tariff {
@@ -120,25 +122,25 @@ mod tests {
     }
 
     #[test]
-    fn providers_are_drawn_by_the_seed_and_told_as_they_are() {
-        let wish = scenario::Prices {
+    fn assignment_is_seeded_and_matches_the_commands() {
+        let settings = scenario::Prices {
             providers: 8,
             inside: 0.3,
         };
-        let prices = Prices::new(wish, 200, &Seed::new(1));
+        let prices = Prices::new(settings, 200, &Seed::new(1));
         assert_eq!(
             prices.provider,
-            Prices::new(wish, 200, &Seed::new(1)).provider
+            Prices::new(settings, 200, &Seed::new(1)).provider
         );
         assert!((0..8).all(|provider| prices.provider.contains(&provider)));
         let inside = Inside {
             label: u32::try_from(prices.provider[7] + 1).unwrap(),
             permille: 300,
         };
-        let told = [
+        let expected = [
             Command::Provider(Some(inside)),
             Command::Price { half_us: 0 },
         ];
-        assert_eq!(prices.commands(7), told);
+        assert_eq!(prices.commands(7), expected);
     }
 }

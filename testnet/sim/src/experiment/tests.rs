@@ -1,4 +1,4 @@
-//! Whole runs of small scenarios.
+//! End-to-end runs of small scenarios.
 
 use super::*;
 use crate::scenario::Scenario;
@@ -21,7 +21,7 @@ fn outcome(scenario: &Scenario, seed: u64, encode: bool) -> Outcome {
     run(scenario, &Delays::Generated, seed, manner).unwrap().0
 }
 
-fn assert_whole(outcome: &Outcome) {
+fn assert_no_violations(outcome: &Outcome) {
     let broken: Vec<String> = outcome.broken.iter().map(ToString::to_string).collect();
     assert_eq!(outcome.broken_total, 0, "{}", broken.join("\n\n"));
 }
@@ -29,7 +29,7 @@ fn assert_whole(outcome: &Outcome) {
 #[test]
 fn every_member_attaches_within_alpha_and_gets_every_frame() {
     let outcome = outcome(&scenario(PUBLISHING), 1, false);
-    assert_whole(&outcome);
+    assert_no_violations(&outcome);
     assert_eq!(outcome.figures.unattached_end, 0);
     assert_eq!(outcome.figures.violators_end, 0);
     assert_eq!(outcome.figures.frames_sent, 180);
@@ -51,15 +51,15 @@ fn messages_that_pass_the_codec_change_nothing() {
     let plain = outcome(&scenario, 3, false);
     let encoded = outcome(&scenario, 3, true);
     assert_eq!(plain.trace_hash, encoded.trace_hash);
-    assert_whole(&encoded);
+    assert_no_violations(&encoded);
 }
 
 #[test]
-fn killed_nodes_are_missed_and_come_back_as_members() {
+fn crashed_nodes_rejoin_after_restart() {
     let more = "[[faults]]\nat_s = 15.0\nkind = 'crash'\nnodes = [3, 4, 5]\nfor_s = 5.0\n";
     let scenario = scenario(&format!("{PUBLISHING}{more}"));
     let outcome = outcome(&scenario, 2, false);
-    assert_whole(&outcome);
+    assert_no_violations(&outcome);
     assert!(outcome.alive.iter().all(|&alive| alive));
     assert_eq!(outcome.figures.unattached_end, 0);
     assert!(
@@ -69,16 +69,16 @@ fn killed_nodes_are_missed_and_come_back_as_members() {
             .is_some_and(|repair_s| repair_s < 20.0)
     );
     assert_eq!(outcome.figures.delivered, Some(1.0));
-    // In their second lives they missed what was sent meanwhile.
+    // The restarted nodes missed the frames sent while they were down.
     assert!(outcome.figures.frames_due < 19 * outcome.figures.frames_sent);
 }
 
 #[test]
-fn who_detaches_is_no_member_any_more_and_nothing_is_due_to_it() {
+fn detached_node_leaves_and_is_owed_no_frames() {
     let more = "[[faults]]\nat_s = 20.0\nkind = 'detach'\nnodes = [3, 4]\n";
     let scenario = scenario(&format!("{PUBLISHING}{more}"));
     let outcome = outcome(&scenario, 2, false);
-    assert_whole(&outcome);
+    assert_no_violations(&outcome);
     assert_eq!(outcome.parent[3], None);
     assert_eq!(outcome.figures.frames_due, 17 * outcome.figures.frames_sent);
     assert_eq!(outcome.figures.delivered, Some(1.0));
@@ -90,22 +90,22 @@ fn churn_under_loss_breaks_no_invariant() {
                 [conditions]\nloss = { kind = 'bernoulli', rate = 0.02 }\njitter = 0.2\n";
     let scenario = scenario(&format!("{PUBLISHING}{more}"));
     let outcome = outcome(&scenario, 5, true);
-    assert_whole(&outcome);
+    assert_no_violations(&outcome);
     assert_eq!(outcome.figures.duplicates, 0);
     assert!(outcome.figures.frames_delivered > 0);
 }
 
 #[test]
-fn lost_datagrams_delay_the_tree_but_do_not_prevent_it() {
+fn tree_forms_despite_datagram_loss() {
     let text = "transport = 'datagrams'\n[conditions]\nduplicate = 0.01\nreorder = 0.1\n\
                 loss = { kind = 'bernoulli', rate = 0.05 }\n";
     let outcome = outcome(&scenario(text), 4, true);
-    assert_whole(&outcome);
+    assert_no_violations(&outcome);
     assert_eq!(outcome.figures.unattached_end, 0);
 }
 
 #[test]
-fn a_fault_beyond_the_topology_is_an_error_and_no_panic() {
+fn invalid_node_count_returns_an_error() {
     let mut scenario = scenario(PUBLISHING);
     scenario.nodes = Some(1);
     let run = run(&scenario, &Delays::Generated, 1, Manner::default());

@@ -1,4 +1,4 @@
-//! Turns of the knob: how long until all are within the new bound, and what that takes.
+//! Measures the convergence time and the work that follow a change of the knob.
 
 use std::time::Duration;
 
@@ -11,32 +11,33 @@ use crate::{
     tree::{Claims, Truth},
 };
 
-/// What nodes do is counted for so long after a turn: six ticks.
+/// Period after a knob change in which work is counted: six ticks.
 const COUNTED: Duration = Duration::from_secs(30);
 
-/// What nodes have done so far.
+/// Cumulative work of all nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Effort {
-    /// Changes of parent by node.
+    /// Parent switches per node.
     moves: Vec<u32>,
     /// Delay measurements by node.
     probes: Vec<u64>,
 }
 
-/// All turns of a run.
+/// All knob changes of a run.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Turns {
     over: Vec<Turn>,
     last: Option<Last>,
 }
 
-/// The turn whose consequences are looked at.
+/// The most recent knob change, which is still being measured.
 #[derive(Clone, Debug)]
+// RENAME Last CurrentTurn
 struct Last {
     at: Time,
     alpha: f64,
     before: Effort,
-    /// At the end of what is counted.
+    /// Cumulative work at the end of the counting period.
     after: Option<Effort>,
     settled: Option<Time>,
 }
@@ -54,8 +55,8 @@ impl Effort {
         }
     }
 
-    /// Moves and probes of the mean node since `before`. A node that started anew since counts
-    /// nothing that it did before.
+    /// Returns the mean parent switches and probes per node since `before`. The difference
+    /// saturates at zero, because a restart resets a node's counter.
     fn since(&self, before: &Self) -> (f64, f64) {
         let nodes = self.moves.len().max(1) as f64;
         let moves = self.moves.iter().zip(&before.moves);
@@ -69,7 +70,7 @@ impl Effort {
 }
 
 impl Turns {
-    /// The knob is turned to `alpha`; `effort` is what nodes have done before.
+    /// Records a knob change to `alpha`. `effort` is the cumulative work up to now.
     pub(super) fn begin(&mut self, at: Time, alpha: f64, effort: Effort) {
         self.over = self.all(&effort);
         self.last = Some(Last {
@@ -81,31 +82,32 @@ impl Turns {
         });
     }
 
-    /// Whether somebody may still be over the bound of the last turn.
+    /// Whether a member may still exceed the most recent bound.
     pub(super) fn awaited(&self) -> bool {
         self.last
             .as_ref()
             .is_some_and(|last| last.settled.is_none())
     }
 
-    /// Looks whether all have heard of the knob and are within its bound. True: not yet.
+    /// Checks whether all members know the new bound and satisfy it. Returns true if they do not
+    /// yet.
     pub(super) fn watch(&mut self, now: Time, claims: &Claims, truth: &Truth) -> bool {
         let Some(last) = self.last.as_mut().filter(|last| last.settled.is_none()) else {
             return false;
         };
-        let heard = |knob_milli: u32| (f64::from(knob_milli) / 1e3 - last.alpha).abs() < 1e-6;
+        let is_current = |knob_milli: u32| (f64::from(knob_milli) / 1e3 - last.alpha).abs() < 1e-6;
         let all = claims
             .iter()
             .flatten()
-            .all(|claim| heard(claim.alpha_milli));
+            .all(|claim| is_current(claim.alpha_milli));
         if all && truth.violators == 0 && truth.unattached == 0 {
             last.settled = Some(now);
         }
         last.settled.is_none()
     }
 
-    /// The look of each second: ends the count when it is time.
-    pub(super) fn look(&mut self, now: Time, effort: impl FnOnce() -> Effort) {
+    /// Ends the counting period when it expires. Called once per second.
+    pub(super) fn observe(&mut self, now: Time, effort: impl FnOnce() -> Effort) {
         if let Some(last) = &mut self.last
             && last.after.is_none()
             && last.at + COUNTED <= now
@@ -114,7 +116,7 @@ impl Turns {
         }
     }
 
-    /// All turns, the last one up to here.
+    /// Returns all knob changes, with the last one measured up to now.
     pub(super) fn all(&self, effort: &Effort) -> Vec<Turn> {
         let seconds = |time: Time| time.as_micros() as f64 / 1e6;
         let last = self.last.iter().map(|last| {
@@ -132,7 +134,7 @@ impl Turns {
     }
 }
 
-/// The largest value; none if one turn has none, or there was no turn.
+/// Returns the largest value, or `None` if `turns` is empty or any value is missing.
 pub(super) fn worst(turns: &[Turn], value: impl Fn(&Turn) -> Option<f64>) -> Option<f64> {
     let values: Option<Vec<f64>> = turns.iter().map(value).collect();
     values?.into_iter().reduce(f64::max)
@@ -150,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn each_turn_counts_what_was_done_until_the_next_or_for_thirty_seconds() {
+    fn counts_work_until_next_change_or_thirty_seconds() {
         let mut turns = Turns::default();
         turns.begin(Time::from_secs(10), 1.1, effort([1, 1], [5, 5]));
         turns.begin(Time::from_secs(20), 2.0, effort([2, 1], [9, 5]));
@@ -158,14 +160,14 @@ mod tests {
         let counted: Vec<_> = all.iter().map(|turn| (turn.moves, turn.probes)).collect();
         assert_eq!(counted, [(0.5, 2.0), (1.5, 5.0)]);
         assert!(turns.awaited());
-        turns.look(Time::from_secs(50), || effort([3, 1], [9, 5]));
-        turns.look(Time::from_secs(51), || effort([9, 9], [99, 99]));
+        turns.observe(Time::from_secs(50), || effort([3, 1], [9, 5]));
+        turns.observe(Time::from_secs(51), || effort([9, 9], [99, 99]));
         let last = turns.all(&effort([9, 9], [99, 99]))[1];
         assert!((last.moves - 0.5).abs() < 1e-9 && last.probes < 1e-9);
     }
 
     #[test]
-    fn a_turn_that_never_settles_leaves_no_worst_time() {
+    fn unsettled_change_has_no_worst_time() {
         let mut turns = Turns::default();
         assert_eq!(
             worst(&turns.all(&Effort::default()), |turn| turn.settled_s),

@@ -1,7 +1,7 @@
-//! What the slots of a moment are worth, by what they could be worth at best.
+//! Compares the utility of the current leases with the optimum.
 //!
-//! In a crowd the best allotment of some hundred cells takes seconds, and nothing in the run
-//! depends on it. A caller with a second core has it reckoned there, while the run goes on.
+//! During a flash crowd, solving for a few hundred cells takes seconds. The run does not depend on
+//! the result, so a caller with a second core can solve in parallel.
 
 use std::collections::BTreeMap;
 
@@ -18,8 +18,9 @@ use opus_optimum::{
 
 use super::town::{LATENCY_MS, RESERVE, Town};
 
-/// All cells at a moment, by their agents: what their users want, and what runs.
+/// A snapshot of all cells, ordered by agent, with their demand and their running slots.
 #[derive(Debug)]
+// RENAME-PUB Leased LeaseSnapshot
 pub struct Leased {
     pub(super) agents: Vec<usize>,
     pub(super) demand: Vec<Vec<f64>>,
@@ -28,34 +29,37 @@ pub struct Leased {
 }
 
 impl Leased {
-    /// Cells, and slots of all of them.
+    /// Returns the number of cells and the total number of slots.
     pub(super) fn size(&self) -> (usize, u64) {
         (self.agents.len(), self.slots.iter().sum())
     }
 }
 
-/// Who knows everything, and takes the time to use it.
+/// An exact solver with global knowledge.
 #[derive(Debug)]
+// RENAME-PUB Best OptimumSolver
 pub struct Best {
     apps: Vec<AppTerms>,
     topology: Topology,
-    /// The best allotment of the last moment, and of which agents and slots.
+    /// The agents, slots and solved market of the previous snapshot.
     known: Option<(Vec<usize>, Vec<u64>, Market)>,
 }
 
-/// Who reckons the shares of a run.
+/// Computes the utility of a run's snapshots as fractions of the optimum.
+// RENAME-PUB Judge Evaluator
 pub trait Judge {
-    /// The next moment.
-    fn look(&mut self, leased: Leased);
-    /// The share of each, in order.
+    /// Submits the next snapshot.
+    fn submit(&mut self, leased: Leased);
+    /// Returns one fraction per snapshot, in order.
     fn shares(self: Box<Self>) -> Vec<f64>;
 }
 
-/// Reckons at once, while the run waits.
+/// Evaluates each snapshot synchronously.
+// RENAME Here InlineEvaluator
 struct Here(Best, Vec<f64>);
 
 impl Judge for Here {
-    fn look(&mut self, leased: Leased) {
+    fn submit(&mut self, leased: Leased) {
         let share = self.0.share(leased);
         self.1.push(share);
     }
@@ -65,7 +69,8 @@ impl Judge for Here {
     }
 }
 
-/// A judge for who has no second core.
+/// Returns an evaluator that runs on the calling thread.
+// RENAME here inline_evaluator
 pub(super) fn here(best: Best) -> Box<dyn Judge> {
     Box::new(Here(best, Vec::new()))
 }
@@ -79,7 +84,8 @@ impl Best {
         }
     }
 
-    /// What all that runs is worth, by what it could be at best. Moments come in order.
+    /// Returns the utility of `leased` as a fraction of the optimum. Snapshots must be in time
+    /// order.
     pub fn share(&mut self, leased: Leased) -> f64 {
         let Leased {
             agents,
@@ -94,8 +100,8 @@ impl Best {
         if best > 0.0 { have / best } else { 1.0 }
     }
 
-    /// The market of all cells. Where only demand has changed since the last look, it goes on from
-    /// there: a new one of hundreds of cells takes seconds.
+    /// Returns the market for a snapshot. If only demand changed, the previous solution is reused,
+    /// because solving hundreds of cells from scratch takes seconds.
     fn market(
         &mut self,
         agents: Vec<usize>,
@@ -116,7 +122,7 @@ impl Best {
             market
         } else {
             let instance = self.instance(&agents, demand, &slots);
-            Market::new(instance).expect("an instance of lawful parts")
+            Market::new(instance).expect("the instance is built from valid parts")
         };
         &mut self.known.insert((agents, slots, market)).2
     }
@@ -170,13 +176,13 @@ impl Best {
     }
 }
 
-/// What `rows` are worth, less delay and reserve.
+/// Returns the utility of `rows`, net of delay cost and reserve price.
 fn worth(market: &Market, rows: &[Row]) -> f64 {
     let mut slots: BTreeMap<(usize, usize), usize> = BTreeMap::new();
     let mut spent = 0;
     for row in rows {
         let delay = market.instance().delay_cost(row.app, row.region, row.cell);
-        // Who is out of reach serves nobody, and it shows.
+        // A slot out of reach serves no users, so it gets the maximum cost.
         let cost = delay.unwrap_or(Money::MOST.0) + micro(RESERVE);
         spent += i128::from(row.slots) * i128::from(cost);
         *slots.entry((row.app, row.region)).or_default() += row.slots as usize;

@@ -1,4 +1,4 @@
-//! Nothing changes, and nobody moves; then there is a new cell, and it is found.
+//! Checks that slots stop moving under constant input, and that a new cell is then discovered.
 
 use opus_core::Seed;
 use opus_market::exchange::Config;
@@ -7,30 +7,30 @@ use serde::{Deserialize, Serialize};
 use super::{
     Ran, Shock, World,
     outcome::Outcome,
-    stage::{Course, Stage, best},
+    phase::{Course, Stage, best},
 };
 use crate::market::exchange::Weather;
 
-/// Constant input.
+/// Settings of the constant-input trial.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Calm {
-    /// Rounds after a crowd in which the market may come to rest.
+    /// Rounds allowed for settling after a flash crowd.
     pub settle: u32,
-    /// Rounds in which nobody should move.
+    /// Rounds in which no slot should move.
     pub rounds: u32,
-    /// Rounds with a new cell after them.
+    /// Rounds to run after the new cell appears.
     pub rounds_after: u32,
 }
 
 impl Calm {
     pub(super) fn check(self) -> Result<(), (&'static str, &'static str)> {
-        let lawful = 1..=10_000;
+        let valid = 1..=10_000;
         let given = [self.settle, self.rounds, self.rounds_after];
-        if !given.iter().all(|rounds| lawful.contains(rounds)) {
+        if !given.iter().all(|rounds| valid.contains(rounds)) {
             return Err((
                 "settle, rounds or rounds_after",
-                "is not within 1 and 10,000",
+                "must be between 1 and 10,000",
             ));
         }
         Ok(())
@@ -41,7 +41,8 @@ impl Calm {
         let new = instance.cells.len() / 2;
         let slots = std::mem::take(&mut instance.cells[new].slots);
         let (mut held, _) = best(&instance);
-        // An allotment that trades have led to, not the optimum, where nobody could move anyway.
+        // Start away from the optimum. At the optimum no trade is possible, so the test would be
+        // trivial.
         let crowd = Shock {
             crowd_cells: 2,
             crowd_times: 10.0,
@@ -49,35 +50,35 @@ impl Calm {
         };
         crowd.strike(&mut instance, &mut held, &mut seed.derive("shock", 0).rng());
         let (_, top) = best(&instance);
-        let mut ran = Ran::default();
-        let mut stage = Stage::new(&instance, &held, top, &Config::default(), weather);
-        let course = stage.run(self.settle + self.rounds);
-        ran.add(&stage, &course);
-        out.calm_moves = Some(course.moves.iter().skip(self.settle as usize).sum());
-        held = stage.held();
+        let mut totals = Ran::default();
+        let mut phase = Stage::new(&instance, &held, top, &Config::default(), weather);
+        let result = phase.run(self.settle + self.rounds);
+        totals.add(&phase, &result);
+        out.calm_moves = Some(result.moves.iter().skip(self.settle as usize).sum());
+        held = phase.held();
 
         instance.cells[new].slots = slots;
         let (after, top) = best(&instance);
-        let mut stage = Stage::new(&instance, &held, top, &Config::default(), weather);
-        let course = stage.run(self.rounds_after);
-        ran.add(&stage, &course);
-        course.tell(&stage, out);
-        let should = after.rows.iter().filter(|row| row.cell == new);
-        let should: u32 = should.map(|row| row.slots).sum();
-        out.new_cell_rounds = used(&course, new, should * 9 / 10);
-        ran
+        let mut phase = Stage::new(&instance, &held, top, &Config::default(), weather);
+        let result = phase.run(self.rounds_after);
+        totals.add(&phase, &result);
+        result.tell(&phase, out);
+        let optimal = after.rows.iter().filter(|row| row.cell == new);
+        let optimal: u32 = optimal.map(|row| row.slots).sum();
+        out.new_cell_rounds = used(&result, new, optimal * 9 / 10);
+        totals
     }
 }
 
-/// The round after which `cell` has so many tenants.
-fn used(course: &Course, cell: usize, slots: u32) -> Option<u32> {
+/// Returns the first round after which `cell` has at least `slots` tenants.
+fn used(result: &Course, cell: usize, slots: u32) -> Option<u32> {
     let mut tenants = 0;
-    let round = course.deeds.iter().find_map(|deed| {
-        for &(_, from, to, slots) in &deed.moves {
+    let round = result.deeds.iter().find_map(|trade| {
+        for &(_, from, to, slots) in &trade.moves {
             tenants += i64::from(slots) * i64::from(to == Some(cell));
             tenants -= i64::from(slots) * i64::from(from == Some(cell));
         }
-        (tenants >= i64::from(slots)).then_some(deed.round)
+        (tenants >= i64::from(slots)).then_some(trade.round)
     });
     round.filter(|_| slots > 0)
 }

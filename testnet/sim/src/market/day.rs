@@ -1,7 +1,7 @@
-//! A day of whole nodes: users wake and sleep around the world, crowds come and go, sites fail.
+//! Simulates a day on complete nodes, with diurnal demand, flash crowds and site failures.
 //!
-//! What runs in slots is worth something at each moment, and there is a best that it could be worth
-//! by the demand of that moment, known to nobody. The share is looked at again and again.
+//! At regular intervals, the utility of the running slots is compared with the optimum for the
+//! current demand. No node knows that optimum.
 
 use opus_core::{Rng, Seed, Time};
 use opus_net::{RegionParameters, Regions};
@@ -16,76 +16,79 @@ use super::{
 };
 use crate::driver::Driver;
 
-/// When users come: the network has formed by then.
+/// Time at which demand starts. The hierarchy has formed by then.
 const FORMED_S: u64 = 60;
-/// When the day begins: all have slots.
+/// Time at which measurement starts. The initial allotment is complete by then.
 const WARM_S: u64 = 120;
-/// Users of a node want something else when their demand has changed by this share.
+/// Relative change of demand at which a node's demand is updated.
+// RENAME CHANGE DEMAND_CHANGE_MIN
 const CHANGE: f64 = 0.05;
-/// What counts as recovered.
+/// Fraction of the optimum that counts as recovered.
+// RENAME WELL RECOVERED_FRACTION
 const WELL: f64 = 0.99;
-/// Most crises.
+/// Maximum number of crises.
 const CRISES_MAX: usize = 64;
 
-/// See the module.
+/// Settings of the day trial.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Day {
-    /// How many nodes.
+    /// Number of nodes.
     pub nodes: usize,
-    /// Slots of each.
+    /// Slots per node.
     pub slots: u32,
     /// Applications.
     pub apps: usize,
-    /// Of all slots, those that users could use in the mean.
+    /// Mean demand as a fraction of all slots.
     pub load: f64,
-    /// How long it lasts, once all nodes are there.
+    /// Duration after the warm-up.
     pub seconds: u64,
-    /// Between two looks.
+    /// Interval between samples.
     pub look_s: u64,
-    /// Between two mornings at the same place; it is morning everywhere once.
+    /// Length of a simulated day. The demand peak travels around the world once per period.
     pub period_s: u64,
-    /// By how much demand is above and below its mean, as a share of it.
+    /// Amplitude of the daily demand cycle, as a fraction of the mean.
     pub swing: f64,
-    /// The first so many applications have to stay up, whatever the others would pay.
+    /// Number of applications that must stay up regardless of what others bid.
     #[serde(default)]
     pub tactical: usize,
-    /// Slots that each of these is to have at least.
+    /// Minimum slots for each of these applications.
     #[serde(default)]
     pub floor: u32,
-    /// What happens besides.
+    /// Flash crowds and site failures.
     #[serde(default)]
     pub crises: Vec<Crisis>,
 }
 
-/// Something that happens at one place.
+/// A flash crowd or failure in one region.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Crisis {
-    /// When.
+    /// Start time.
     pub at_s: u64,
-    /// Around which centre of the world.
+    /// Index of the region centre.
     pub place: usize,
-    /// Which share of all nodes it concerns, the nearest.
+    /// Fraction of all nodes affected, taken by distance from the centre.
     pub share: f64,
-    /// How many times the demand there.
+    /// Demand multiplier for these nodes.
     #[serde(default)]
     pub times: Option<f64>,
-    /// How long that lasts; without it, to the end.
+    /// Duration of the extra demand. The default is the rest of the run.
     #[serde(default)]
     pub lasts_s: Option<u64>,
-    /// These nodes die.
+    /// Whether these nodes crash.
     #[serde(default)]
     pub dead: bool,
 }
 
-/// A place and its time of day.
+/// The users at one node.
 struct Users {
-    /// As wanted in the mean.
+    /// Mean demand per application.
     mean: Vec<(usize, f64)>,
-    /// Of the day, 0 to 1, at second 0.
+    /// Time of day at second 0, from 0 to 1.
     phase: f64,
-    /// As told last, by what it was multiplied with.
+    /// The demand multiplier that was last sent to the node.
+    // RENAME told multiplier
     told: f64,
 }
 
@@ -101,41 +104,42 @@ impl Day {
             (
                 (20..=20_000).contains(&self.nodes),
                 "nodes",
-                "is not within 20 and 20,000",
+                "must be between 20 and 20,000",
             ),
             (
                 (1..=64).contains(&self.slots),
                 "slots",
-                "is not within 1 and 64",
+                "must be between 1 and 64",
             ),
             (
                 (1..=1_000).contains(&self.apps) && self.tactical <= self.apps,
                 "apps",
-                "is not within 1 and 1,000, or fewer than have to stay up",
+                "must be between 1 and 1,000, and at least `tactical`",
             ),
             (
                 (0.0..=10.0).contains(&self.load) && (0.0..=1.0).contains(&self.swing),
                 "load or swing",
-                "is not within 0 and 10, or 0 and 1",
+                "load must be between 0 and 10, and swing between 0 and 1",
             ),
             (
                 (1..=86_400).contains(&self.seconds)
                     && (1..=self.seconds).contains(&self.look_s)
                     && self.period_s > 0,
                 "seconds, look_s or period_s",
-                "is not above 0, or beyond a day",
+                "must be positive, with look_s at most seconds and seconds at most one day",
             ),
             (
                 self.crises.len() <= CRISES_MAX && self.crises.iter().all(crisis),
                 "crises",
-                "are too many, or one names no place, or a share beyond 0 and 1",
+                "at most 64 are allowed, each with a valid place, a share below 1 and times up to \
+                 1,000",
             ),
         ];
         let wrong = checks.into_iter().find(|(holds, ..)| !holds);
         wrong.map_or(Ok(()), |(_, field, problem)| Err((field, problem)))
     }
 
-    pub(super) fn run(&self, seed: Seed, judge: &Beside<'_>, out: &mut Outcome) -> Ran {
+    pub(super) fn run(&self, seed: Seed, evaluator: &Beside<'_>, out: &mut Outcome) -> Ran {
         let parameters = RegionParameters::default();
         let regions = Regions::new(&parameters, self.nodes, seed.derive("regions", 0));
         let regions = regions.expect("checked: enough nodes");
@@ -149,41 +153,42 @@ impl Day {
             tell(&mut driver, node, &town.apps, &town.demand[node]);
         }
         driver.run_until(Time::from_secs(WARM_S));
-        let (mut look, mut judge) = (Look::default(), judge(Best::new(&town)));
-        look.hear(&mut driver, self.slots);
-        // How all came to have slots at first is of no interest.
-        look.moves = 0;
-        let mut story = Seen::default();
+        let (mut observer, mut evaluator) = (Look::default(), evaluator(Best::new(&town)));
+        observer.hear(&mut driver, self.slots);
+        // Moves during the initial allotment are not counted.
+        observer.moves = 0;
+        let mut samples = Seen::default();
         for second in 1..=self.seconds {
             self.fail(second, &regions, &mut users, &mut driver);
             self.live(second, &regions, &mut users, &mut town, &mut driver);
             driver.run_until(Time::from_secs(WARM_S + second));
             if second % self.look_s == 0 {
-                let before = look.moves;
-                look.hear(&mut driver, self.slots);
-                let moved = look.moves - before;
-                let leased = look.see(&driver, &town, self.slots);
-                (story.cells, story.slots) = leased.size();
-                judge.look(leased);
-                story.looks.push(second);
-                story.moves.push(moved);
-                story.floors += self.missed(second, &driver);
+                let before = observer.moves;
+                observer.hear(&mut driver, self.slots);
+                let moved = observer.moves - before;
+                let leased = observer.see(&driver, &town, self.slots);
+                (samples.cells, samples.slots) = leased.size();
+                evaluator.submit(leased);
+                samples.looks.push(second);
+                samples.moves.push(moved);
+                samples.floors += self.missed(second, &driver);
             }
         }
-        story.shares = story.looks.iter().copied().zip(judge.shares()).collect();
-        self.tell(&story, &mut look, out);
-        let mut ran = Ran {
+        samples.shares = samples.looks.iter().copied().zip(evaluator.shares()).collect();
+        self.tell(&samples, &mut observer, out);
+        let mut totals = Ran {
             rounds: WARM_S + self.seconds,
-            cells: story.cells,
+            cells: samples.cells,
             apps: self.apps,
-            slots: story.slots,
+            slots: samples.slots,
             messages: driver.counts().messages,
             ..Ran::default()
         };
-        ran.hasher.update(driver.trace.hash().as_bytes());
-        ran
+        totals.hasher.update(driver.trace.hash().as_bytes());
+        totals
     }
 
+    // RENAME town deployment
     fn town(&self, regions: &Regions, rng: &mut Rng) -> Town {
         let mut town = Town::new(regions, (self.apps, self.slots, self.load), rng);
         for terms in town.apps.iter_mut().take(self.tactical) {
@@ -193,7 +198,8 @@ impl Day {
         town
     }
 
-    /// Users do what they do at this hour, and crowds come and go.
+    /// Updates each node's demand for the time of day and the active flash crowds.
+    // RENAME live update_demand
     fn live(
         &self,
         second: u64,
@@ -227,7 +233,7 @@ impl Day {
         }
     }
 
-    /// Sites fail, and their users come in at the nearest one that lives.
+    /// Crashes the sites that fail in this second and moves their users to the nearest live node.
     fn fail(
         &self,
         second: u64,
@@ -247,7 +253,7 @@ impl Day {
                 let wanted = std::mem::take(&mut users[node].mean);
                 if let Some(nearest) = nearest {
                     users[nearest].mean.extend(wanted);
-                    // So that it is told.
+                    // Force an update of the node's demand.
                     users[nearest].told = 0.0;
                 }
                 users[node].told = 0.0;
@@ -255,18 +261,19 @@ impl Day {
         }
     }
 
+    // RENAME struck affected_nodes
     fn struck(&self, crisis: &Crisis, regions: &Regions) -> impl Iterator<Item = usize> + use<> {
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
-            reason = "a share of the nodes"
+            reason = "a fraction of the node count"
         )]
         let count = (self.nodes as f64 * crisis.share) as usize;
         regions.by_distance(crisis.place).into_iter().take(count)
     }
 
-    /// Applications that have to stay up and have less than they are to have; not within the
-    /// fifteen seconds after something has happened.
+    /// Counts the tactical applications below their floor, except within 15 s of a change.
+    // RENAME missed floor_misses
     fn missed(&self, second: u64, driver: &Driver<MarketNode>) -> u64 {
         let changes = self.changes();
         if changes.iter().any(|&at| (at..at + 15).contains(&second)) {
@@ -284,7 +291,7 @@ impl Day {
         has.iter().filter(|&&has| has < self.floor).count() as u64
     }
 
-    /// When something happens, or ends, rising.
+    /// Returns the start and end times of all crises in ascending order.
     fn changes(&self) -> Vec<u64> {
         let crises = self.crises.iter();
         let all = crises.flat_map(|it| [Some(it.at_s), it.lasts_s.map(|lasts| it.at_s + lasts)]);
@@ -294,8 +301,9 @@ impl Day {
         changes
     }
 
-    fn tell(&self, story: &Seen, look: &mut Look, out: &mut Outcome) {
-        let shares: Vec<f64> = story.shares.iter().map(|(_, share)| *share).collect();
+    // RENAME tell write_outcome
+    fn tell(&self, samples: &Seen, observer: &mut Look, out: &mut Outcome) {
+        let shares: Vec<f64> = samples.shares.iter().map(|(_, share)| *share).collect();
         (out.start, out.end) = (shares.first().copied(), shares.last().copied());
         out.mean = Some(shares.iter().sum::<f64>() / shares.len().max(1) as f64);
         out.shares = Some(shares);
@@ -304,19 +312,19 @@ impl Day {
         let times: Option<Vec<u64>> = changes
             .iter()
             .zip(next)
-            .map(|(&from, to)| story.recovered(from, to))
+            .map(|(&from, to)| samples.recovered(from, to))
             .collect();
         out.recovery_s = times.and_then(|all| all.into_iter().max());
-        out.oversold = Some(look.oversold);
-        out.notice_short = Some(look.short);
-        out.ledger_error = Some(look.ledgers.errors());
-        out.moves = Some(look.moves);
-        out.moves_per_step = story.moves.iter().copied().max();
-        out.floor_misses = (self.tactical > 0).then_some(story.floors);
+        out.oversold = Some(observer.oversold);
+        out.notice_short = Some(observer.short);
+        out.ledger_error = Some(observer.ledgers.errors());
+        out.moves = Some(observer.moves);
+        out.moves_per_step = samples.moves.iter().copied().max();
+        out.floor_misses = (self.tactical > 0).then_some(samples.floors);
     }
 }
 
-/// Phases of the day go with the longitude of a node, so that demand wanders around the world.
+/// Derives each node's time of day from its longitude, so that demand travels around the world.
 fn users(town: &Town, regions: &Regions, side_ms: f64) -> Vec<Users> {
     let users = town.demand.iter().enumerate();
     let of = |(node, mean): (usize, &Vec<(usize, f64)>)| Users {
@@ -328,8 +336,10 @@ fn users(town: &Town, regions: &Regions, side_ms: f64) -> Vec<Users> {
 }
 
 #[derive(Default)]
+// RENAME Seen DaySamples
 struct Seen {
-    /// When somebody looked.
+    /// Sample times.
+    // RENAME looks times
     looks: Vec<u64>,
     shares: Vec<(u64, f64)>,
     moves: Vec<u64>,
@@ -339,15 +349,15 @@ struct Seen {
 }
 
 impl Seen {
-    /// Seconds until all is well for good after something happened, or until the next thing does.
-    /// None: it never was.
+    /// Returns the seconds after `from` until utility stays recovered up to `to`, or `None` if it
+    /// does not recover.
     fn recovered(&self, from: u64, to: u64) -> Option<u64> {
         let between = self.shares.iter().filter(|(at, _)| (from..to).contains(at));
-        let ill = between.clone().filter(|(_, share)| *share < WELL);
-        let last = ill.map(|(at, _)| *at).max();
-        let well = between
+        let degraded = between.clone().filter(|(_, share)| *share < WELL);
+        let last = degraded.map(|(at, _)| *at).max();
+        let recovered = between
             .map(|(at, _)| *at)
             .find(|&at| last.is_none_or(|last| at > last));
-        well.map(|well| well - from)
+        recovered.map(|recovered| recovered - from)
     }
 }

@@ -1,4 +1,4 @@
-//! Demand never stands still: it drifts step by step, and the market follows at a price.
+//! Measures how closely the market tracks drifting demand, and how many moves that takes.
 
 use opus_core::Seed;
 use opus_market::{Money, exchange::Config};
@@ -8,32 +8,32 @@ use serde::{Deserialize, Serialize};
 use super::{
     Ran, World,
     outcome::Outcome,
-    stage::{Stage, best, part},
+    phase::{Stage, best, part},
     world::skew,
 };
 use crate::market::exchange::Weather;
 
-/// Steps of drifting demand.
+/// Settings of the drift trial.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Drift {
-    /// How often demand changes.
+    /// Number of demand changes.
     pub steps: u32,
     /// Rounds between two changes.
     pub rounds: u32,
-    /// How far the demand of each pair drifts in a step: the deviation of its logarithm.
+    /// Standard deviation of the change in each bidder's log demand per step.
     pub sigma: f64,
-    /// What a trade must gain per slot.
+    /// Minimum gain per slot for a trade.
     pub gain_min: f64,
 }
 
 impl Drift {
     pub(super) fn check(&self) -> Result<(), (&'static str, &'static str)> {
         if !(1..=1_000).contains(&self.steps) || !(1..=1_000).contains(&self.rounds) {
-            return Err(("steps or rounds", "is not within 1 and 1,000"));
+            return Err(("steps or rounds", "must be between 1 and 1,000"));
         }
         if !(0.0..=1.0).contains(&self.sigma) || !(0.0..=1e3).contains(&self.gain_min) {
-            return Err(("sigma or gain_min", "is not within 0 and 1, or 1,000"));
+            return Err(("sigma or gain_min", "sigma must be between 0 and 1, and gain_min between 0 and 1,000"));
         }
         Ok(())
     }
@@ -52,7 +52,7 @@ impl Drift {
             gain_min: Money(micro(self.gain_min)),
             ..Config::default()
         };
-        let (mut shares, mut moves, mut ran) = (Vec::new(), Vec::new(), Ran::default());
+        let (mut shares, mut moves, mut totals) = (Vec::new(), Vec::new(), Ran::default());
         let mut wrong = [0; 4];
         for _ in 0..self.steps {
             for region in &mut instance.regions {
@@ -61,11 +61,11 @@ impl Drift {
                 }
             }
             let (_, top) = best(&instance);
-            let mut stage = Stage::new(&instance, &held, top, &config, weather);
-            let course = stage.run(self.rounds);
-            shares.extend(course.utility.iter().skip(1).map(|&now| part(now, top)));
-            moves.push(course.moves.iter().sum::<u64>());
-            course.tell(&stage, out);
+            let mut phase = Stage::new(&instance, &held, top, &config, weather);
+            let result = phase.run(self.rounds);
+            shares.extend(result.utility.iter().skip(1).map(|&now| part(now, top)));
+            moves.push(result.moves.iter().sum::<u64>());
+            result.tell(&phase, out);
             let of_step = [
                 out.drops,
                 out.negative_trades,
@@ -75,8 +75,8 @@ impl Drift {
             for (sum, of_step) in wrong.iter_mut().zip(of_step) {
                 *sum += of_step.unwrap_or(0);
             }
-            ran.add(&stage, &course);
-            held = stage.held();
+            totals.add(&phase, &result);
+            held = phase.held();
         }
         let [drops, negative, oversold, certificates] = wrong.map(Some);
         (out.drops, out.negative_trades) = (drops, negative);
@@ -84,6 +84,6 @@ impl Drift {
         out.mean = Some(shares.iter().sum::<f64>() / shares.len() as f64);
         out.moves = Some(moves.iter().sum());
         out.moves_per_step = moves.into_iter().max();
-        ran
+        totals
     }
 }

@@ -1,7 +1,8 @@
-//! Many agents and the network between them, in virtual time: one machine a cell.
+//! A lightweight simulator for the exchange protocol, with one agent machine per cell.
 //!
-//! Messages take as long as [`Weather`] says, may be lost, doubled, or overtake each other; prices
-//! are heard late. All that was traded comes out as a log that [`super::replay`] can check.
+//! It needs no [`crate::Driver`], hierarchy or leasing nodes. The market scenarios and the tests in
+//! `tests/exchange` use it. Messages can be delayed, lost, duplicated and reordered, and prices
+//! arrive late. Committed trades are logged so that [`super::replay`] can check them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,20 +22,21 @@ use rand::RngExt;
 
 use super::replay::{Deed, Scene};
 
-/// What becomes of messages and prices on their way.
+/// Network conditions for messages and prices.
 #[derive(Clone, Copy, Debug, PartialEq)]
+// RENAME-PUB Weather ExchangeConditions
 pub struct Weather {
-    /// One seed replays the run.
+    /// Seed of all random draws.
     pub seed: u64,
-    /// Rounds by which prices are late, beside the one in which they are told.
+    /// Extra rounds by which prices are delayed.
     pub staleness: u32,
-    /// Share of transmissions that are lost, of prices and of messages alike.
+    /// Fraction of messages and prices lost.
     pub loss: f64,
-    /// Share of messages that arrive twice.
+    /// Fraction of messages duplicated.
     pub copies: f64,
-    /// How long a message takes at least.
+    /// Minimum message delay.
     pub delay: Duration,
-    /// How much longer it may take, by chance: so messages overtake each other.
+    /// Maximum random extra delay, which reorders messages.
     pub jitter: Duration,
 }
 
@@ -51,24 +53,25 @@ impl Default for Weather {
     }
 }
 
-/// How many messages there were.
+/// Message and event counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+// RENAME-PUB Counts ExchangeCounts
 pub struct Counts {
-    /// Prices told, each to all agents.
+    /// Price announcements. Each goes to all agents.
     pub prices: u64,
-    /// Messages between two agents, lost and doubled ones included.
+    /// Messages between agents, including lost and duplicated ones.
     pub trades: u64,
-    /// Those that were lost.
+    /// Messages lost.
     pub lost: u64,
-    /// How often a cell was taken for dead.
+    /// Number of times that an agent declared a cell unresponsive.
     pub silent: u64,
-    /// How often an agent learned that a pair holds another number of slots.
+    /// Number of times that an agent corrected the holdings of a bidder.
     pub mended: u64,
     /// By kind, in the order of [`opus_market::exchange::wire::Body`].
     pub kinds: [u64; 11],
 }
 
-/// What reaches an agent.
+/// An input in flight to an agent.
 #[derive(Clone, Debug)]
 enum Arrival {
     Message {
@@ -79,9 +82,11 @@ enum Arrival {
     Price(Price),
 }
 
-/// One machine a cell, and what is under way between them.
+/// One agent machine per cell, and the messages in flight between them.
 #[derive(Debug)]
+// RENAME-PUB Network ExchangeNetwork
 pub struct Network {
+    // RENAME weather conditions
     weather: Weather,
     config: Config,
     rng: Rng,
@@ -89,19 +94,20 @@ pub struct Network {
     sequence: u64,
     arrivals: BTreeMap<(Time, u64), (usize, Arrival)>,
     agents: Vec<Option<Market>>,
-    /// Who speaks for each cell, and how many did before.
+    /// Current agent of each cell. Its index also encodes the number of predecessors.
     nodes: Vec<NodeId>,
     /// Leases of cells without an agent.
     leases: BTreeMap<usize, Vec<(Pair, u32)>>,
-    /// Which side each cell is on; sides do not hear each other.
+    /// Partition side of each cell. Messages do not cross between sides.
     sides: Vec<u8>,
-    /// When each agent wants to be called.
+    /// Next timeout of each agent.
     due: Vec<Option<Time>>,
     wake: BTreeSet<(Time, usize)>,
     pairs: Vec<Pair>,
     /// Index of each pair.
     index: BTreeMap<Pair, usize>,
-    /// Trades that stand, in the order in which they were decided: when, how good.
+    /// Committed trades in decision order, with their time and verified gain.
+    // RENAME stands committed
     stands: Vec<(Time, Trade, Money)>,
     moves: BTreeMap<Trade, Vec<Moved>>,
     counts: Counts,
@@ -109,8 +115,8 @@ pub struct Network {
 }
 
 impl Network {
-    /// The agents of `scene`, each with its book and its pairs; all have heard `prices`, one a
-    /// cell.
+    /// Creates the agents of `scene` with their books and bidders. All agents start out knowing
+    /// `prices`, which has one entry per cell.
     pub fn new(scene: &Scene, prices: &[Money], config: &Config, weather: Weather) -> Self {
         let seed = Seed::new(weather.seed);
         let count = scene.cells.len();
@@ -185,7 +191,7 @@ impl Network {
         }
     }
 
-    /// Tells each agent what its cell offers, and what slots are worth to its pairs.
+    /// Gives each agent the supply of its cell and the marginal values of its bidders.
     pub fn value(&mut self, scene: &Scene) {
         for (at, &(slots, reserve)) in scene.cells.iter().enumerate() {
             self.command(at, Command::Slots { slots, reserve });
@@ -216,6 +222,7 @@ impl Network {
         self.command(demand.home, terms);
     }
 
+    // RENAME tell announce_prices
     fn tell(&mut self, scene: &Scene, prices: &[Money]) {
         let mut held = vec![0; scene.cells.len()];
         for &(_, cell, slots) in &scene.held {
@@ -249,7 +256,7 @@ impl Network {
         }
     }
 
-    /// The present moment.
+    /// The current virtual time.
     pub const fn now(&self) -> Time {
         self.now
     }
@@ -259,7 +266,7 @@ impl Network {
         self.counts
     }
 
-    /// The agent of a cell dies. Its nodes live, and keep their leases.
+    /// Crashes the agent of a cell. The cell's nodes keep running and keep their leases.
     pub fn crash(&mut self, at: usize) {
         if let Some(agent) = self.agents[at].take() {
             self.leases.insert(at, agent.book().collect());
@@ -268,8 +275,9 @@ impl Network {
         self.due[at] = None;
     }
 
-    /// Another node takes the post of a dead agent. It knows the leases of its cell, and what slots
-    /// are worth to its pairs; not what these hold elsewhere.
+    /// Replaces a crashed agent with another node. The successor knows the cell's leases and its
+    /// bidders' values, but not their holdings in other cells.
+    // RENAME-PUB succeed replace_agent
     pub fn succeed(&mut self, at: usize, scene: &Scene) {
         let Some(book) = self.leases.remove(&at) else {
             return;
@@ -298,12 +306,13 @@ impl Network {
         }
     }
 
-    /// Cells on different sides do not hear each other from here on.
+    /// Partitions the network. `sides` gives the side of each cell.
+    // RENAME-PUB part partition
     pub fn part(&mut self, sides: Vec<u8>) {
         self.sides = sides;
     }
 
-    /// Lets all trades come to their end, and begins no others.
+    /// Stops new trades and lets those in progress finish.
     pub fn finish(&mut self) {
         for at in 0..self.agents.len() {
             self.command(at, Command::Pause(true));
@@ -311,12 +320,12 @@ impl Network {
         self.run(4);
     }
 
-    /// Runs so many rounds.
+    /// Runs for `rounds` rounds.
     pub fn run(&mut self, rounds: u32) {
         self.run_until(self.now + self.config.round * rounds);
     }
 
-    /// Runs everything before `end`.
+    /// Processes all events before `end`.
     pub fn run_until(&mut self, end: Time) {
         loop {
             let arrival = self.arrivals.first_key_value().map(|(&(at, _), _)| at);
@@ -437,12 +446,13 @@ impl Network {
         }
     }
 
-    /// All trades that were decided before `end`, in the order of the decisions. Those of the last
-    /// moments before are complete only some rounds later.
+    /// Returns the trades decided before `end`, in decision order. The moves of the most recent
+    /// trades are complete only a few rounds later.
+    // RENAME-PUB deeds trades
     pub fn deeds(&self, end: Time) -> Vec<Deed> {
         let round = self.config.round.as_micros();
         let decided = self.stands.iter().filter(|(at, ..)| *at < end);
-        let deed = |&(at, trade, verified): &(Time, Trade, Money)| {
+        let trade_record = |&(at, trade, verified): &(Time, Trade, Money)| {
             let moves = self.moves.get(&trade).into_iter().flatten();
             let moves = moves.map(|moved| {
                 let place = |cell: Option<Cell>| cell.map(index);
@@ -456,12 +466,12 @@ impl Network {
                 moves: moves.collect(),
             }
         };
-        decided.map(deed).collect()
+        decided.map(trade_record).collect()
     }
 
-    /// How many trades were carried out in part: somebody gave slots up or moved, and the buyer,
-    /// whose agent lives, never got any, because another agent died. Who died itself left what it
-    /// had decided to the cells.
+    /// Counts the trades left incomplete by a crash: slots were released or moved, but the buyer
+    /// never received any. Trades whose buyer's agent crashed are excluded, because the cells
+    /// complete those.
     pub fn torn(&self) -> usize {
         let lives = |trade: &Trade| {
             let at = index(trade.cell);
@@ -477,21 +487,22 @@ impl Network {
             .count()
     }
 
-    /// The certificates that all agents contributed to: epoch, utility, upper bound, price by cell.
+    /// Returns the certificates to which all agents contributed, as epoch, utility, upper bound and
+    /// price per cell.
     pub fn certificates(&self) -> Vec<(u64, i128, i128, Vec<Money>)> {
         let full = self.certificates.iter();
         let full = full.filter(|(_, parts)| parts.len() == self.agents.len());
         let sum = |(&epoch, parts): (&u64, &Vec<Certificate>)| {
             let utility = parts.iter().map(|part| part.utility).sum();
             let bound = |at: usize| parts.iter().map(|part| part.bounds[at]).sum::<i128>();
-            let least = (0..RATES).min_by_key(|&at| bound(at)).unwrap_or(0);
-            let prices = parts.iter().map(|part| part.prices[least]).collect();
-            (epoch, utility, bound(least), prices)
+            let min = (0..RATES).min_by_key(|&at| bound(at)).unwrap_or(0);
+            let prices = parts.iter().map(|part| part.prices[min]).collect();
+            (epoch, utility, bound(min), prices)
         };
         full.map(sum).collect()
     }
 
-    /// What the agents believe: pair, cell, slots; rising.
+    /// Returns the holdings according to the bidders' agents, as sorted (bidder, cell, slots).
     pub fn held(&self) -> Vec<(usize, usize, u32)> {
         let agents = self.agents.iter().flatten();
         let held = agents.flat_map(Market::held);
@@ -502,7 +513,7 @@ impl Network {
         held
     }
 
-    /// Where slots may arrive by trades that are under way: pair, cell.
+    /// Returns each (bidder, cell) that may gain slots from a trade in progress.
     pub fn coming(&self) -> BTreeSet<(usize, usize)> {
         let agents = self.agents.iter().flatten();
         let coming = agents.flat_map(Market::coming);
@@ -511,7 +522,7 @@ impl Network {
             .collect()
     }
 
-    /// What the books of the cells say: pair, cell, slots; rising.
+    /// Returns the holdings according to the cells' books, as sorted (bidder, cell, slots).
     pub fn books(&self) -> Vec<(usize, usize, u32)> {
         let agents = self.agents.iter().enumerate();
         let mut held: Vec<_> = agents
@@ -523,13 +534,14 @@ impl Network {
         held
     }
 
-    /// Why a pair of `scene` has what it has, as its agent knows it. `None`: nobody speaks for it.
+    /// Returns the agent's explanation of a bidder's holdings, or `None` if the bidder's cell has
+    /// no agent.
     pub fn explain(&self, scene: &Scene, pair: usize) -> Option<Standing> {
         let agent = self.agents[scene.pairs[pair].home].as_ref()?;
         agent.explain(self.pairs[pair])
     }
 
-    /// What each cell asks for a slot, at its agent.
+    /// Returns the ask price of each cell.
     pub fn asks(&mut self) -> Vec<Money> {
         let agents = self.agents.iter_mut();
         agents

@@ -1,89 +1,92 @@
-//! What a scenario of the market expects, and which of it does not hold.
+//! Expectations of a market scenario and their evaluation.
 
 use serde::{Deserialize, Serialize};
 
 use super::outcome::Outcome;
 
-/// Bounds; what is not named is not checked. What is named and was not measured does not hold.
+/// Bounds on the results. Absent bounds are not checked. A bound on an unmeasured value fails.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Expect {
-    /// Most rounds until 99 % of the optimum.
+    /// Maximum rounds to reach 99 % of the optimum.
     pub rounds_to_99_max: Option<f64>,
-    /// The same in the median of all seeds.
+    /// Maximum median over all seeds of the rounds to reach 99 %.
     pub rounds_to_99_median_max: Option<f64>,
-    /// Most rounds until 99.9 % of the optimum.
+    /// Maximum rounds to reach 99.9 % of the optimum.
     pub rounds_to_999_max: Option<f64>,
-    /// The same in the median of all seeds.
+    /// Maximum median over all seeds of the rounds to reach 99.9 %.
     pub rounds_to_999_median_max: Option<f64>,
-    /// Least share in the end.
+    /// Minimum final fraction of the optimum.
     pub end_min: Option<f64>,
-    /// Most.
+    /// Maximum number of rounds in which utility falls.
     pub drops_max: Option<f64>,
-    /// Most.
+    /// Maximum number of trades that gain less than was verified.
     pub negative_trades_max: Option<f64>,
-    /// Most, for each agent that died.
+    /// Maximum number of incomplete trades per crashed agent.
     pub torn_per_crash_max: Option<f64>,
-    /// Most.
+    /// Maximum optimality gap in the last certificate.
     pub cert_gap_max: Option<f64>,
-    /// Most.
+    /// Maximum number of certificates with wrong bounds.
     pub cert_violations_max: Option<f64>,
-    /// Most.
+    /// Maximum number of oversold cells observed.
     pub oversold_max: Option<f64>,
-    /// Most.
+    /// Maximum number of missed floors.
     pub floor_misses_max: Option<f64>,
-    /// Most.
+    /// Maximum number of late notices.
     pub notice_short_max: Option<f64>,
-    /// Most.
+    /// Maximum number of ledger errors.
     pub ledger_error_max: Option<f64>,
-    /// Most.
+    /// Maximum price announcements per cell and round.
     pub price_per_cell_round_max: Option<f64>,
-    /// Most.
+    /// Maximum messages per moved slot.
     pub trade_per_move_max: Option<f64>,
-    /// Most.
+    /// Maximum number of moves under constant input.
     pub calm_moves_max: Option<f64>,
-    /// Most.
+    /// Maximum rounds until a new cell is in use.
     pub new_cell_rounds_max: Option<f64>,
-    /// Least mean share while demand drifts.
+    /// Minimum mean fraction of the optimum while demand changes.
     pub mean_min: Option<f64>,
-    /// Most seconds until 99 % of the best after something happened.
+    /// Maximum seconds to return to 99 % of the optimum after a crisis.
     pub recovery_s_max: Option<f64>,
-    /// Most.
+    /// Maximum number of moves per demand change.
     pub moves_per_step_max: Option<f64>,
-    /// Most.
+    /// Maximum number of slots on which cells and bidders disagree at the end.
     pub leases_lost_max: Option<f64>,
-    /// Most rounds until each side of a partition has 99 % of what it can.
+    /// Maximum rounds until each side of a partition reaches 99 % of its own optimum.
     pub side_rounds_to_99_max: Option<f64>,
-    /// Least share of each side when the network heals.
+    /// Minimum fraction of its own optimum that each side has when the partition ends.
     pub side_end_min: Option<f64>,
-    /// Most.
+    /// Maximum relative gain from misreporting.
     pub surplus_max: Option<f64>,
-    /// Most.
+    /// Maximum distance from the optimal split, in slots.
     pub slots_off_max: Option<f64>,
 }
 
-/// Rounds of a run.
+/// Selects a round count from an outcome.
 type Rounds = fn(&Outcome) -> Option<u32>;
 
-/// Names of what does not hold.
+/// Collects the names of failed expectations.
 #[derive(Default)]
+// RENAME Failed Failures
 struct Failed(Vec<String>);
 
 impl Failed {
-    /// What was not measured does not hold.
+    /// Checks an upper bound. An unmeasured value fails.
+    // RENAME most at_most
     fn most(&mut self, name: &str, bound: Option<f64>, got: Option<f64>) {
         if bound.is_some_and(|bound| got.is_none_or(|got| got > bound)) {
             self.0.push(name.to_owned());
         }
     }
 
+    // RENAME least at_least
     fn least(&mut self, name: &str, bound: Option<f64>, got: Option<f64>) {
         self.most(name, bound.map(|bound| -bound), got.map(|got| -got));
     }
 }
 
 impl Expect {
-    /// Names of what does not hold in one run.
+    /// Returns the names of the expectations that failed in one run.
     pub fn failed(&self, out: &Outcome) -> Vec<String> {
         let mut failed = Failed::default();
         let rounds = |rounds: Option<u32>| rounds.map(f64::from);
@@ -98,8 +101,8 @@ impl Expect {
         failed.least("mean", self.mean_min, out.mean);
         failed.most("cert_gap", self.cert_gap_max, out.cert_gap);
         failed.most("surplus", self.surplus_max, out.surplus);
-        let (most, told) = (self.price_per_cell_round_max, out.price_per_cell_round);
-        failed.most("price_per_cell_round", most, told);
+        let (most, announced) = (self.price_per_cell_round_max, out.price_per_cell_round);
+        failed.most("price_per_cell_round", most, announced);
         failed.most(
             "trade_per_move",
             self.trade_per_move_max,
@@ -146,7 +149,7 @@ impl Expect {
         failed.most("torn", self.torn_per_crash_max, torn);
     }
 
-    /// Names of what does not hold in the median of several runs.
+    /// Returns the names of the failed expectations on medians over several runs.
     pub fn failed_of_all(&self, runs: &[Outcome]) -> Vec<&'static str> {
         let to_99: Rounds = |run| run.rounds_to_99;
         let to_999: Rounds = |run| run.rounds_to_999;
@@ -169,8 +172,8 @@ impl Expect {
 }
 
 impl Outcome {
-    /// Rounds of the side that took longest, none if one did not get there; the worst share in the
-    /// end.
+    /// Returns the rounds of the slowest side (`None` if a side never converged) and the lowest
+    /// final fraction.
     fn sides(&self) -> (Option<f64>, Option<f64>) {
         let sides = self.sides.as_deref().unwrap_or_default();
         let rounds: Option<Vec<u32>> = sides.iter().map(|side| side.rounds_to_99).collect();
@@ -185,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_beyond_its_bound_or_was_not_measured_does_not_hold() {
+    fn exceeded_or_unmeasured_bound_fails() {
         let expect = Expect {
             rounds_to_99_max: Some(7.0),
             rounds_to_99_median_max: Some(3.0),

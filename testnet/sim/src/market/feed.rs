@@ -1,4 +1,4 @@
-//! From an instance of `opus-model` to what the agents of its cells are told.
+//! Converts an allocation instance into the input of the simulated agents.
 
 use std::sync::Arc;
 
@@ -11,14 +11,16 @@ use opus_optimum::{allocate::Row, instance::Instance};
 
 use super::replay::{Demand, Scene};
 
-/// Seconds in which a move must have earned what it cost.
+/// Seconds within which a move must pay back its cost.
+// RENAME MOVE_EARNS_S MOVE_PAYBACK_S
 const MOVE_EARNS_S: f64 = 600.0;
 
 impl Scene {
-    /// The tables of `instance`, by application and region, and of `rows` what is still possible.
+    /// Builds the marginal values of every bidder in `instance`. The initial holdings are the part
+    /// of `rows` that is still feasible.
     ///
-    /// Pairs stand in the order of applications, then regions: `app * regions + region`. Without
-    /// cells nobody has an agent, and there are no pairs. Panics if `rows` name what is not there.
+    /// The bidder index is `app * regions + region`. An instance without cells has no agents and
+    /// therefore no bidders. Panics if `rows` refer to an unknown application, region or cell.
     pub fn new(instance: &Instance, rows: &[Row]) -> Self {
         let cells = instance.cells.iter().map(|cell| {
             let slots = u32::try_from(cell.slots).unwrap_or(u32::MAX);
@@ -32,10 +34,10 @@ impl Scene {
         if instance.cells.is_empty() {
             return scene;
         }
-        let least = instance.reserve_min();
+        let reserve_min = instance.reserve_min();
         for app in 0..instance.apps.len() {
             for (region, part) in instance.parts(app).into_iter().enumerate() {
-                let table = instance.table(app, region, part, least);
+                let table = instance.table(app, region, part, reserve_min);
                 scene.pairs.push(demand(instance, app, region, &table));
             }
         }

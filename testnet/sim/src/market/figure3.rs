@@ -16,11 +16,11 @@ use serde::{Deserialize, Serialize};
 use super::{
     Ran,
     outcome::Outcome,
-    stage::{Held, Stage, best},
+    phase::{Held, Stage, best},
 };
 use crate::market::exchange::Weather;
 
-/// The paper draws curves without numbers; these are two that the market could be given.
+/// The two applications. The paper's curves have no numbers, so these values are our own.
 pub const CLIMBERS: [Climber; 2] = [
     Climber {
         demand: 30.0,
@@ -35,14 +35,14 @@ pub const CLIMBERS: [Climber; 2] = [
 /// An application of the figure.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Climber {
-    /// Slots' worth of requests.
+    /// Demand in slots.
     pub demand: f64,
-    /// Requests a second that it answers at best, each of the same value.
+    /// Requests served per second at full allotment. All requests have the same value.
     pub best: f64,
 }
 
 impl Climber {
-    /// What service is worth to it.
+    /// Returns the application's utility function.
     pub const fn worth(&self) -> Worth {
         let curve = Curve {
             shape: Shape::SatExp(3.0),
@@ -54,7 +54,7 @@ impl Climber {
     }
 }
 
-/// One cell, from an even split on.
+/// Settings of the figure 3 trial, which starts from an even split of one cell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Figure3 {
@@ -67,7 +67,7 @@ pub struct Figure3 {
 impl Figure3 {
     pub(super) fn check(self) -> Result<(), (&'static str, &'static str)> {
         if !(2..=10_000).contains(&self.slots) || !(1..=10_000).contains(&self.rounds) {
-            return Err(("slots or rounds", "is not within 2, or 1, and 10,000"));
+            return Err(("slots or rounds", "slots must be between 2 and 10,000, and rounds between 1 and 10,000"));
         }
         Ok(())
     }
@@ -86,24 +86,24 @@ impl Figure3 {
             rows: (0..).zip(even).map(row).collect(),
             prices: vec![Money::ZERO],
         };
-        let mut stage = Stage::new(&instance, &held, top, &Config::default(), weather);
-        let course = stage.run(self.rounds);
-        course.tell(&stage, out);
+        let mut phase = Stage::new(&instance, &held, top, &Config::default(), weather);
+        let result = phase.run(self.rounds);
+        result.tell(&phase, out);
         let (mut has, mut path) = (even, vec![even]);
-        for deed in &course.deeds {
-            for &(pair, from, to, slots) in &deed.moves {
+        for trade in &result.deeds {
+            for &(pair, from, to, slots) in &trade.moves {
                 has[pair] += slots * u32::from(to.is_some());
                 has[pair] -= slots * u32::from(from.is_some());
             }
             path.push(has);
         }
-        let should = after.rows.iter().filter(|row| row.app == 0);
-        let should: u32 = should.map(|row| row.slots).sum();
-        out.slots_off = Some(has[0].abs_diff(should));
+        let optimal = after.rows.iter().filter(|row| row.app == 0);
+        let optimal: u32 = optimal.map(|row| row.slots).sum();
+        out.slots_off = Some(has[0].abs_diff(optimal));
         out.path = Some(path);
-        let mut ran = Ran::default();
-        ran.add(&stage, &course);
-        ran
+        let mut totals = Ran::default();
+        totals.add(&phase, &result);
+        totals
     }
 
     /// Both applications and the cell.

@@ -1,21 +1,19 @@
-//! The ledgers of whole nodes: written by the real books as nodes bill their leases, and read again
-//! in the end, from the first record on, as somebody would who trusts nobody.
+//! Keeps a real ledger for each simulated node and audits every record at the end of the run.
 
 use std::collections::BTreeMap;
 
 use opus_market::ledger::{Books, EPOCH_MS, Record, Signer, Used};
 
-/// For which network the records are signed.
+/// Name of the network for which records are signed.
 const NETWORK: &str = "main";
-/// Bills that wait for a record: a signature for each epoch of each node would take a tenth of the
-/// run.
+/// Bills batched into one write. Signing every epoch of every node would take a tenth of the run.
 const WAITING: usize = 64;
 
-/// The ledgers of all nodes that billed something.
+/// The ledgers of all nodes that have billed.
 #[derive(Default)]
 pub(super) struct Ledgers {
     of: BTreeMap<usize, Ledger>,
-    /// Bills that broke a rule.
+    /// Number of invalid bills.
     refused: u64,
 }
 
@@ -23,7 +21,7 @@ struct Ledger {
     signer: Signer,
     books: Books,
     records: Vec<Record>,
-    /// In order; at most [`WAITING`], and those of one epoch.
+    /// Unwritten bills in order: at most [`WAITING`] plus those of one epoch.
     waiting: Vec<Used>,
 }
 
@@ -42,7 +40,7 @@ impl Ledger {
         }
     }
 
-    /// Writes down what waits. Gives how many bills broke a rule.
+    /// Writes the pending bills and returns the number of invalid ones.
     fn write(&mut self) -> u64 {
         let used = std::mem::take(&mut self.waiting);
         let (records, refused) = self.books.charge(&used, &self.signer);
@@ -50,7 +48,8 @@ impl Ledger {
         refused.len() as u64
     }
 
-    /// Whether what was written says again what was added up, and charges are revenue.
+    /// Whether an audit of the records reproduces the books, and charges equal revenue.
+    // RENAME holds is_consistent
     fn holds(&self) -> bool {
         let read = Books::audit(&self.records, &self.books.node(), NETWORK);
         read.as_ref() == Ok(&self.books) && self.books.balance().is_ok()
@@ -58,7 +57,7 @@ impl Ledger {
 }
 
 impl Ledgers {
-    /// A node of so many slots says what its leases did in an epoch.
+    /// Records one epoch of lease usage for a node with `slots` slots.
     pub(super) fn bill(&mut self, node: usize, slots: u32, used: &[Used]) {
         let ledger = self.of.entry(node).or_insert_with(|| Ledger::of(node));
         ledger.waiting.extend(used);
@@ -70,8 +69,8 @@ impl Ledgers {
         self.refused += u64::from(more);
     }
 
-    /// Bills that broke a rule, such as a second one for the same time, or for more time than the
-    /// node's slots have; and ledgers that do not add up.
+    /// Counts invalid bills and inconsistent ledgers. A bill is invalid if, for example, it charges
+    /// the same time twice or exceeds the node's capacity.
     pub(super) fn errors(&mut self) -> u64 {
         self.refused += self.of.values_mut().map(Ledger::write).sum::<u64>();
         let wrong = self.of.values().filter(|ledger| !ledger.holds());

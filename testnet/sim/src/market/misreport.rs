@@ -1,4 +1,4 @@
-//! What an application gains by saying that it is worth more or less than it is.
+//! Measures what an application gains by overstating or understating its utility.
 
 use opus_core::Seed;
 use opus_market::{Money, exchange::Config};
@@ -7,33 +7,33 @@ use serde::{Deserialize, Serialize};
 use super::{
     Ran, World,
     outcome::Outcome,
-    stage::{Held, Stage, best},
+    phase::{Held, Stage, best},
 };
 use crate::market::{
     exchange::Weather,
     replay::{Demand, Scene},
 };
 
-/// How many times its worth one says.
+/// Factors by which an application scales its reported utility.
 const TIMES: [f64; 5] = [0.5, 0.8, 1.25, 2.0, 3.0];
 
-/// Applications that try it, each alone, with half to three times their worth.
+/// Settings of the misreporting trial. One application misreports at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Misreport {
-    /// How many applications try.
+    /// Number of applications that try misreporting.
     pub liars: usize,
-    /// Rounds of each try.
+    /// Rounds per attempt.
     pub rounds: u32,
 }
 
 impl Misreport {
     pub(super) fn check(self, world: &World) -> Result<(), (&'static str, &'static str)> {
         if !(1..=world.apps).contains(&self.liars) {
-            return Err(("liars", "is not within 1 and all applications"));
+            return Err(("liars", "must be between 1 and the number of applications"));
         }
         if !(1..=10_000).contains(&self.rounds) {
-            return Err(("rounds", "is not within 1 and 10,000"));
+            return Err(("rounds", "must be between 1 and 10,000"));
         }
         Ok(())
     }
@@ -42,31 +42,31 @@ impl Misreport {
         let truth = world.draw(seed);
         let (held, top) = best(&truth);
         let config = Config::default();
-        let mut ran = Ran::default();
-        let mut stage = Stage::new(&truth, &held, top, &config, weather);
-        let course = stage.run(self.rounds);
-        course.tell(&stage, out);
-        ran.add(&stage, &course);
-        let (honest, scene) = (stage.held(), stage.scene);
-        let mut most = f64::NEG_INFINITY;
+        let mut totals = Ran::default();
+        let mut phase = Stage::new(&truth, &held, top, &config, weather);
+        let result = phase.run(self.rounds);
+        result.tell(&phase, out);
+        totals.add(&phase, &result);
+        let (honest, scene) = (phase.held(), phase.scene);
+        let mut gain_max = f64::NEG_INFINITY;
         for liar in 0..self.liars {
             let fair = surplus(&scene, &honest, liar);
             for times in TIMES {
-                let mut told = truth.clone();
-                told.apps[liar].worth.curve.scale *= times;
-                let (_, top) = best(&told);
-                let mut stage = Stage::new(&told, &honest, top, &config, weather);
-                let course = stage.run(self.rounds);
-                ran.add(&stage, &course);
-                most = most.max(surplus(&scene, &stage.held(), liar) / fair - 1.0);
+                let mut reported = truth.clone();
+                reported.apps[liar].worth.curve.scale *= times;
+                let (_, top) = best(&reported);
+                let mut phase = Stage::new(&reported, &honest, top, &config, weather);
+                let result = phase.run(self.rounds);
+                totals.add(&phase, &result);
+                gain_max = gain_max.max(surplus(&scene, &phase.held(), liar) / fair - 1.0);
             }
         }
-        out.surplus = Some(most);
-        ran
+        out.surplus = Some(gain_max);
+        totals
     }
 }
 
-/// What the slots of an application are truly worth, less delay and what cells ask for them.
+/// Returns the true utility of an application's slots, net of delay costs and prices.
 fn surplus(scene: &Scene, held: &Held, app: usize) -> f64 {
     let regions = scene.cells.len();
     let mut slots = vec![0_usize; regions];

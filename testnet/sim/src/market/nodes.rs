@@ -1,8 +1,8 @@
-//! The market on whole nodes: probe, dicast and trader, with the hierarchy that these form.
+//! Runs the market on complete nodes, over the hierarchy that they form.
 //!
-//! Prices travel through real hubs, slots are leased by real nodes, and nobody is told of a cell
-//! but by its agent. What nodes lease is held against the best allotment among the cells that
-//! formed, by the true delays.
+//! Prices travel through real hubs, real nodes lease the slots, and nodes learn about a cell only
+//! from its agent. The leases are compared with the optimal allotment for the resulting cells and
+//! the true delays.
 
 use opus_core::{Seed, Time};
 use opus_market::cell::Verdict;
@@ -19,26 +19,26 @@ use super::{
 };
 use crate::driver::Driver;
 
-/// How long the hierarchy and the first allotment take.
+/// Time allowed for forming the hierarchy and the initial allotment.
 const WARM_S: u64 = 120;
 
-/// Nodes that form a hierarchy, and a crowd in one place.
+/// Settings of the trial with complete nodes and one flash crowd.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Nodes {
-    /// How many.
+    /// Number of nodes.
     pub nodes: usize,
-    /// Slots of each.
+    /// Slots per node.
     pub slots: u32,
     /// Applications.
     pub apps: usize,
-    /// Of all slots, those that users could use at first.
+    /// Initial demand as a fraction of all slots.
     pub load: f64,
-    /// How many times the demand, at the twentieth of the nodes that is nearest to one place.
+    /// Demand multiplier for the 5 % of nodes closest to one region.
     pub crowd_times: f64,
-    /// Rounds after the crowd has come.
+    /// Rounds to run after the crowd arrives.
     pub rounds: u32,
-    /// Share of the nodes that die then.
+    /// Fraction of nodes that crash when the crowd arrives.
     #[serde(default)]
     pub dead: f64,
 }
@@ -49,37 +49,37 @@ impl Nodes {
             (
                 (2..=20_000).contains(&self.nodes),
                 "nodes",
-                "is not within 2 and 20,000",
+                "must be between 2 and 20,000",
             ),
             (
                 (1..=64).contains(&self.slots),
                 "slots",
-                "is not within 1 and 64",
+                "must be between 1 and 64",
             ),
             (
                 (1..=1_000).contains(&self.apps),
                 "apps",
-                "is not within 1 and 1,000",
+                "must be between 1 and 1,000",
             ),
             (
                 (0.0..=10.0).contains(&self.load),
                 "load",
-                "is not within 0 and 10",
+                "must be between 0 and 10",
             ),
             (
                 (0.0..=1e3).contains(&self.crowd_times),
                 "crowd_times",
-                "is not within 0 and 1,000",
+                "must be between 0 and 1,000",
             ),
             (
                 (1..=3_600).contains(&self.rounds),
                 "rounds",
-                "is not within 1 and 3,600",
+                "must be between 1 and 3,600",
             ),
             (
                 (0.0..1.0).contains(&self.dead),
                 "dead",
-                "is not a share below 1",
+                "must be at least 0 and below 1",
             ),
         ];
         let wrong = checks.into_iter().find(|(holds, ..)| !holds);
@@ -97,10 +97,10 @@ impl Nodes {
         for (node, demand) in town.demand.iter().enumerate() {
             tell(&mut driver, node, &town.apps, demand);
         }
-        let (mut look, mut best) = (Look::default(), Best::new(&town));
+        let (mut observer, mut best) = (Look::default(), Best::new(&town));
         driver.run_until(Time::from_secs(WARM_S));
-        look.hear(&mut driver, self.slots);
-        let before = best.share(look.see(&driver, &town, self.slots));
+        observer.hear(&mut driver, self.slots);
+        let before = best.share(observer.see(&driver, &town, self.slots));
         self.crowd(&mut driver, &mut town, &regions);
         for node in 1..self.nodes {
             if rng.random_bool(self.dead) {
@@ -111,14 +111,14 @@ impl Nodes {
         let (mut cells, mut slots) = (0, 0);
         for round in 1..=u64::from(self.rounds) {
             driver.run_until(Time::from_secs(WARM_S + round));
-            look.hear(&mut driver, self.slots);
-            let leased = look.see(&driver, &town, self.slots);
+            observer.hear(&mut driver, self.slots);
+            let leased = observer.see(&driver, &town, self.slots);
             (cells, slots) = leased.size();
             shares.push(best.share(leased));
         }
-        let reached = |aim: f64| {
-            // For good: what is reached and lost again does not count.
-            let below = shares.iter().rposition(|&share| share < aim);
+        let reached = |target: f64| {
+            // Count a level as reached only if utility stays there.
+            let below = shares.iter().rposition(|&share| share < target);
             let at = below.map_or(0, |at| at + 1);
             (at < shares.len()).then(|| u32::try_from(at + 1).unwrap_or(u32::MAX))
         };
@@ -126,16 +126,16 @@ impl Nodes {
         out.rounds_to_99 = reached(0.99);
         out.rounds_to_999 = reached(0.999);
         out.end = shares.last().copied();
-        out.oversold = Some(look.oversold);
-        out.notice_short = Some(look.short);
-        out.ledger_error = Some(look.ledgers.errors());
-        out.moves = Some(look.moves);
+        out.oversold = Some(observer.oversold);
+        out.notice_short = Some(observer.short);
+        out.ledger_error = Some(observer.ledgers.errors());
+        out.moves = Some(observer.moves);
         let verdicts = driver
             .hosts()
             .filter_map(|(_, host)| host.trader().verdict());
         let newest = verdicts.max_by_key(|verdict| verdict.epoch);
         out.cert_gap = newest.and_then(Verdict::gap);
-        let mut ran = Ran {
+        let mut totals = Ran {
             rounds: WARM_S + u64::from(self.rounds),
             cells,
             apps: self.apps,
@@ -143,11 +143,11 @@ impl Nodes {
             messages: driver.counts().messages,
             ..Ran::default()
         };
-        ran.hasher.update(driver.trace.hash().as_bytes());
-        ran
+        totals.hasher.update(driver.trace.hash().as_bytes());
+        totals
     }
 
-    /// The nodes around the first want more than before, all at once.
+    /// Multiplies the demand of the nodes closest to the first region centre.
     fn crowd(&self, driver: &mut Driver<MarketNode>, town: &mut Town, regions: &Regions) {
         let near = regions.by_distance(0);
         for node in near.into_iter().take(self.nodes.div_ceil(20)) {

@@ -1,14 +1,14 @@
-//! The same market in other hands: policies that know no values, and solvers that work late.
+//! Compares the market with value-blind policies and with solvers that work on stale input.
 //!
-//! What one learns of others is as old for all: prices of the market, the input of who solves for
-//! all, the answers of a distributed solver. What one knows oneself is fresh, so policies that need
-//! no others act at once. All begin where they have led before the crowd came.
+//! Remote information is equally stale for all: market prices, the input of a central solver, and
+//! the replies within a distributed solver. Local information is fresh, so purely local policies
+//! react immediately. Each policy starts from its own allotment before the flash crowd.
 //!
-//! Weaknesses: none of the others pays for moves or loses a message, and the distributed solver may
-//! cut slots in pieces: all in their favour.
+//! The comparison favours the baselines: they pay nothing for moves and lose no messages, and the
+//! distributed solver may split slots.
 //!
-//! Source: POP: Narayanan et al. 2021, "Solving large-scale granular resource allocation problems
-//! efficiently with POP"; the market in ADMM's hands: Xu et al. 2024, "Decouple and decompose".
+//! Sources: Narayanan et al. 2021, "Solving large-scale granular resource allocation problems
+//! efficiently with POP"; for ADMM, Xu et al. 2024, "Decouple and decompose".
 
 mod admm;
 mod blind;
@@ -22,17 +22,17 @@ use serde::{Deserialize, Serialize};
 use super::{
     Ran, Shock, World,
     outcome::{Other, Outcome},
-    stage::{Stage, best, part, reached},
+    phase::{Stage, best, part, reached},
 };
 use crate::market::{
     exchange::Weather,
     replay::{Replay, Scene},
 };
 
-/// Parts of the market that POP solves apart.
+/// Number of subproblems that POP solves independently.
 const PARTS: usize = 10;
 
-/// A crowd comes to two regions, and all serve it in their way.
+/// Settings of the comparison, in which every policy serves a flash crowd in two regions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Others {
@@ -43,7 +43,7 @@ pub struct Others {
 impl Others {
     pub(super) fn check(self) -> Result<(), (&'static str, &'static str)> {
         if !(1..=1_000).contains(&self.rounds) {
-            return Err(("rounds", "is not within 1 and 1,000"));
+            return Err(("rounds", "must be between 1 and 1,000"));
         }
         Ok(())
     }
@@ -51,19 +51,19 @@ impl Others {
     pub(super) fn run(self, world: &World, seed: Seed, weather: Weather, out: &mut Outcome) -> Ran {
         let before = world.draw(seed);
         let (held, _) = best(&before);
-        let (mut after, mut told) = (before.clone(), held);
+        let (mut after, mut initial) = (before.clone(), held);
         let crowd = Shock {
             crowd_cells: 2,
             crowd_times: 10.0,
             ..Shock::default()
         };
-        crowd.strike(&mut after, &mut told, &mut seed.derive("shock", 0).rng());
+        crowd.strike(&mut after, &mut initial, &mut seed.derive("shock", 0).rng());
         let (exact, top) = best(&after);
-        let mut stage = Stage::new(&after, &told, top, &Config::default(), weather);
-        let course = stage.run(self.rounds);
-        course.tell(&stage, out);
-        let mut ran = Ran::default();
-        ran.add(&stage, &course);
+        let mut phase = Stage::new(&after, &initial, top, &Config::default(), weather);
+        let result = phase.run(self.rounds);
+        result.tell(&phase, out);
+        let mut totals = Ran::default();
+        totals.add(&phase, &result);
 
         let age = weather.staleness as usize + 1;
         let rounds = self.rounds as usize;
@@ -73,7 +73,7 @@ impl Others {
             utility.resize(rounds + 1, worth(new));
             utility
         };
-        let mut rows = vec![row("market", &course.utility, top)];
+        let mut rows = vec![row("market", &result.utility, top)];
         let policies: [(&str, blind::Policy); 3] = [
             ("in proportion to load", blind::proportional),
             ("strict priority", blind::priority),
@@ -87,18 +87,18 @@ impl Others {
         rows.push(row("POP, 10 parts", &two(&old, &new, age), top));
         rows.push(row(
             "one solver for all",
-            &two(&told.rows, &exact.rows, age),
+            &two(&initial.rows, &exact.rows, age),
             top,
         ));
         let scene = Scene::new(&before, &[]);
         let paces = [("ADMM on old answers", age, 1), ("ADMM that waits", 1, age)];
         for (name, age, turn) in paces {
             let pace = admm::Pace { age, turn };
-            let utility = admm::best_of(&scene, &stage.scene, pace, rounds);
+            let utility = admm::best_of(&scene, &phase.scene, pace, rounds);
             rows.push(row(name, &utility, top));
         }
         out.others = Some(rows);
-        ran
+        totals
     }
 }
 
@@ -116,11 +116,12 @@ fn row(name: &str, utility: &[i128], top: i128) -> Other {
 
 fn worth(instance: &Instance, rows: &[Row]) -> i128 {
     let scene = Scene::new(instance, rows);
-    let replay = Replay::new(&scene).expect("no policy gives slots that are not there");
+    let replay = Replay::new(&scene).expect("no policy oversells a cell");
     replay.utility()
 }
 
-/// Pairs are dealt into parts at random, each with a tenth of every cell, and solved exactly.
+/// POP: splits the bidders randomly into parts, gives each part a tenth of every cell, and solves
+/// each part exactly.
 fn pop(instance: &Instance, seed: Seed) -> Vec<Row> {
     let mut rng = seed.derive("pop", 0).rng();
     let of_pair: Vec<Vec<usize>> = (instance.regions.iter())
@@ -146,7 +147,7 @@ fn pop(instance: &Instance, seed: Seed) -> Vec<Row> {
             }
         }
         for (cell, first) in part.cells.iter_mut().zip(&first) {
-            // The rest goes to some of the parts, one slot each.
+            // Leftover slots go to some of the parts, one each.
             let place = (number + PARTS - first) % PARTS;
             cell.slots = (cell.slots + (PARTS - 1 - place) as u64) / PARTS as u64;
         }
@@ -160,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn others_give_no_slot_twice_and_less_than_the_optimum() {
+    fn baselines_are_feasible_and_below_the_optimum() {
         let world = World {
             nodes: 240,
             apps: 12,

@@ -1,15 +1,15 @@
-//! The object that a run of the market writes.
+//! The JSON result of a market scenario.
 
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-/// The result of one run. Keys are a contract; what did not occur or is not measured is null.
-/// `wall_s` and `peak_rss_bytes` are filled in by who has a clock. Shares are of the best allotment
-/// there is; rounds are counted from the moment when the input changed.
+/// The result of one run. The JSON keys are stable, and unmeasured values are null. The caller
+/// fills in `wall_s` and `peak_rss_bytes`. Utility is a fraction of the optimum, and rounds count
+/// from the change of input.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Outcome {
-    /// Version of these keys.
+    /// Version of the result format.
     pub schema: u32,
     /// Name of the scenario.
     pub scenario: String,
@@ -23,117 +23,117 @@ pub struct Outcome {
     pub apps: usize,
     /// Slots of all nodes.
     pub slots: u64,
-    /// Virtual seconds: as many as rounds.
+    /// Virtual seconds, equal to the number of rounds.
     pub virtual_s: u64,
-    /// Share of transmissions that were lost.
+    /// Fraction of transmissions lost.
     pub loss: f64,
     /// Rounds by which prices were late.
     pub staleness: u32,
-    /// Messages between agents, and prices told.
+    /// Messages between agents plus price announcements.
     pub events: u64,
-    /// Seconds of real time.
+    /// Wall-clock time in seconds.
     pub wall_s: Option<f64>,
-    /// Largest resident memory.
+    /// Peak resident memory.
     pub peak_rss_bytes: Option<u64>,
-    /// Over what the agents had and did.
+    /// Hash of the agents' trades and holdings.
     pub trace_hash: String,
-    /// The share at first.
+    /// Initial utility.
     pub start: Option<f64>,
     /// Rounds until 99 %.
     pub rounds_to_99: Option<u32>,
     /// Rounds until 99.9 %.
     pub rounds_to_999: Option<u32>,
-    /// The share in the end.
+    /// Final utility.
     pub end: Option<f64>,
     /// Rounds after which the utility was lower than before, at constant input.
     pub drops: Option<u64>,
-    /// Trades that gained less than was verified.
+    /// Trades that gained less than their coordinator verified.
     pub negative_trades: Option<u64>,
-    /// Trades that were carried out in part, because an agent died in the middle.
+    /// Trades left incomplete by an agent crash.
     pub torn: Option<u64>,
-    /// What the last certificate says: how far the allotment can be from the best.
+    /// Optimality gap according to the last certificate.
     pub cert_gap: Option<f64>,
-    /// Certificates whose bounds do not hold the truth.
+    /// Certificates whose bounds exclude the true optimum.
     pub cert_violations: Option<u64>,
-    /// Looks at a cell that had more tenants than slots.
+    /// Observations of a cell with more tenants than slots.
     pub oversold: Option<u64>,
-    /// Applications with less than their floor, after each round from the third on, summed.
+    /// Applications below their floor, summed over all rounds from the third on.
     pub floor_misses: Option<u64>,
-    /// Prices told by a cell in a round.
+    /// Price announcements per cell and round.
     pub price_per_cell_round: Option<f64>,
     /// Messages between agents for each slot that was placed, taken or moved.
     pub trade_per_move: Option<f64>,
-    /// Notices that came later than the application's terms say; where nodes lease.
+    /// Notices shorter than the application's terms require. Measured only on complete nodes.
     pub notice_short: Option<u64>,
-    /// Of whole nodes: bills that broke a rule, and ledgers that do not add up. Else slots that a
-    /// region pays for and no cell charges, or the reverse, in the end.
+    /// On complete nodes, invalid bills and inconsistent ledgers. Otherwise, slots that at the end
+    /// are paid for but not charged, or the reverse.
     pub ledger_error: Option<u64>,
-    /// How often an agent took a cell for dead.
+    /// Number of times that an agent declared a cell unresponsive.
     pub silent: Option<u64>,
     /// The messages between agents, by kind.
     pub messages: Option<BTreeMap<&'static str, u64>>,
     /// Slots that were placed, taken or moved.
     pub moves: Option<u64>,
-    /// The same while nothing changed.
+    /// Slots placed, taken or moved under constant input.
     pub calm_moves: Option<u64>,
-    /// Rounds until a new cell had nine tenths of the tenants that it should have.
+    /// Rounds until a new cell had 90 % of its optimal number of tenants.
     pub new_cell_rounds: Option<u32>,
-    /// The mean share while demand drifted.
+    /// Mean utility while demand changed.
     pub mean: Option<f64>,
-    /// The share at each look at a day.
+    /// Utility at each sample of the day trial.
     pub shares: Option<Vec<f64>>,
-    /// Seconds until 99 % of the best after something happened, the longest; none if one time it
-    /// was never reached.
+    /// Longest time to return to 99 % after a crisis, in seconds. Null if any recovery failed.
     pub recovery_s: Option<u64>,
-    /// Slots that were placed, taken or moved after each step of the drift, at most.
+    /// Maximum slots placed, taken or moved after one demand change.
     pub moves_per_step: Option<u64>,
-    /// Slots of which cells and regions think differently in the end.
+    /// Slots on which cells and bidders disagree at the end.
     pub leases_lost: Option<u64>,
-    /// Agents that died.
+    /// Agents that crashed.
     pub crashes: Option<u64>,
     /// Both sides of a partition.
     pub sides: Option<Vec<Side>>,
-    /// What an application gained at most by saying that it is worth more or less than it is, over
-    /// what it gains by the truth.
+    /// Largest gain from misreporting, relative to the surplus from truthful reporting.
     pub surplus: Option<f64>,
-    /// What each of two applications had, after each trade.
+    /// Holdings of the two applications of figure 3 after each trade.
     pub path: Option<Vec<[u32; 2]>>,
-    /// Slots between where they ended and the best split.
+    /// Distance of their final split from the optimum, in slots.
     pub slots_off: Option<u32>,
-    /// The market beside other policies.
+    /// Results of the market and of the baseline policies.
     pub others: Option<Vec<Other>>,
-    /// What was wrong with the first wrong trade.
+    /// Description of the first invalid trade.
     pub fault: Option<String>,
-    /// Names of what does not hold.
+    /// Names of the failed expectations.
     pub expect_failed: Vec<String>,
 }
 
-/// One side of a partition, beside the best that it can do alone.
+/// One side of a partition, relative to the optimum of that side alone.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+// RENAME-PUB Side PartitionSide
 pub struct Side {
     /// Its cells.
     pub cells: usize,
-    /// The share at first.
+    /// Initial utility.
     pub start: f64,
     /// Rounds until 99 %.
     pub rounds_to_99: Option<u32>,
-    /// The share when the network healed.
+    /// Utility when the partition ended.
     pub end: f64,
 }
 
-/// A policy after a flash crowd.
+/// The result of one policy after a flash crowd.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
+// RENAME-PUB Other PolicyResult
 pub struct Other {
-    /// What it is called.
+    /// Name of the policy.
     pub name: String,
-    /// The share at first.
+    /// Initial utility.
     pub start: f64,
     /// Rounds until 99 %.
     pub rounds_to_99: Option<u32>,
     /// Rounds until 99.9 %.
     pub rounds_to_999: Option<u32>,
-    /// The mean share of all rounds.
+    /// Mean utility over all rounds.
     pub mean: f64,
-    /// The share in the end.
+    /// Final utility.
     pub end: f64,
 }

@@ -1,7 +1,7 @@
-//! Who checks the trades: a log is replayed from the start, with no knowledge of the protocol.
+//! An independent checker that replays a trade log without knowledge of the protocol.
 //!
-//! Each trade must leave every cell with at most its slots, take none that are not there, and gain
-//! at least what its coordinator verified.
+//! A trade must not oversell a cell or release slots that its bidder does not hold. It must also
+//! gain at least what its coordinator verified.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -10,57 +10,59 @@ use opus_market::Money;
 /// A market as plain data, on dense indices.
 #[derive(Clone, Debug, Default)]
 pub struct Scene {
-    /// Slots and reserve price of each cell. Without slots it is dead.
+    /// Slots and reserve price of each cell. A cell without slots counts as failed.
     pub cells: Vec<(u32, Money)>,
-    /// Who wants slots.
+    /// The bidders.
     pub pairs: Vec<Demand>,
-    /// Who holds slots where: pair, cell, slots.
+    /// Initial holdings as (bidder, cell, slots).
     pub held: Vec<(usize, usize, u32)>,
 }
 
-/// What slots are worth to one pair.
+/// The valuation of one bidder, which is an application in a region.
 #[derive(Clone, Debug)]
 pub struct Demand {
-    /// Which application.
+    /// Application index.
     pub app: u32,
-    /// Which region.
+    /// Region index.
     pub region: u32,
-    /// The cell whose agent trades for it.
+    /// The cell whose agent trades for this bidder.
     pub home: usize,
-    /// What each further slot is worth, millionths, falling.
+    /// Marginal value of each additional slot in millionths, non-increasing.
     pub marginals: Arc<[i64]>,
-    /// So many of the first slots are the floor's, and bid for with `raise` above their worth.
+    /// Number of guaranteed slots. Bids for them exceed their value by `raise`.
     pub floor: u32,
-    /// See `floor`.
+    /// Premium on bids for the slots of the floor.
     pub raise: Money,
-    /// What a trade must gain more for each running slot that it moves.
+    /// Additional gain that a trade needs for each running slot that it moves.
     pub toll: Money,
-    /// What a slot loses by delay, by cell, rising by cell; others are out of reach.
+    /// Delay cost per slot, sorted by cell. Unlisted cells are out of reach.
     pub costs: Vec<(usize, Money)>,
 }
 
-/// A trade as it was committed.
+/// A committed trade.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+// RENAME-PUB Deed TradeRecord
 pub struct Deed {
-    /// In which round, from 1.
+    /// Round of the decision, counted from 1.
     pub round: u32,
-    /// What its coordinator verified.
+    /// The gain that the coordinator verified.
     pub verified: Money,
-    /// What it gained: of worth, not of what is bid for a floor.
+    /// The true gain in utility, excluding floor premiums.
     pub gain: i128,
-    /// Pair, from, to, slots.
+    /// Moves as (bidder, from, to, slots).
     pub moves: Vec<(usize, Option<usize>, Option<usize>, u32)>,
 }
 
-/// What is wrong with a log of trades.
+/// An invalid trade.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+// RENAME-PUB Fault ReplayError
 pub enum Fault {
-    /// A pair gives slots that it does not have.
+    /// A bidder released slots that it did not hold.
     #[error("pair {pair} gives slots of cell {cell} that it does not hold")]
     NotHeld {
-        /// Which pair.
+        /// Bidder index.
         pair: usize,
-        /// Which cell.
+        /// Cell index.
         cell: usize,
     },
     /// A cell has more tenants than slots.
@@ -69,14 +71,14 @@ pub enum Fault {
     /// A trade gained less than was verified.
     #[error("a trade gained {gain} millionths, and {verified:?} was verified")]
     Worse {
-        /// In truth.
+        /// The true gain.
         gain: i128,
-        /// By its coordinator.
+        /// The gain that the coordinator verified.
         verified: Money,
     },
 }
 
-/// Who holds what, step by step.
+/// The holdings during a replay.
 #[derive(Clone, Debug)]
 pub struct Replay<'a> {
     scene: &'a Scene,
@@ -86,7 +88,7 @@ pub struct Replay<'a> {
 }
 
 impl<'a> Replay<'a> {
-    /// The start of `scene`. Errors: it is not possible itself.
+    /// Starts from the initial holdings of `scene`. Errors: they oversell a cell.
     pub fn new(scene: &'a Scene) -> Result<Self, Fault> {
         let mut replay = Self {
             scene,
@@ -104,13 +106,13 @@ impl<'a> Replay<'a> {
         Ok(replay)
     }
 
-    /// Sum over all pairs: what their slots are worth, less delay and reserve; millionths. What is
-    /// bid for a floor above its worth does not count.
+    /// Total utility in millionths, net of delay costs and reserve prices. Floor premiums are
+    /// excluded.
     pub const fn utility(&self) -> i128 {
         self.utility
     }
 
-    /// Pair, cell, slots; rising.
+    /// Returns the holdings as sorted (bidder, cell, slots).
     pub fn held(&self) -> Vec<(usize, usize, u32)> {
         let pairs = self.held.iter().enumerate();
         pairs
@@ -119,9 +121,9 @@ impl<'a> Replay<'a> {
             .collect()
     }
 
-    /// Carries a trade out, and writes down what it gained.
-    pub fn apply(&mut self, deed: &mut Deed) -> Result<(), Fault> {
-        let mut pairs: Vec<_> = deed.moves.iter().map(|&(pair, ..)| pair).collect();
+    /// Applies a trade and stores its true gain in it.
+    pub fn apply(&mut self, trade: &mut Deed) -> Result<(), Fault> {
+        let mut pairs: Vec<_> = trade.moves.iter().map(|&(pair, ..)| pair).collect();
         pairs.sort_unstable();
         pairs.dedup();
         let sums = |replay: &Self| {
@@ -130,7 +132,7 @@ impl<'a> Replay<'a> {
             (worth, worth + raised)
         };
         let (before, bid_before) = sums(self);
-        for &(pair, from, _, slots) in &deed.moves {
+        for &(pair, from, _, slots) in &trade.moves {
             if let Some(cell) = from {
                 let held = self.held[pair].entry(cell).or_default();
                 let left = held.checked_sub(slots);
@@ -138,7 +140,7 @@ impl<'a> Replay<'a> {
                 self.used[cell] -= slots;
             }
         }
-        for &(pair, _, to, slots) in &deed.moves {
+        for &(pair, _, to, slots) in &trade.moves {
             if let Some(cell) = to {
                 *self.held[pair].entry(cell).or_default() += slots;
                 self.used[cell] += slots;
@@ -146,11 +148,11 @@ impl<'a> Replay<'a> {
         }
         self.check_cells()?;
         let (after, bid_after) = sums(self);
-        deed.gain = after - before;
-        self.utility += deed.gain;
+        trade.gain = after - before;
+        self.utility += trade.gain;
         let gain = bid_after - bid_before;
-        if gain < i128::from(deed.verified.0) {
-            let verified = deed.verified;
+        if gain < i128::from(trade.verified.0) {
+            let verified = trade.verified;
             return Err(Fault::Worse { gain, verified });
         }
         Ok(())
@@ -167,7 +169,7 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// What is bid for the slots of a floor, above their worth.
+    /// Returns the floor premium on the slots that a bidder holds.
     fn raised(&self, pair: usize) -> i128 {
         let demand = &self.scene.pairs[pair];
         let slots: u32 = self.held[pair].values().sum();
@@ -185,7 +187,7 @@ impl<'a> Replay<'a> {
             .filter(|&(_, &slots)| slots > 0)
             .map(|(&cell, &slots)| {
                 let at = demand.costs.binary_search_by_key(&cell, |&(cell, _)| cell);
-                // Out of reach: worth nothing, and it shows.
+                // A slot out of reach serves no users, so it gets the maximum cost.
                 let delay = at.map_or(Money::MOST, |at| demand.costs[at].1);
                 let reserve = self.scene.cells[cell].1;
                 i128::from(slots) * (i128::from(delay.0) + i128::from(reserve.0))
@@ -194,8 +196,8 @@ impl<'a> Replay<'a> {
     }
 }
 
-/// No allotment is worth more than this, whatever `prices` are; each counts as its reserve at
-/// least. Millionths.
+/// Returns an upper bound on the utility of any allotment, in millionths. It is valid for any
+/// `prices`. A price below the reserve counts as the reserve.
 ///
 /// Source: weak duality of the transportation problem.
 pub fn bound(scene: &Scene, prices: &[Money]) -> i128 {
@@ -210,13 +212,13 @@ pub fn bound(scene: &Scene, prices: &[Money]) -> i128 {
             .costs
             .iter()
             .filter(|&&(cell, _)| scene.cells[cell].0 > 0);
-        let least = alive.map(|&(cell, cost)| cost + price(cell)).min();
-        let least = least.unwrap_or(Money::NEVER).0;
+        let min = alive.map(|&(cell, cost)| cost + price(cell)).min();
+        let min = min.unwrap_or(Money::NEVER).0;
         let marginals = demand.marginals.iter().enumerate();
         let above =
-            marginals.take_while(|&(at, &value)| at < demand.floor as usize || value > least);
+            marginals.take_while(|&(at, &value)| at < demand.floor as usize || value > min);
         above
-            .map(|(_, &value)| i128::from(value) - i128::from(least))
+            .map(|(_, &value)| i128::from(value) - i128::from(min))
             .sum::<i128>()
     });
     rent.sum::<i128>() + surplus.sum::<i128>()

@@ -1,4 +1,4 @@
-//! A scenario of the market, as a TOML file with `kind = "market"`.
+//! The TOML format of scenarios with `kind = "market"`.
 
 use std::time::Duration;
 
@@ -13,98 +13,100 @@ use crate::{
     small::{Small, change},
 };
 
-/// See the module.
+/// A market scenario.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
     /// Always `market`.
     pub kind: String,
-    /// Of the file, without folder and extension.
+    /// File name without directory and extension.
     pub name: String,
-    /// What it proves, in a sentence.
+    /// The claim that the scenario tests, in one sentence.
     pub claim: String,
-    /// Seeds that it runs with.
+    /// Seeds to run.
     pub seeds: Vec<u64>,
-    /// The market; a trial that has its own needs none.
+    /// The generated market. Absent for trials that build their own.
     #[serde(default)]
     pub world: Option<World>,
-    /// What becomes of messages and prices.
+    /// Network conditions for messages and prices.
     #[serde(default)]
     pub weather: Rough,
-    /// What is tried.
+    /// The experiment to run.
     pub trial: Trial,
-    /// What is expected.
+    /// Bounds on the results.
     #[serde(default)]
     pub expect: Expect,
-    /// How it runs where time is short.
+    /// Reduced settings for CI.
     #[serde(default)]
     pub ci: Option<Small>,
 }
 
-/// What is tried: the table `[trial.NAME]`.
+/// The experiment to run, selected by the table `[trial.NAME]`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+// RENAME-PUB Trial MarketTrial
 pub enum Trial {
     /// The paper's figure 3.
     Figure3(Figure3),
-    /// Whole nodes, which form a hierarchy; a crowd comes.
+    /// A flash crowd on complete nodes.
     Nodes(Nodes),
-    /// Whole nodes through a day with its crises.
+    /// A day with crises on complete nodes.
     Day(Day),
-    /// Something changes at once.
+    /// A sudden change of demand or supply.
     Shock(Shock),
-    /// Agents die in the middle of trades.
+    /// Agent crashes in the middle of trades.
     Crash(Crash),
-    /// The network parts, and heals.
+    /// A network partition and its repair.
     Partition(Partition),
-    /// Demand changes again and again.
+    /// Continuously drifting demand.
     Drift(Drift),
-    /// Nothing changes for long.
+    /// Constant input, followed by a new cell.
     Calm(Calm),
-    /// Applications say that they are worth more or less.
+    /// Applications that misreport their utility.
     Misreport(Misreport),
-    /// Other policies serve the same crowd.
+    /// A comparison with baseline policies.
     Others(Others),
 }
 
-/// What becomes of messages and prices.
+/// Network conditions for messages and prices.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+// RENAME Rough NetworkSettings
 pub struct Rough {
-    /// Rounds by which prices are late: least, most. Seeds take turns.
+    /// Minimum and maximum price delay in rounds. The seed selects a value in this range.
     pub staleness: [u32; 2],
-    /// Share of transmissions that are lost.
+    /// Fraction of transmissions lost.
     pub loss: f64,
-    /// Share of messages that arrive twice.
+    /// Fraction of messages duplicated.
     pub copies: f64,
-    /// How much longer than 20 ms a message may take: so they overtake each other.
+    /// Maximum delay beyond the base 20 ms, which reorders messages.
     pub jitter_ms: u32,
 }
 
 impl Rough {
     fn check(&self) -> Result<(), (&'static str, &'static str)> {
-        let [least, most] = self.staleness;
-        if least > most || most > 1_000 {
+        let [min, max] = self.staleness;
+        if min > max || max > 1_000 {
             return Err((
                 "weather.staleness",
-                "is not two numbers up to 1,000, rising",
+                "must be two ascending numbers up to 1,000",
             ));
         }
         if !(0.0..=0.9).contains(&self.loss) || !(0.0..=0.9).contains(&self.copies) {
-            return Err(("weather.loss or weather.copies", "is not within 0 and 0.9"));
+            return Err(("weather.loss or weather.copies", "must be between 0 and 0.9"));
         }
         if self.jitter_ms > 10_000 {
-            return Err(("weather.jitter_ms", "is above 10,000"));
+            return Err(("weather.jitter_ms", "must be at most 10,000"));
         }
         Ok(())
     }
 
     pub(super) fn of_seed(&self, seed: u64) -> Weather {
-        let [least, most] = self.staleness;
-        let span = u64::from(most - least) + 1;
+        let [min, max] = self.staleness;
+        let span = u64::from(max - min) + 1;
         Weather {
             seed,
-            staleness: least + u32::try_from(seed % span).expect("less than most"),
+            staleness: min + u32::try_from(seed % span).expect("the remainder is at most 1,000"),
             loss: self.loss,
             copies: self.copies,
             jitter: Duration::from_millis(self.jitter_ms.into()),
@@ -113,7 +115,7 @@ impl Rough {
     }
 }
 
-/// The scenario cannot run.
+/// An invalid scenario field.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {problem}")]
 pub struct ScenarioError {
@@ -122,49 +124,51 @@ pub struct ScenarioError {
 }
 
 impl Scenario {
-    /// Reads a file. Errors: it is no TOML, lacks a key or has one too many.
+    /// Parses a scenario. Errors: invalid TOML, a missing key or an unknown key.
     pub fn from_toml(text: &str) -> Result<Self, ScenarioError> {
-        toml::from_str(text).map_err(|error| no("file", error.to_string()))
+        toml::from_str(text).map_err(|error| invalid("file", error.to_string()))
     }
 
-    /// Whether a file is of this kind at all.
+    /// Whether `text` declares this kind of scenario.
+    // RENAME-PUB is_meant matches_kind
     pub fn is_meant(text: &str) -> bool {
         let table = text.parse::<toml::Table>();
         table.is_ok_and(|table| table.get("kind").and_then(toml::Value::as_str) == Some("market"))
     }
 
-    /// Makes the scenario small, as its file says. Returns what was changed, for people; none if
-    /// the file says nothing. Errors: it names what does not exist.
+    /// Applies the `[ci]` settings, if any, and returns a description of each change. Errors: they
+    /// name an unknown key.
     pub fn shrink(&mut self) -> Result<Vec<String>, ScenarioError> {
         let Some(small) = self.ci.clone() else {
             return Ok(Vec::new());
         };
-        let mut told = Vec::new();
+        let mut changes = Vec::new();
         if let Some(nodes) = small.nodes {
             let old = self.resize(nodes)?;
-            told.push(format!("{nodes} nodes instead of {old}"));
+            changes.push(format!("{nodes} nodes instead of {old}"));
         }
-        let changed = change(&mut self.trial, &small.trial);
-        told.extend(changed.map_err(|problem| no("ci.trial", problem))?);
+        let overridden = change(&mut self.trial, &small.trial);
+        changes.extend(overridden.map_err(|problem| invalid("ci.trial", problem))?);
         let applied = small.apply(&mut self.seeds, &mut self.expect);
-        told.extend(applied.map_err(|problem| no("ci.without", problem))?);
-        Ok(told)
+        changes.extend(applied.map_err(|problem| invalid("ci.without", problem))?);
+        Ok(changes)
     }
 
-    /// Another number of nodes; returns the old one. Errors: the trial has a market of its own.
+    /// Sets the number of nodes and returns the previous number. Errors: the trial builds its own
+    /// market.
     pub fn resize(&mut self, nodes: usize) -> Result<usize, ScenarioError> {
         let world = self.world.as_mut();
-        let world = world.ok_or_else(|| no("nodes", "are given by this trial".to_owned()))?;
+        let world = world.ok_or_else(|| invalid("nodes", "cannot be set; this trial builds its own market".to_owned()))?;
         Ok(std::mem::replace(&mut world.nodes, nodes))
     }
 
-    /// Errors: a value is beyond its limits.
+    /// Validates the scenario. Errors: a value is out of range.
     pub fn check(&self) -> Result<(), ScenarioError> {
         if self.seeds.is_empty() {
-            return Err(no("seeds", "names none".to_owned()));
+            return Err(invalid("seeds", "must not be empty".to_owned()));
         }
         let checked = self.weather.check().and_then(|()| self.check_trial());
-        checked.map_err(|(field, problem)| no(field, problem.to_owned()))
+        checked.map_err(|(field, problem)| invalid(field, problem.to_owned()))
     }
 
     fn check_trial(&self) -> Result<(), (&'static str, &'static str)> {
@@ -173,7 +177,7 @@ impl Scenario {
             (Trial::Nodes(trial), None) => return trial.check(),
             (Trial::Day(trial), None) => return trial.check(),
             (Trial::Figure3(_) | Trial::Nodes(_) | Trial::Day(_), Some(_)) => {
-                return Err(("world", "is given by this trial"));
+                return Err(("world", "must be absent; this trial builds its own market"));
             }
             (_, None) => return Err(("world", "is missing")),
             (_, Some(world)) => world,
@@ -194,6 +198,6 @@ impl Scenario {
     }
 }
 
-const fn no(field: &'static str, problem: String) -> ScenarioError {
+const fn invalid(field: &'static str, problem: String) -> ScenarioError {
     ScenarioError { field, problem }
 }

@@ -1,4 +1,4 @@
-//! The market is in equilibrium, and then something changes at once.
+//! Applies a sudden change to a market in equilibrium and measures the recovery.
 
 use opus_core::{Rng, Seed};
 use opus_market::{Money, exchange::Config};
@@ -9,34 +9,34 @@ use serde::{Deserialize, Serialize};
 use super::{
     Ran, World,
     outcome::Outcome,
-    stage::{Held, Stage, best},
+    phase::{Held, Stage, best},
 };
 use crate::market::exchange::Weather;
 
-/// Of all slots, the floor of each application that has one.
+/// Floor of each application that has one, as a fraction of all slots.
 const FLOOR_SHARE: f64 = 0.02;
-/// After so many rounds all floors must be met.
+/// Rounds within which all floors must be met.
 const FLOOR_ROUNDS: usize = 3;
-/// Longest run.
+/// Maximum number of rounds.
 const ROUNDS_MAX: u32 = 10_000;
 
-/// What changes, and how long all trade after it.
+/// Settings of the shock trial.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Shock {
-    /// Rounds after it.
+    /// Rounds to run after the change.
     pub rounds: u32,
-    /// Regions that a crowd comes to.
+    /// Number of regions with a flash crowd.
     pub crowd_cells: usize,
-    /// How many times the demand that is there then.
+    /// Demand multiplier in those regions.
     pub crowd_times: f64,
-    /// How many times the demand everywhere.
+    /// Demand multiplier in all regions.
     pub demand_times: f64,
-    /// Share of cells that lose all their slots.
+    /// Fraction of cells that lose all their slots.
     pub lost: f64,
-    /// Cells whose tenants are gone, and which all know to be free.
+    /// Number of cells that lose their tenants and are known to all agents as free.
     pub emptied: usize,
-    /// Applications that have a floor from then on, 2 % of all slots each.
+    /// Number of applications that get a floor of 2 % of all slots.
     pub floors: usize,
 }
 
@@ -62,28 +62,28 @@ impl Shock {
             (
                 (1..=ROUNDS_MAX).contains(&self.rounds),
                 "rounds",
-                "is not within 1 and 10,000",
+                "must be between 1 and 10,000",
             ),
             (
                 self.crowd_cells <= cells,
                 "crowd_cells",
-                "is more than there are",
+                "must not exceed the number of cells",
             ),
             (
                 times.iter().all(|times| (0.0..=1e3).contains(times)),
                 "crowd_times or demand_times",
-                "is not within 0 and 1,000",
+                "must be between 0 and 1,000",
             ),
             (
                 (0.0..1.0).contains(&self.lost),
                 "lost",
-                "is not a share below 1",
+                "must be at least 0 and below 1",
             ),
-            (self.emptied < cells, "emptied", "leaves no other cell"),
+            (self.emptied < cells, "emptied", "must be less than the number of cells"),
             (
                 self.floors <= world.apps && self.floors as f64 * FLOOR_SHARE < 1.0,
                 "floors",
-                "is more than there are applications, or slots",
+                "must not exceed the number of applications, or 49",
             ),
         ];
         let wrong = checks.into_iter().find(|(holds, ..)| !holds);
@@ -101,19 +101,20 @@ impl Shock {
         let (mut held, _) = best(&instance);
         self.strike(&mut instance, &mut held, &mut seed.derive("shock", 0).rng());
         let (_, top) = best(&instance);
-        let mut stage = Stage::new(&instance, &held, top, &Config::default(), weather);
-        let course = stage.run(self.rounds);
-        course.tell(&stage, out);
+        let mut phase = Stage::new(&instance, &held, top, &Config::default(), weather);
+        let result = phase.run(self.rounds);
+        result.tell(&phase, out);
         if self.floors > 0 {
-            let late = course.short.iter().skip(FLOOR_ROUNDS - 1);
+            let late = result.short.iter().skip(FLOOR_ROUNDS - 1);
             out.floor_misses = Some(late.sum());
         }
-        let mut ran = Ran::default();
-        ran.add(&stage, &course);
-        ran
+        let mut totals = Ran::default();
+        totals.add(&phase, &result);
+        totals
     }
 
-    /// Changes the input, and what of the allotment and the prices known everywhere is over.
+    /// Applies the shock to the instance and clears the holdings and prices of emptied cells.
+    // RENAME strike apply
     pub(super) fn strike(&self, instance: &mut Instance, held: &mut Held, rng: &mut Rng) {
         let cells = instance.cells.len();
         let crowds = index::sample(rng, cells, self.crowd_cells).into_vec();
@@ -130,7 +131,7 @@ impl Shock {
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
-            reason = "a share of the cells"
+            reason = "a fraction of the cell count"
         )]
         let lost = (self.lost * cells as f64).ceil() as usize;
         for cell in index::sample(rng, cells, lost) {
@@ -145,7 +146,7 @@ impl Shock {
             #[expect(
                 clippy::cast_possible_truncation,
                 clippy::cast_sign_loss,
-                reason = "a share of the slots"
+                reason = "a fraction of the slot count"
             )]
             let floor = (slots as f64 * FLOOR_SHARE) as u64;
             app.terms.floor = floor;

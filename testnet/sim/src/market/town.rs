@@ -1,4 +1,4 @@
-//! A town of whole nodes: users who want applications, and who sees what they have.
+//! A deployment of complete nodes with applications and demand, and an observer of their leases.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,22 +28,24 @@ use rand::RngExt;
 use super::{best::Leased, ledgers::Ledgers};
 use crate::driver::{Driver, Options, id_of};
 
-/// Below this price slots idle.
+/// Reserve price, below which slots stay idle.
 pub(super) const RESERVE: f64 = 0.001;
-/// Answers that take longer serve nobody.
+/// Latency limit. Slower replies have no value.
 pub(super) const LATENCY_MS: u32 = 250;
-/// How long ahead who loses a slot hears it.
+/// Notice period before a slot is withdrawn.
 const NOTICE: Duration = Duration::from_secs(1);
-/// What slots are for: equal for all nodes.
+/// The applications, demand and topology shared by all nodes.
+// RENAME Town Deployment
 pub(super) struct Town {
     pub(super) apps: Vec<AppTerms>,
-    /// Slots that each node's users could use of each application.
+    /// Demand in slots, per node and application.
     pub(super) demand: Vec<Vec<(usize, f64)>>,
     pub(super) topology: Topology,
 }
 
 impl Town {
-    /// So many applications, and users of two at each node, who could use `load` of all slots.
+    /// Generates `apps` applications and gives each node demand for two of them. Total demand is
+    /// the fraction `load` of all slots.
     pub(super) fn new(
         regions: &Regions,
         (apps, slots, load): (usize, u32, f64),
@@ -52,7 +54,7 @@ impl Town {
         let nodes = regions.len();
         let terms = (0..apps).map(|_| app(rng)).collect();
         let all = nodes as f64 * f64::from(slots) * load;
-        // Each node's users use two applications, some far more than others.
+        // Demand is log-normal, so a few nodes have far more than the rest.
         let mut demand: Vec<Vec<(usize, f64)>> = (0..nodes)
             .map(|_| {
                 let mut of = || (rng.random_range(0..apps), libm::exp(2.0 * normal(rng)));
@@ -71,14 +73,14 @@ impl Town {
     }
 }
 
-/// A node with `slots` that knows nobody, for its life number `boots`.
+/// Creates incarnation `boots` of a node with `slots` slots and no contacts.
 pub(super) fn host(node: usize, slots: u32, seed: Seed, boots: u64) -> MarketNode {
     let config = Config {
         slots,
         reserve: Money(micro(RESERVE)),
-        // Leases of an earlier life have lower numbers.
+        // Leases of an earlier incarnation have lower numbers.
         clock_ms: 0,
-        // Nobody reads the signatures.
+        // The simulation does not verify signatures.
         secret: None,
         ..Config::default()
     };
@@ -94,7 +96,7 @@ pub(super) fn host(node: usize, slots: u32, seed: Seed, boots: u64) -> MarketNod
     )
 }
 
-/// Some nodes that a newcomer knows, of the first `among`.
+/// Starts dicast at `node` with seeds sampled from the first `among` nodes.
 pub(super) fn introduce(driver: &mut Driver<MarketNode>, node: usize, among: usize, rng: &mut Rng) {
     let seeds = (0..among.min(3)).map(|_| rng.random_range(0..among));
     let seeds = seeds.map(|seed| Contact::bare(id_of(seed))).collect();
@@ -102,10 +104,10 @@ pub(super) fn introduce(driver: &mut Driver<MarketNode>, node: usize, among: usi
     driver.command(node, MachineCommand::Dicast(start));
 }
 
-/// All nodes of a town, started within ten seconds.
+/// Starts all nodes within ten seconds.
 pub(super) fn start(town: &Town, slots: u32, seed: Seed, rng: &mut Rng) -> Driver<MarketNode> {
     let network = Network::new(town.topology.clone(), Conditions::default(), seed);
-    let network = network.expect("the best conditions are lawful");
+    let network = network.expect("the default conditions are valid");
     let options = Options {
         recent: 0,
         ..Options::default()
@@ -149,7 +151,8 @@ fn overlay(app: usize) -> OverlayId {
     OverlayId(app as u64 + 1)
 }
 
-/// What applications there are, and what the users of a node want of them.
+/// Registers all applications at a node and sets its demand.
+// RENAME tell register_apps
 pub(super) fn tell(
     driver: &mut Driver<MarketNode>,
     node: usize,
@@ -164,7 +167,8 @@ pub(super) fn tell(
     want(driver, node, demand);
 }
 
-/// What the users of a node want.
+/// Sets the demand of a node.
+// RENAME want set_demand
 pub(super) fn want(driver: &mut Driver<MarketNode>, node: usize, demand: &[(usize, f64)]) {
     let mut sums: BTreeMap<usize, f64> = BTreeMap::new();
     for &(app, slots) in demand {
@@ -177,19 +181,21 @@ pub(super) fn want(driver: &mut Driver<MarketNode>, node: usize, demand: &[(usiz
     }
 }
 
-/// Who sees all nodes.
+/// Observes the events and leases of all nodes.
 #[derive(Default)]
+// RENAME Look Observer
 pub(super) struct Look {
-    /// Nodes by the name of their cell, as they knew it last; also of names that are no more, while
-    /// somebody has slots in one.
+    /// Last known members of each cell. A dissolved cell is kept while any slot still runs for it.
     named: BTreeMap<Cell, Vec<usize>>,
     pub(super) oversold: u64,
+    // RENAME short late_notices
     pub(super) short: u64,
     pub(super) moves: u64,
     pub(super) ledgers: Ledgers,
 }
 
 impl Look {
+    // RENAME hear drain_events
     pub(super) fn hear(&mut self, driver: &mut Driver<MarketNode>, of_node: u32) {
         while let Some((node, event)) = driver.poll_event() {
             match event {
@@ -209,7 +215,8 @@ impl Look {
         }
     }
 
-    /// All cells, what users want there, and what runs.
+    /// Takes a snapshot of all cells with their demand and running slots.
+    // RENAME see snapshot
     pub(super) fn see(&mut self, driver: &Driver<MarketNode>, town: &Town, slots: u32) -> Leased {
         for (_, host) in driver.hosts() {
             let (all, taken) = host.trader().slots();
@@ -229,10 +236,10 @@ impl Look {
             for &(app, slots) in &town.demand[node] {
                 demand[at][app] += slots;
             }
-            // Who has heard that it loses a slot serves in it until then.
+            // A slot under notice keeps serving until the notice expires.
             for (pair, slots) in host.trader().running() {
-                // Where all who came from a cell are dead, its slots are there for others, and the
-                // nearest are those beside them.
+                // If all nodes of the home cell have crashed, the slots serve the nearest users,
+                // which are those of the hosting cell.
                 let region = places.get(&pair.home()).copied().unwrap_or(at);
                 let app = usize::try_from(pair.app.0 - 1).unwrap_or(usize::MAX);
                 *rows.entry((app, region, at)).or_default() += slots;
@@ -252,9 +259,9 @@ impl Look {
         }
     }
 
-    /// Where among `agents` the users of each cell are. *Slots serve also while nobody trades for
-    /// their cell*, since its agent is gone or new, or it has become part of another: then they are
-    /// where most nodes are that knew its name last.
+    /// Maps each cell to the index in `agents` at which its users are located. Slots keep serving
+    /// while their home cell has no trading agent, such as after a crash, a handover or a merge.
+    /// The users are then placed where most of the cell's last known members are.
     fn places(
         &mut self,
         driver: &Driver<MarketNode>,
@@ -263,11 +270,11 @@ impl Look {
     ) -> BTreeMap<Cell, usize> {
         let mut known: BTreeMap<Cell, Vec<usize>> = BTreeMap::new();
         let (mut leads, mut wanted) = (BTreeMap::new(), BTreeSet::new());
-        let mut sits = BTreeMap::new();
+        let mut cell_of = BTreeMap::new();
         for (node, host) in driver.hosts() {
             wanted.extend(host.trader().running().map(|(pair, _)| pair.home()));
             let Some(at) = at(node) else { continue };
-            sits.insert(node, at);
+            cell_of.insert(node, at);
             if let Some(cell) = host.trader().cell() {
                 known.entry(cell).or_default().push(node);
                 if host.trader().market().is_some() && agents[at] == node {
@@ -276,7 +283,8 @@ impl Look {
             }
         }
         self.named.retain(|cell, _| wanted.contains(cell));
-        // Of a name that nobody leads the last ones who hear of its end say little.
+        // The last nodes to learn that a cell dissolved are not representative, so keep the earlier
+        // member list.
         for (cell, nodes) in known {
             let before = self.named.entry(cell).or_default();
             if before.is_empty() || leads.contains_key(&cell) {
@@ -285,37 +293,37 @@ impl Look {
         }
         let places = self.named.iter().filter_map(|(&cell, nodes)| {
             let mut count: BTreeMap<usize, usize> = BTreeMap::new();
-            for at in nodes.iter().filter_map(|node| sits.get(node)) {
+            for at in nodes.iter().filter_map(|node| cell_of.get(node)) {
                 *count.entry(*at).or_default() += 1;
             }
-            let most = count.into_iter().max_by_key(|&(_, count)| count);
-            Some((cell, leads.get(&cell).copied().or(most.map(|(at, _)| at))?))
+            let majority = count.into_iter().max_by_key(|&(_, count)| count);
+            Some((cell, leads.get(&cell).copied().or(majority.map(|(at, _)| at))?))
         });
         places.collect()
     }
 }
 
-/// Who speaks for the cell of each node: its seat says. What it last heard of its cell may be a
-/// minute old. *While the post changes hands* some nodes follow the old agent and some the new one,
-/// and are one cell all the same: the later one speaks for it.
+/// Maps each node to the agent of its cell. This uses dicast membership, because the trader's own
+/// view may be a minute old. During a handover the nodes of one cell follow different agents, and
+/// the agent with the later epoch is used.
 fn agents(driver: &Driver<MarketNode>) -> BTreeMap<usize, usize> {
-    let seats = driver.hosts().filter_map(|(node, host)| {
+    let memberships = driver.hosts().filter_map(|(node, host)| {
         let (view, _) = host.dicast().leaf()?;
         Some((node, view.cluster, view.agent.id.index() as usize))
     });
-    let seats: Vec<_> = seats.collect();
+    let memberships: Vec<_> = memberships.collect();
     let mut latest: BTreeMap<u64, (u32, usize)> = BTreeMap::new();
-    for &(_, cluster, agent) in &seats {
+    for &(_, cluster, agent) in &memberships {
         let known = latest.entry(cluster.id).or_default();
         *known = (cluster.epoch, agent).max(*known);
     }
-    let agents = seats.into_iter();
+    let agents = memberships.into_iter();
     agents
         .map(|(node, cluster, _)| (node, latest[&cluster.id].1))
         .collect()
 }
 
-/// Box and Muller.
+/// Samples a standard normal variable (Box-Muller).
 fn normal(rng: &mut Rng) -> f64 {
     let (u, v): (f64, f64) = (rng.random_range(1e-12..1.0), rng.random_range(0.0..1.0));
     libm::sqrt(-2.0 * libm::log(u)) * libm::cos(std::f64::consts::TAU * v)

@@ -1,9 +1,10 @@
-//! The market of a scenario, drawn from a seed: cells of near nodes, and who wants their slots.
+//! Generates the market of a scenario from a seed: cells of nearby nodes, and demand for their
+//! slots.
 //!
-//! Nodes gather around centres ([`Regions`]); a cell is some two dozen that are near each other, as
-//! in dicast's first level, and speaks through the one nearest to all others. Each cell is the home
-//! of a region. What an application is asked for and how large a region is are log-normal: few
-//! have most of the demand. All kinds of curves take turns.
+//! Nodes cluster around the centres of [`Regions`]. A cell has about 24 nearby nodes, like a
+//! level-1 cluster of dicast, and its most central node is the agent. Each cell is the home of one
+//! region. Application popularity and region size are log-normal, so a few account for most of the
+//! demand. Applications cycle through all kinds of utility curve.
 
 use opus_core::{Rng, Seed};
 use opus_model::{
@@ -16,26 +17,27 @@ use opus_optimum::instance::{App, Cell, Instance, Region};
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
-/// Nodes of a cell: what dicast's first-level clusters hold in the middle.
+/// Nodes per cell: the typical size of a level-1 cluster.
 pub(super) const CELL_NODES: usize = 24;
 
-/// Nodes: as many as a simulation of the hierarchy has.
+/// Maximum number of nodes, the same as for dicast scenarios.
 const NODES_MAX: usize = 100_000;
-/// Applications.
+/// Maximum number of applications.
 const APPS_MAX: usize = 1_000;
 
-/// A market to draw.
+/// Parameters of a generated market.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+// RENAME-PUB World MarketWorld
 pub struct World {
-    /// Nodes; each two dozen are a cell.
+    /// Number of nodes. Every 24 form a cell.
     pub nodes: usize,
-    /// Applications, each wanted in every region.
+    /// Number of applications. Each has demand in every region.
     pub apps: usize,
-    /// Demand over slots.
+    /// Total demand as a fraction of all slots.
     #[serde(default = "one")]
     pub load: f64,
-    /// Nearest cells that may serve a region; all unless given.
+    /// Number of nearest cells that may serve a region. The default is all cells.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reach: Option<usize>,
 }
@@ -45,19 +47,19 @@ const fn one() -> f64 {
 }
 
 impl World {
-    /// Errors: a field and what is wrong with it.
+    /// Validates the parameters. The error holds the field name and the problem.
     pub(super) fn check(&self) -> Result<(), (&'static str, &'static str)> {
         if !(2 * CELL_NODES..=NODES_MAX).contains(&self.nodes) {
-            return Err(("world.nodes", "is not within 48 and 100,000"));
+            return Err(("world.nodes", "must be between 48 and 100,000"));
         }
         if !(1..=APPS_MAX).contains(&self.apps) {
-            return Err(("world.apps", "is not within 1 and 1,000"));
+            return Err(("world.apps", "must be between 1 and 1,000"));
         }
         if !(0.01..=100.0).contains(&self.load) {
-            return Err(("world.load", "is not within 0.01 and 100"));
+            return Err(("world.load", "must be between 0.01 and 100"));
         }
         if self.reach == Some(0) {
-            return Err(("world.reach", "is 0: nobody could be served"));
+            return Err(("world.reach", "must be at least 1"));
         }
         Ok(())
     }
@@ -66,10 +68,10 @@ impl World {
         self.nodes / CELL_NODES
     }
 
-    /// Equal seeds give equal markets. Panics if the world is not lawful.
+    /// Generates the market. Equal seeds give equal markets. Panics if the parameters are invalid.
     pub(super) fn draw(&self, seed: Seed) -> Instance {
         let regions = Regions::new(&RegionParameters::default(), self.nodes, seed)
-            .expect("defaults are lawful, and so is the number of nodes");
+            .expect("the default parameters and the node count are valid");
         let groups = groups(&regions, self.cells());
         let mut rng = seed.derive("cells", 0).rng();
         let cells: Vec<Cell> = (groups.iter().enumerate())
@@ -101,12 +103,12 @@ impl World {
     fn demand(&self, slots: u64, seed: Seed) -> Vec<Vec<f64>> {
         let mut rng = seed.derive("demand", 0).rng();
         let sizes: Vec<f64> = (0..self.cells()).map(|_| skew(0.5, &mut rng)).collect();
-        let fames: Vec<f64> = (0..self.apps).map(|_| skew(1.0, &mut rng)).collect();
+        let popularities: Vec<f64> = (0..self.apps).map(|_| skew(1.0, &mut rng)).collect();
         let mut demand: Vec<Vec<f64>> = (sizes.iter())
             .map(|size| {
-                let fames = fames.iter();
-                fames
-                    .map(|fame| size * fame * skew(0.5, &mut rng))
+                let popularities = popularities.iter();
+                popularities
+                    .map(|popularity| size * popularity * skew(0.5, &mut rng))
                     .collect()
             })
             .collect();
@@ -118,7 +120,8 @@ impl World {
         demand
     }
 
-    /// From region to cell, milliseconds one way; within a cell that of its mean member.
+    /// Returns the one-way delay from each region to each cell in milliseconds. For the home cell,
+    /// this is the mean delay from the agent to its members.
     fn delays(&self, regions: &Regions, groups: &[Vec<usize>]) -> Vec<f64> {
         let agents: Vec<usize> = groups.iter().map(|nodes| middle(regions, nodes)).collect();
         let reach = self.reach.unwrap_or(groups.len());
@@ -177,13 +180,14 @@ fn app(at: usize, rng: &mut Rng) -> App {
 }
 
 /// Log-normal with median 1.
+// RENAME skew log_normal
 pub(super) fn skew(sigma: f64, rng: &mut Rng) -> f64 {
     // Twelve uniform draws have variance 1 and mean 6: nearly normal.
     let sum: f64 = (0..12).map(|_| rng.random::<f64>()).sum();
     libm::exp(sigma * (sum - 6.0))
 }
 
-/// Cuts the plane across its longer side until each part has a cell's nodes.
+/// Groups nodes into cells by recursively splitting the plane across its longer side.
 fn groups(regions: &Regions, cells: usize) -> Vec<Vec<usize>> {
     let mut parts = vec![((0..regions.len()).collect::<Vec<_>>(), cells)];
     let mut groups = Vec::with_capacity(cells);
@@ -195,8 +199,8 @@ fn groups(regions: &Regions, cells: usize) -> Vec<Vec<usize>> {
         let place = |node: usize| regions.place(node);
         let width = |along: fn(opus_net::Place) -> i32| {
             let places = nodes.iter().map(|&node| along(place(node)));
-            let (least, most) = (places.clone().min(), places.max());
-            most.unwrap_or(0) - least.unwrap_or(0)
+            let (min, max) = (places.clone().min(), places.max());
+            max.unwrap_or(0) - min.unwrap_or(0)
         };
         let is_wide = width(|place| place.x_us) > width(|place| place.y_us);
         nodes.sort_by_key(|&node| {
@@ -210,7 +214,8 @@ fn groups(regions: &Regions, cells: usize) -> Vec<Vec<usize>> {
     groups
 }
 
-/// The member with the shortest way to all others.
+/// Returns the member with the lowest total delay to the others.
+// RENAME middle medoid
 fn middle(regions: &Regions, nodes: &[usize]) -> usize {
     let nearest = nodes
         .iter()
@@ -218,9 +223,10 @@ fn middle(regions: &Regions, nodes: &[usize]) -> usize {
     *nearest.expect("a cell has nodes")
 }
 
+// RENAME to_all total_delay_us
 fn to_all(regions: &Regions, from: usize, nodes: &[usize]) -> u64 {
-    let ways = nodes.iter().map(|&to| regions.one_way_us(from, to));
-    ways.map(u64::from).sum()
+    let delays = nodes.iter().map(|&to| regions.one_way_us(from, to));
+    delays.map(u64::from).sum()
 }
 
 #[cfg(test)]
@@ -228,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cells_are_near_nodes_and_demand_is_what_was_said() {
+    fn cells_are_compact_and_demand_matches_the_load() {
         let world = World {
             nodes: 600,
             apps: 12,

@@ -1,4 +1,4 @@
-//! Frames of one flow, carried as a plan says.
+//! Sends the frames of one flow through the network according to a plan.
 
 use std::time::Duration;
 
@@ -16,39 +16,43 @@ use super::{
 };
 use crate::driver::id_of;
 
-/// Plans are told again before their minute is over.
+/// Renewal interval of plans, which expire after one minute.
 const RENEWAL: Duration = Duration::from_secs(50);
-/// Cores look this often for plans that ended and frames that nobody needs. Each time wakes a node,
-/// and here frames are seconds apart.
+/// Interval at which cores expire plans and frames. It is long because each check wakes a node, and
+/// frames are seconds apart here.
+// RENAME LOOK EXPIRY_INTERVAL
 const LOOK: Duration = Duration::from_secs(10);
 /// The first plan of a flow.
 const EPOCH: u64 = 1;
 
-/// Frames that are carried one by one are so many outages apart that each meets other ones.
+/// Spacing of independently sampled frames, in mean outage durations. Each frame then sees
+/// different outages.
 const OUTAGES_APART: u32 = 3;
-/// After so many frames without any loss the cores know of none, and the next goes the usual way.
+/// Loss-free frames after which the cores have forgotten earlier losses and use the normal path.
 const SETTLED: u32 = 2;
 
-/// After so many frames it is first asked whether there are enough, and then after each doubling.
+/// Frames before the first check of the stopping rule. Further checks follow at each doubling.
+// RENAME LOOKS_FIRST FIRST_STOP_CHECK
 const LOOKS_FIRST: u64 = 20_000;
 
-/// Cores are told a deadline that is so much longer, while frames are judged by the true one: time
-/// left is written in steps of 10 us, rounded down at each hop, and plans count on ways that take
-/// all the time there is.
+/// Margin added to the deadline that cores see. Frames are still checked against the true deadline.
+/// Each hop rounds the remaining time down to 10 us, and plans may use paths that need the entire
+/// deadline.
 const ROUNDING: Duration = Duration::from_micros(100);
 
-/// How a flow is carried.
+/// Settings for sending one flow.
 #[derive(Debug)]
+// RENAME Carriage FlowRun
 pub(super) struct Carriage<'a> {
-    /// The network as it is, and the flow.
+    /// The true network and the flow.
     pub(super) reach: &'a Reach<'a>,
-    /// What each node is told.
+    /// The part of the plan that each node installs.
     pub(super) parts: Vec<(usize, Install)>,
     pub(super) config: Config,
     pub(super) frames: u32,
-    /// Where arrivals are counted, beside the destination.
+    /// An additional node at which arrivals are counted.
     pub(super) join: Option<Join>,
-    /// How long an outage lasts on average.
+    /// Mean outage duration.
     pub(super) outage: Duration,
 }
 
@@ -67,8 +71,8 @@ impl<'a> Carriage<'a> {
         }
     }
 
-    /// Carries frames that follow each other by `gap`, to the end of the last one's deadline.
-    /// `before` each frame, by its number, something may happen to the net.
+    /// Sends frames at intervals of `gap` and runs past the last deadline. `before` is called with
+    /// each frame number and may inject faults.
     pub(super) fn stream(&self, gap: Duration, seed: Seed, before: impl Fn(&mut Net, u32)) -> Net {
         let mut net = self.net(seed);
         let mut renewed = net.now;
@@ -79,16 +83,17 @@ impl<'a> Carriage<'a> {
             let until = net.now + gap;
             net.run_until(until);
         }
-        // Whoever waits for a missing frame gives it up by then.
+        // By then, every receiver has given up on its missing frames.
         let end = net.now + 2 * self.deadline();
         net.run_until(end);
         net
     }
 
-    /// Carries frames one by one, each in the weather of another moment, until `is_enough` says so
-    /// of how many there were and how many of them were not on time; at most `frames`. With `pass`,
-    /// those that nothing would hit are counted and not carried, once one before them went the
-    /// usual way: what comes of it is the same.
+    /// Sends frames one at a time, each under independent outage conditions. It stops after
+    /// `frames` frames, or when `is_enough(offered, missed)` returns true.
+    ///
+    /// With `pass`, frames that would meet no loss are counted without being simulated, provided
+    /// that the previous frame took the normal path. The result is the same.
     pub(super) fn one_by_one(
         &self,
         pass: bool,
@@ -100,7 +105,7 @@ impl<'a> Carriage<'a> {
         // There and back.
         let flight = 2 * self.deadline();
         let apart = flight.max(OUTAGES_APART * self.outage);
-        let (mut offered, mut missed, mut calm) = (0, 0, 0);
+        let (mut offered, mut missed, mut loss_free) = (0, 0, 0);
         let mut enough = LOOKS_FIRST.min(self.frames.into());
         while offered < enough {
             self.renew(&mut net, &mut renewed);
@@ -110,11 +115,11 @@ impl<'a> Carriage<'a> {
             net.change_weather(apart.saturating_sub(flight));
             offered += 1;
             missed += u64::from(!net.ledger.is_on_time());
-            calm = if net.is_calm() { calm + 1 } else { 0 };
-            if calm >= SETTLED {
+            loss_free = if net.is_calm() { loss_free + 1 } else { 0 };
+            if loss_free >= SETTLED {
                 net.note_usual();
             }
-            if pass && calm > 0 && net.was_usual() {
+            if pass && loss_free > 0 && net.was_usual() {
                 let alike = net.alike(apart, flight).min(enough - offered);
                 net.pass(alike);
                 let times = u32::try_from(alike).expect("at most all frames");
@@ -150,7 +155,7 @@ impl<'a> Carriage<'a> {
         net
     }
 
-    /// Tells each node its part again before the lease is over.
+    /// Reinstalls the plan at each node before its lease expires.
     fn renew(&self, net: &mut Net, renewed: &mut opus_core::Time) {
         if net.now - *renewed >= RENEWAL {
             self.install(net);
@@ -163,19 +168,21 @@ impl<'a> Carriage<'a> {
         let now = net.now;
         for (node, part) in &self.parts {
             let installed = net.forward(*node).install(now, id_of(source), part);
-            installed.expect("a plan over the network's own links is lawful");
+            installed.expect("a plan over the network's own links is valid");
         }
         let is_followed = net.forward(source).follow(now, flow_of(source), EPOCH);
         assert!(is_followed || self.parts.is_empty(), "it is installed");
     }
 }
 
-/// What each node is told of a plan, by its number. `names`: of the nodes that the plan knows.
+/// Splits a plan into per-node parts, keyed by node index. `names` lists the ids of the plan's
+/// nodes.
+// RENAME told plan_parts
 pub(super) fn told(reach: &Reach<'_>, plan: &Plan, names: &[NodeId]) -> Vec<(usize, Install)> {
     let terms = Terms {
         flow: flow_of(names[reach.flow.source].index() as usize),
         epoch: EPOCH,
-        // More than any trial sends: what was delayed may come at once.
+        // Higher than any trial's rate, because delayed frames may arrive in a burst.
         rate: 5_000,
         burst: 100,
     };
@@ -184,7 +191,8 @@ pub(super) fn told(reach: &Reach<'_>, plan: &Plan, names: &[NodeId]) -> Vec<(usi
     parts.collect()
 }
 
-/// The nodes of a network as all know them.
+/// Returns the ids of all nodes of a network.
+// RENAME names node_ids
 pub(super) fn names(network: &Network) -> Vec<NodeId> {
     (0..network.nodes()).map(id_of).collect()
 }

@@ -1,4 +1,4 @@
-//! Copies of a long flow through the window that tells them apart.
+//! Tests the deduplication window with a long flow of reordered and duplicated frames.
 
 use opus_core::Seed;
 use opus_relay::{Dedup, Seen};
@@ -7,17 +7,18 @@ use serde::{Deserialize, Serialize};
 
 use super::outcome::CopyCounts;
 
-/// Frames come up to so many places too early or too late.
+/// Maximum reordering distance in frames.
 const REORDER: u64 = 512;
 /// Bits of the window: for half a second at 10,000 frames a second.
 const WINDOW: u64 = 8_192;
-/// One frame in fifty comes again.
+/// One frame in this many is duplicated.
 const COPIES: u32 = 50;
-/// Frames between two starts of the source, which make sequences jump ahead. Whole blocks: a start
-/// takes longer than a frame is worth anything.
+/// Frames between source restarts, which make the sequence jump ahead. It is a whole number of
+/// blocks, because a restart takes longer than any frame stays useful.
+// RENAME LIFE FRAMES_PER_INCARNATION
 const LIFE: u64 = 2_048 * REORDER;
 
-/// The trial.
+/// Settings of the deduplication trial.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Copies {
@@ -28,7 +29,7 @@ pub struct Copies {
 impl Copies {
     pub(super) const fn check(self) -> Result<(), (&'static str, &'static str)> {
         if self.frames == 0 {
-            return Err(("frames", "is zero"));
+            return Err(("frames", "must be at least 1"));
         }
         Ok(())
     }
@@ -38,26 +39,26 @@ impl Copies {
         let mut window = Dedup::new(WINDOW);
         let mut counts = CopyCounts::default();
         let mut block: Vec<u64> = Vec::new();
-        // Copies come within the next block, among its frames.
-        let mut again: Vec<u64> = Vec::new();
+        // Duplicates are mixed into the next block.
+        let mut duplicates: Vec<u64> = Vec::new();
         let mut next = 0;
         while next < u64::from(self.frames) {
             let until = (next + REORDER).min(self.frames.into());
             block.clear();
             block.extend((next..until).map(sequence));
             let first = block.len();
-            block.append(&mut again);
-            // Positions tell first copies from others after the shuffle.
+            block.append(&mut duplicates);
+            // Shuffle indices, so that first copies can still be distinguished from duplicates.
             let mut order: Vec<usize> = (0..block.len()).collect();
             order.shuffle(&mut rng);
             for at in order {
                 let (seq, is_first) = (block[at], at < first);
-                let verdict = window.mark(seq);
+                let result = window.mark(seq);
                 counts.copies += 1;
-                counts.taken_twice += u64::from(!is_first && verdict == Seen::First);
-                counts.dropped_in_time += u64::from(is_first && verdict != Seen::First);
+                counts.taken_twice += u64::from(!is_first && result == Seen::First);
+                counts.dropped_in_time += u64::from(is_first && result != Seen::First);
                 if is_first && rng.random_ratio(1, COPIES) {
-                    again.push(seq);
+                    duplicates.push(seq);
                 }
             }
             next = until;
@@ -68,7 +69,7 @@ impl Copies {
     }
 }
 
-/// Of the frame with this number: the source starts anew after each life.
+/// Returns the sequence of frame `number`, taking source restarts into account.
 const fn sequence(number: u64) -> u64 {
     (number / LIFE + 1) << 40 | (number % LIFE + 1)
 }

@@ -1,4 +1,4 @@
-//! What a scenario of the relay expects, and which of it does not hold.
+//! Expectations of a relay scenario and their evaluation.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::outcome::{CopyCounts, RelayOutcome, Row, SharedRow, TargetRow};
 
-/// Bounds; what is not named is not checked. What is named and was not measured does not hold.
+/// Bounds on the results. Absent bounds are not checked. A bound on an unmeasured value fails.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RelayExpect {
@@ -14,63 +14,66 @@ pub struct RelayExpect {
     pub rows: BTreeMap<String, RowExpect>,
     /// By target.
     pub targets: Vec<TargetExpect>,
-    /// By target, of plans on what was measured.
+    /// By target, for plans based on measurements.
     pub measured: Vec<TargetExpect>,
-    /// Most slots until two links that fail together are found, in each flow.
+    /// Maximum probe slots until the shared-risk pair of each flow is detected.
     pub found_after_slots_max: Option<u64>,
-    /// Most other groups that are taken to fail together, of all flows.
+    /// Maximum number of false shared-risk groups over all flows.
     pub wrong_max: Option<usize>,
-    /// Least share of the frames that each sink gets in time, of all senders together.
+    /// Minimum on-time fraction at each sink, over all senders.
     pub each_min: Option<f64>,
-    /// Most seconds until frames do not rely on a link that turned bad.
+    /// Maximum seconds until the plan no longer depends on a degraded link.
     pub replanned_s_max: Option<f64>,
-    /// By row of a failover: most round trips until no frame is missed any more; 0: none is at all.
+    /// Per failover row, the maximum round trips during which frames are missed. Zero forbids any
+    /// miss.
     pub cuts: BTreeMap<String, f64>,
-    /// Most copies that are taken twice, and first ones that are not taken.
+    /// Maximum number of accepted duplicates plus dropped first copies.
     pub copies_wrong_max: Option<u64>,
-    /// Most, in each row and flow.
+    /// Maximum number of duplicates delivered in each row and flow.
     pub duplicates_max: Option<u64>,
 }
 
-/// What is expected of the feasible flows of a target.
+/// Bounds for the feasible flows of one target.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TargetExpect {
-    /// Which target.
+    /// The target to which the bounds apply.
     pub target: f64,
-    /// Least share of the flows that reach it.
+    /// Minimum fraction of flows that meet the target.
     pub met_min: Option<f64>,
-    /// Most sends over those of two disjoint paths, tight flows and slack ones.
+    /// Maximum transmissions relative to two disjoint paths, for tight and for slack deadlines.
     pub tx_over_two_paths_max: Option<[f64; 2]>,
-    /// Most sends over those of Spines' cheapest graph, all flows.
+    /// Maximum transmissions relative to the cheapest Spines graph, over all flows.
     pub tx_over_four_graphs_max: Option<f64>,
-    /// Least share of the way from the best path to all links, tight flows and slack ones.
+    /// Minimum fraction closed of the reliability gap between the best path and flooding.
     pub gap_min: Option<f64>,
 }
 
-/// What is expected of a row.
+/// Bounds for one row of figure 5.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RowExpect {
-    /// Share on time, to a tenth of a point.
+    /// Expected on-time fraction, to within 0.1 percentage points.
     pub on_time: Option<f64>,
-    /// Least.
+    /// Minimum on-time fraction.
     pub on_time_min: Option<f64>,
-    /// Sends of a frame, to half a percent.
+    /// Expected transmissions per frame, to within 0.5 %.
     pub tx: Option<f64>,
-    /// Most.
+    /// Maximum transmissions per frame.
     pub tx_max: Option<f64>,
-    /// Sends over the last link, to half a percent.
+    /// Expected transmissions per frame on the last link, to within 0.5 %.
     pub join_tx: Option<f64>,
 }
 
-/// A tenth of a percent point.
+/// Absolute tolerance of the on-time fraction.
+// RENAME ON_TIME_BY ON_TIME_TOLERANCE
 const ON_TIME_BY: f64 = 0.001;
-/// Half a percent, of the expected.
+/// Relative tolerance of transmission counts.
+// RENAME TX_BY TX_TOLERANCE
 const TX_BY: f64 = 0.005;
 
 impl RelayExpect {
-    /// Names of what does not hold.
+    /// Returns the names of the failed expectations.
     pub fn failed(&self, out: &RelayOutcome) -> Vec<String> {
         let mut failed = Vec::new();
         let rows = out.rows.as_deref().unwrap_or_default();
@@ -90,32 +93,32 @@ impl RelayExpect {
         }
         failed.extend(self.failed_of_shared(out.shared.as_deref().unwrap_or_default()));
         let sinks = out.sinks.as_deref().unwrap_or_default();
-        let has_less = |least| sinks.iter().any(|sink| sink.on_time_fraction < least);
-        if let Some(least) = self.each_min
-            && (sinks.is_empty() || has_less(least))
+        let has_less = |min| sinks.iter().any(|sink| sink.on_time_fraction < min);
+        if let Some(min) = self.each_min
+            && (sinks.is_empty() || has_less(min))
         {
             failed.push("each".to_owned());
         }
         let replanned_s = out.drift.and_then(|drift| drift.replanned_s);
-        if let Some(most) = self.replanned_s_max
-            && replanned_s.is_none_or(|replanned_s| replanned_s > most)
+        if let Some(max) = self.replanned_s_max
+            && replanned_s.is_none_or(|replanned_s| replanned_s > max)
         {
             failed.push("replanned_s".to_owned());
         }
         let cuts = out.cuts.as_deref().unwrap_or_default();
-        for (name, &most) in &self.cuts {
+        for (name, &max) in &self.cuts {
             let cut = cuts.iter().find(|cut| cut.name == *name);
             let holds = cut.is_some_and(|cut| {
                 let all = cut.on_time == cut.offered;
-                cut.missed_for_round_trips <= most && (most > 0.0 || all)
+                cut.missed_for_round_trips <= max && (max > 0.0 || all)
             });
             if !holds {
                 failed.push(name.clone());
             }
         }
-        if let Some(most) = self.copies_wrong_max {
+        if let Some(max) = self.copies_wrong_max {
             let wrong = |copies: CopyCounts| copies.taken_twice + copies.dropped_in_time;
-            if out.copies.is_none_or(|copies| wrong(copies) > most) {
+            if out.copies.is_none_or(|copies| wrong(copies) > max) {
                 failed.push("copies_wrong".to_owned());
             }
         }
@@ -125,8 +128,8 @@ impl RelayExpect {
         let of_rows = rows.iter().map(|row| row.duplicates_delivered);
         let of_sinks = sinks.iter().map(|sink| sink.duplicates_delivered);
         let mut all = of_rows.chain(of_flows).chain(of_cuts).chain(of_sinks);
-        if let Some(most) = self.duplicates_max
-            && all.any(|duplicates| duplicates > most)
+        if let Some(max) = self.duplicates_max
+            && all.any(|duplicates| duplicates > max)
         {
             failed.push("duplicates".to_owned());
         }
@@ -135,14 +138,14 @@ impl RelayExpect {
 
     fn failed_of_shared(&self, rows: &[SharedRow]) -> Vec<String> {
         let is_late =
-            |row: &SharedRow, most| row.found_after_slots.is_none_or(|slots| slots > most);
+            |row: &SharedRow, max| row.found_after_slots.is_none_or(|slots| slots > max);
         let late = self
             .found_after_slots_max
-            .is_some_and(|most| rows.is_empty() || rows.iter().any(|row| is_late(row, most)));
+            .is_some_and(|max| rows.is_empty() || rows.iter().any(|row| is_late(row, max)));
         let wrong: usize = rows.iter().map(|row| row.wrong).sum();
         let many = self
             .wrong_max
-            .is_some_and(|most| rows.is_empty() || wrong > most);
+            .is_some_and(|max| rows.is_empty() || wrong > max);
         let checks = [("found_after_slots", late), ("wrong", many)];
         let failed = checks.into_iter().filter(|(_, fails)| *fails);
         failed.map(|(name, _)| name.to_owned()).collect()
@@ -161,12 +164,12 @@ impl RowExpect {
             ("on_time", near(self.on_time, on_time, ON_TIME_BY)),
             (
                 "on_time_min",
-                self.on_time_min.is_none_or(|least| on_time >= least),
+                self.on_time_min.is_none_or(|min| on_time >= min),
             ),
             ("tx", near(self.tx, row.tx_per_frame, share(self.tx))),
             (
                 "tx_max",
-                self.tx_max.is_none_or(|most| row.tx_per_frame <= most),
+                self.tx_max.is_none_or(|max| row.tx_per_frame <= max),
             ),
             (
                 "join_tx",
@@ -190,21 +193,21 @@ impl TargetExpect {
         let met = met as f64 / feasible as f64;
         let within = |row: &&TargetRow| {
             self.tx_over_two_paths_max.is_none_or(|[tight, slack]| {
-                let most = if row.factor < 2.0 { tight } else { slack };
-                row.tx_over_two_paths <= most
+                let max = if row.factor < 2.0 { tight } else { slack };
+                row.tx_over_two_paths <= max
             })
         };
         let sends = |row: &&TargetRow| row.tx_per_frame * row.feasible as f64;
         let graphs = rows.iter().map(|row| sends(row) / row.tx_over_four_graphs);
         let over_graphs = rows.iter().map(sends).sum::<f64>() / graphs.sum::<f64>();
-        let near_flood = |row: &&TargetRow| self.gap_min.is_none_or(|least| row.gap >= least);
+        let near_flood = |row: &&TargetRow| self.gap_min.is_none_or(|min| row.gap >= min);
         let checks = [
-            ("met", self.met_min.is_none_or(|least| met >= least)),
+            ("met", self.met_min.is_none_or(|min| met >= min)),
             ("tx_over_two_paths", rows.iter().all(within)),
             (
                 "tx_over_four_graphs",
                 self.tx_over_four_graphs_max
-                    .is_none_or(|most| over_graphs <= most),
+                    .is_none_or(|max| over_graphs <= max),
             ),
             ("gap", rows.iter().all(near_flood)),
         ];
@@ -221,7 +224,7 @@ mod tests {
     };
 
     #[test]
-    fn what_is_off_is_named_and_what_is_missing_too() {
+    fn names_failed_and_missing_rows() {
         let row = Row {
             name: "one".to_owned(),
             offered: 1_000,
@@ -248,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn one_sink_that_lacks_frames_and_a_plan_that_never_came_are_enough_to_fail() {
+    fn fails_on_one_bad_sink_or_late_replanning() {
         let text = "each_min = 0.99\nreplanned_s_max = 3.0";
         let expect: RelayExpect = toml::from_str(text).unwrap();
         let all = ["each", "replanned_s"];
@@ -273,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn links_that_are_found_late_or_never_fail_and_so_do_too_many_others() {
+    fn fails_on_late_missing_or_false_risk_groups() {
         let text = "found_after_slots_max = 2_000\nwrong_max = 1";
         let expect: RelayExpect = toml::from_str(text).unwrap();
         let of = |rows: &[(Option<u64>, usize)]| {

@@ -1,7 +1,7 @@
-//! A link or a relay dies under load: what is lost until the flow goes another way.
+//! Fails a link or a relay under load and measures the loss until the flow takes another path.
 //!
-//! Two ways lead from the source to the destination, of two links each. Either both are hot, or one
-//! is and the other stands by.
+//! Two paths of two links each lead from the source to the destination. Either both are primary, or
+//! the second is a standby.
 
 use std::time::Duration;
 
@@ -21,20 +21,20 @@ use super::{
 
 const NODES: usize = 4;
 const END: usize = 3;
-/// The relay of the first way.
+/// The relay on the first path.
 const RELAY: usize = 1;
-/// Both ways; each link also leads back.
+/// The links of both paths. Each also has a reverse link.
 const LINKS: [(usize, usize); 4] = [(0, RELAY), (RELAY, END), (0, 2), (2, END)];
 const DELAY_MS: f64 = 10.0;
-/// Over the first way and back.
+/// Round-trip time of the first path.
 const ROUND_TRIP_MS: f64 = 4.0 * DELAY_MS;
-/// Time for one way and nothing else, and for another try.
+/// Deadlines without and with time for a retransmission.
 const TIGHT_MS: f64 = 25.0;
 const SLACK_MS: f64 = 150.0;
 /// 1,000 frames a second.
 const GAP: Duration = Duration::from_millis(1);
 
-/// The trial.
+/// Settings of the failover trial.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Failover {
@@ -43,10 +43,11 @@ pub struct Failover {
 }
 
 #[derive(Clone, Copy)]
+// RENAME Fault FailoverFault
 enum Fault {
-    /// Nothing passes any more, and nobody is told.
+    /// The link silently drops all traffic.
     Link,
-    /// The process ends; its neighbours see their channels close.
+    /// The relay crashes, and its neighbours see their channels close.
     Relay,
 }
 
@@ -55,7 +56,7 @@ impl Failover {
 
     pub(super) const fn check(self) -> Result<(), (&'static str, &'static str)> {
         if self.frames < 1_000 || self.frames > 1_000_000 {
-            return Err(("frames", "is not within 1,000 and 1,000,000"));
+            return Err(("frames", "must be between 1,000 and 1,000,000"));
         }
         Ok(())
     }
@@ -88,7 +89,7 @@ impl Failover {
         let links = LINKS.iter().flat_map(|&(a, b)| [(a, b), (b, a)]);
         let links = links.map(|(from, to)| Link::new(from, to, DELAY_MS));
         let network = Network::new(NODES, links.collect(), Vec::new());
-        let network = network.expect("its links are lawful");
+        let network = network.expect("the links are valid");
         let flow = Flow {
             source: 0,
             destination: END,
@@ -96,8 +97,8 @@ impl Failover {
         };
         let reach = Reach::new(&network, flow);
         let parts = told(&reach, plan, &names(&network));
-        let carriage = Carriage::new(&reach, parts, self.frames);
-        carriage.stream(GAP, seed, |net, frame| match fault {
+        let flow_run = Carriage::new(&reach, parts, self.frames);
+        flow_run.stream(GAP, seed, |net, frame| match fault {
             Fault::Link if frame == self.frames / 2 => net.cut(RELAY, END),
             Fault::Relay if frame == self.frames / 2 => net.kill(RELAY),
             Fault::Link | Fault::Relay => {}
@@ -107,7 +108,7 @@ impl Failover {
     fn row(self, name: &str, net: &Net) -> CutRow {
         let counts = net.ledger.counts();
         let last = net.ledger.last_missed();
-        // What was on its way to the relay was sent before.
+        // Missed frames that were sent before the fault do not count.
         let fault = u64::from(self.frames / 2);
         let after = last.map_or(0, |last| (last + 1).saturating_sub(fault));
         CutRow {

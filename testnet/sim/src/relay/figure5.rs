@@ -1,4 +1,5 @@
-//! Figure 5 of the paper: S to J by A and by B, then to D, with five ways to forward.
+//! Figure 5 of the paper: S reaches J through A and through B, and J forwards to D. Each row uses a
+//! different forwarding strategy.
 
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ use super::{
 const NODES: usize = 5;
 const JOIN: usize = 3;
 const END: usize = 4;
-/// Links there, with their loss: 3 % and 1 % are the paper's figures without their rounding.
+/// Forward links with their loss rates. 3 % and 1 % give the paper's figures before rounding.
 const LINKS: [(usize, usize, f64); 5] = [
     (0, 1, 0.03),
     (0, 2, 0.03),
@@ -32,17 +33,17 @@ const LINKS: [(usize, usize, f64); 5] = [
 ];
 const DELAY_MS: f64 = 10.0;
 const DEADLINE_MS: f64 = 100.0;
-/// Time for the way there and nothing else.
+/// A deadline that leaves no time for a retransmission.
 const TIGHT_MS: f64 = 35.0;
-/// What the planned rows aim at.
+/// Reliability target of the planned rows.
 const TARGET: f64 = 0.98;
 /// 1,000 frames a second.
 const GAP: Duration = Duration::from_millis(1);
 
-/// Frames of a row; each takes a byte.
+/// Maximum frames per row. Each frame takes one byte of memory.
 const FRAMES_MAX: u32 = 100_000_000;
 
-/// The trial.
+/// Settings of the figure 5 trial.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Figure5 {
@@ -53,10 +54,10 @@ pub struct Figure5 {
 impl Figure5 {
     pub(super) const NODES: usize = NODES;
 
-    /// Errors: a field and what is wrong with it.
+    /// Validates the settings. The error holds the field name and the problem.
     pub(super) const fn check(self) -> Result<(), (&'static str, &'static str)> {
         if self.frames == 0 || self.frames > FRAMES_MAX {
-            return Err(("frames", "is not within 1 and 100,000,000"));
+            return Err(("frames", "must be between 1 and 100,000,000"));
         }
         Ok(())
     }
@@ -74,8 +75,8 @@ impl Figure5 {
         let (slack, tight) = (of(DEADLINE_MS), of(TIGHT_MS));
         let single = Plan::eager([0, 2, 4]);
         let both = Plan::eager(0..LINKS.len());
-        let mut mending = both.clone();
-        mending.standby.push(Standby {
+        let mut resending = both.clone();
+        resending.standby.push(Standby {
             node: JOIN,
             links: Vec::new(),
         });
@@ -92,14 +93,14 @@ impl Figure5 {
             ("single", &slack, single, one()),
             ("forward_one", &slack, both.clone(), one()),
             ("forward_each", &slack, both, each),
-            ("resend", &slack, mending, one()),
+            ("resend", &slack, resending, one()),
             ("auto_tight", &tight, plan(&tight, goal), one()),
             ("auto_slack", &slack, plan(&slack, goal), one()),
         ];
         let names = names(&network);
         let mut done = Vec::new();
         for (number, (name, reach, plan, config)) in (0..).zip(rows) {
-            let carriage = Carriage {
+            let flow_run = Carriage {
                 config,
                 join: Some(Join {
                     node: JOIN,
@@ -107,7 +108,7 @@ impl Figure5 {
                 }),
                 ..Carriage::new(reach, told(reach, &plan, &names), self.frames)
             };
-            let net = carriage.stream(GAP, seed.derive("figure 5", number), |_, _| {});
+            let net = flow_run.stream(GAP, seed.derive("figure 5", number), |_, _| {});
             totals.add(&net);
             done.push(row(name, net.ledger.counts(), &net));
         }
@@ -115,7 +116,7 @@ impl Figure5 {
     }
 }
 
-/// Every link also leads back, without loss: no acknowledgement is lost.
+/// Builds the network. Reverse links are lossless, so no acknowledgement is lost.
 fn network() -> Network {
     let there = LINKS.iter().map(|&(from, to, loss)| Link {
         loss,
@@ -124,11 +125,11 @@ fn network() -> Network {
     let back = LINKS
         .iter()
         .map(|&(from, to, _)| Link::new(to, from, DELAY_MS));
-    Network::new(NODES, there.chain(back).collect(), Vec::new()).expect("its links are lawful")
+    Network::new(NODES, there.chain(back).collect(), Vec::new()).expect("the links are valid")
 }
 
 fn row(name: &str, counts: Counts, net: &super::net::Net) -> Row {
-    let a_frame = |count: u64| count as f64 / counts.offered as f64;
+    let per_frame = |count: u64| count as f64 / counts.offered as f64;
     Row {
         name: name.to_owned(),
         offered: counts.offered,
@@ -136,9 +137,9 @@ fn row(name: &str, counts: Counts, net: &super::net::Net) -> Row {
         late: counts.late,
         lost: counts.lost,
         duplicates_delivered: net.ledger.duplicates,
-        tx_per_frame: a_frame(net.all_sends()),
-        join_tx_per_frame: a_frame(net.sends(JOIN, END)),
-        at_join: a_frame(counts.at_join),
-        both_at_join: a_frame(counts.both_at_join),
+        tx_per_frame: per_frame(net.all_sends()),
+        join_tx_per_frame: per_frame(net.sends(JOIN, END)),
+        at_join: per_frame(counts.at_join),
+        both_at_join: per_frame(counts.both_at_join),
     }
 }

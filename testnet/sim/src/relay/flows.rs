@@ -1,4 +1,4 @@
-//! The seeded set of 38 flows: plans that know the network, followed by the forwarding cores.
+//! Runs the seeded set of 38 flows through the forwarding cores, with computed plans.
 
 use std::time::Duration;
 
@@ -27,58 +27,61 @@ use super::{
     shared::{Findings, Pair, Shared, apart},
 };
 
-/// The trial.
+/// Settings of the flow set trial.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Flows {
-    /// Which set of 38; the seed of a run changes only what is lost.
+    /// Index of the set of 38 flows. The seed of a run affects only the losses.
     #[serde(default)]
     pub set: u32,
-    /// So many of the 38, half of them tight.
+    /// Number of flows to run, half of them with tight deadlines.
     pub flows: usize,
-    /// Each flow is planned and carried for each of these shares on time.
+    /// On-time targets. Each flow is planned and run once per target.
     pub targets: Vec<f64>,
-    /// Plans are also made on what nodes measured of their links in so many seconds; 0: they are
-    /// not.
+    /// Seconds of link measurement for a second set of plans, which use only measured values. Zero
+    /// disables these plans.
     #[serde(default)]
     pub measured_s: u32,
-    /// In place of what else befalls links, all fail as often, and two of each flow together.
+    /// Replaces the link faults with uniform outages and one shared-risk pair per flow.
     #[serde(default)]
     pub shared: Option<Shared>,
-    /// Most frames of a flow. It ends earlier, once it is clear whether its target is reached.
+    /// Maximum frames per flow. A flow stops early once its result is statistically clear.
     pub frames: u32,
 }
 
-/// A flow, and what others make of it whatever the target.
+/// A flow with the baseline results, which do not depend on the target.
 struct Case {
     id: usize,
     network: Network,
     flow: Flow,
-    /// Share on time over all links, each used once.
+    /// On-time fraction when flooding every link once.
     flood: f64,
     single: Prediction,
     two: Prediction,
     four: [(Plan, Prediction); 4],
-    /// How long outages last.
+    /// Mean outage duration.
     outage: Duration,
-    /// The two links that fail together, if the trial has such.
+    /// The shared-risk pair, if the trial has one.
     shared: Option<Pair>,
 }
 
-/// What came of all flows.
+/// The results of all flows.
 #[derive(Default)]
+// RENAME Ran FlowResults
 pub(super) struct Ran {
-    /// By plans that know the network.
+    /// With plans based on the true network.
     pub(super) known: Vec<Done>,
-    /// By plans that know what was measured.
+    /// With plans based on measurements.
     pub(super) measured: Vec<Done>,
-    /// By plans that take what was measured for independent, where links fail together.
+    /// With plans based on measurements that ignore shared risk.
+    // RENAME apart independent
     pub(super) apart: Vec<Done>,
-    /// What was found out about those.
+    /// Detection results for the shared-risk pairs.
     pub(super) shared: Vec<SharedRow>,
 }
 
-/// One flow carried for one target.
+/// The result of one flow for one target.
+// RENAME Done FlowResult
 pub(super) struct Done {
     row: FlowRow,
     single: f64,
@@ -86,28 +89,28 @@ pub(super) struct Done {
 }
 
 impl Flows {
-    /// Errors: a field and what is wrong with it.
+    /// Validates the settings. The error holds the field name and the problem.
     pub(super) fn check(&self) -> Result<(), (&'static str, &'static str)> {
         if !(1..=FLOWS).contains(&self.flows) {
-            return Err(("flows", "is not within 1 and 38"));
+            return Err(("flows", "must be between 1 and 38"));
         }
-        let lawful = |target: &f64| (0.5..=0.9999).contains(target);
-        if self.targets.is_empty() || !self.targets.iter().all(lawful) {
-            return Err(("targets", "are not one or more shares of .5 to .9999"));
+        let valid = |target: &f64| (0.5..=0.9999).contains(target);
+        if self.targets.is_empty() || !self.targets.iter().all(valid) {
+            return Err(("targets", "must list at least one value, each between 0.5 and 0.9999"));
         }
         if let Some(shared) = &self.shared {
             shared.check()?;
             if self.measured_s == 0 {
-                return Err(("measured_s", "is 0, and nobody could find what is shared"));
+                return Err(("measured_s", "must be positive to detect shared risk"));
             }
         }
         if !(1..=100_000_000).contains(&self.frames) {
-            return Err(("frames", "is not within 1 and 100,000,000"));
+            return Err(("frames", "must be between 1 and 100,000,000"));
         }
         Ok(())
     }
 
-    /// Carries all flows: by plans that know the network, and by those that know what was measured.
+    /// Runs all flows, with plans based on the true network and on measurements.
     pub(super) fn run(&self, seed: Seed, totals: &mut Totals) -> Ran {
         let ids: Vec<usize> = (0..self.flows).map(|at| at * FLOWS / self.flows).collect();
         let shared = self.shared.map(|shared| (shared, self.targets[0]));
@@ -126,7 +129,7 @@ impl Flows {
         all
     }
 
-    /// Has the nodes measure their links, and carries the flow by plans on that.
+    /// Lets the nodes measure their links, and runs the flow with plans based on the results.
     fn measure(&self, case: &Case, seed: Seed, totals: &mut Totals, all: &mut Ran) {
         let lasting = Duration::from_secs(self.measured_s.into());
         let mut findings = case.shared.map(|pair| Findings::new(case.id, pair));
@@ -137,13 +140,13 @@ impl Flows {
             seed,
             |since, survey| {
                 if let Some(findings) = &mut findings {
-                    findings.look(since, &survey.overlay().groups);
+                    findings.observe(since, &survey.overlay().groups);
                 }
             },
         );
         let mut carry = |overlay: &Overlay| {
-            let told = |goal| planned(overlay, case.flow, goal);
-            self.carry(case, seed, totals, told)
+            let parts_for = |goal| planned(overlay, case.flow, goal);
+            self.carry(case, seed, totals, parts_for)
         };
         all.measured.extend(carry(&overlay));
         if let Some(findings) = findings {
@@ -153,26 +156,26 @@ impl Flows {
         }
     }
 
-    /// Carries a flow for each target; `told` gives the parts of its plan.
+    /// Runs a flow once per target. `parts_for` returns the per-node parts of the plan for a goal.
     fn carry(
         &self,
         case: &Case,
         seed: Seed,
         totals: &mut Totals,
-        told: impl Fn(Goal) -> Vec<(usize, Install)>,
+        parts_for: impl Fn(Goal) -> Vec<(usize, Install)>,
     ) -> Vec<Done> {
         let reach = Reach::new(&case.network, case.flow);
         let mut done = Vec::new();
         for (number, &target) in (0..).zip(&self.targets) {
             let recovery = true;
-            let parts = told(Goal { target, recovery });
+            let parts = parts_for(Goal { target, recovery });
             let seed = seed.derive("target", number);
             let is_clear = |offered, missed| is_clear(target, offered, missed);
-            let carriage = Carriage {
+            let flow_run = Carriage {
                 outage: case.outage,
                 ..Carriage::new(&reach, parts, self.frames)
             };
-            let net = carriage.one_by_one(true, is_clear, seed);
+            let net = flow_run.one_by_one(true, is_clear, seed);
             totals.add(&net);
             let counts = net.ledger.counts();
             let on_time = counts.on_time as f64 / counts.offered as f64;
@@ -205,7 +208,7 @@ impl Flows {
 }
 
 impl Case {
-    /// `shared`: see [`Flows::shared`], and the target that is relied on two links for.
+    /// `shared` holds [`Flows::shared`] and the target used to select the shared-risk pair.
     fn new(id: usize, set: u64, shared: Option<(Shared, f64)>) -> Self {
         let (mut network, flow) = flow(id, set);
         let pair = shared.map(|(shared, target)| {
@@ -223,7 +226,7 @@ impl Case {
             id,
             flood: reliability(&network, flow, sampling).reliability,
             single,
-            // Who has no two disjoint paths in time uses one.
+            // Without two disjoint paths within the deadline, the baseline uses one path.
             two: two_paths(&reach).map_or(single, |two| two.1),
             four: four_graphs(&reach),
             outage: shared.map_or(OUTAGE, |(shared, _)| shared.lasts()),
@@ -233,22 +236,24 @@ impl Case {
         }
     }
 
-    /// The parts of a plan of who knows the network.
+    /// Returns the per-node parts of a plan based on the true network.
+    // RENAME told exact_parts
     fn told(&self, goal: Goal) -> Vec<(usize, Install)> {
         let reach = Reach::new(&self.network, self.flow);
         told(&reach, &plan(&reach, goal), &names(&self.network))
     }
 }
 
-/// Whether so many misses leave no doubt about the target: 4 sigma. With few of them these are not
-/// those of a normal distribution, so that 8 come on top.
+/// Whether the miss count differs from the target by four standard deviations. Small counts are not
+/// normally distributed, so passing needs a further margin of 8.
+// RENAME is_clear is_conclusive
 fn is_clear(target: f64, offered: u64, missed: u64) -> bool {
     let (allowed, missed) = ((1.0 - target) * offered as f64, missed as f64);
-    let doubt = 4.0 * missed.sqrt();
-    missed + doubt + 8.0 < allowed || missed - doubt > allowed
+    let margin = 4.0 * missed.sqrt();
+    missed + margin + 8.0 < allowed || missed - margin > allowed
 }
 
-/// The rows to tell, if there are any.
+/// Returns the per-flow and per-target rows, if there are results.
 pub(super) fn rows(all: Vec<Done>) -> (Option<Vec<FlowRow>>, Option<Vec<TargetRow>>) {
     if all.is_empty() {
         return (None, None);
@@ -268,7 +273,7 @@ pub(super) fn nodes(all: &[Done]) -> usize {
     overlays.iter().map(|(_, nodes)| nodes).sum()
 }
 
-/// What came of all feasible flows of each target, tight ones and slack ones.
+/// Summarises the feasible flows per target, separately for tight and slack deadlines.
 fn by_target(all: &[Done]) -> Vec<TargetRow> {
     let mut targets: Vec<f64> = all.iter().map(|done| done.row.target).collect();
     targets.sort_by(f64::total_cmp);
@@ -317,17 +322,17 @@ mod tests {
 
     fn carry(case: &Case, pass: bool, frames: u32) -> Net {
         let reach = Reach::new(&case.network, case.flow);
-        let carriage = Carriage::new(&reach, case.told(GOAL), frames);
-        carriage.one_by_one(pass, |_, _| false, Seed::new(1))
+        let flow_run = Carriage::new(&reach, case.told(GOAL), frames);
+        flow_run.one_by_one(pass, |_, _| false, Seed::new(1))
     }
 
     #[test]
-    fn frames_that_are_passed_over_go_as_if_they_were_carried() {
+    fn skipping_frames_gives_the_same_counts() {
         for id in [1, 30] {
             let case = Case::new(id, 0, None);
             let [all, few] = [false, true].map(|pass| carry(&case, pass, 20_000));
             assert_eq!(few.ledger.counts(), all.ledger.counts(), "{id}");
-            // A link that failed is given up until it answers, and that is a matter of frames.
+            // A failed link is avoided until it responds again, which depends on the frames sent.
             let sends = few.all_sends() as f64 / all.all_sends() as f64;
             assert!((sends - 1.0).abs() < 0.001, "{id}: {sends}");
             let (few, all) = (few.trace.events(), all.trace.events());
@@ -336,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_of_a_plan_is_what_was_predicted() {
+    fn measured_reliability_matches_the_prediction() {
         let case = Case::new(12, 0, None);
         let reach = Reach::new(&case.network, case.flow);
         let expected = predict(&reach, &plan(&reach, GOAL), 0);
@@ -352,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_clear_is_so_on_both_sides() {
+    fn stopping_rule_decides_in_both_directions() {
         assert!(is_clear(0.999, 40_000, 8) && is_clear(0.999, 40_000, 100));
         assert!(!is_clear(0.999, 40_000, 36) && !is_clear(0.999, 1_000, 0));
     }

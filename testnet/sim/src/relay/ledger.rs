@@ -1,53 +1,57 @@
-//! What became of each frame of a flow, noted by who sees all nodes.
+//! Records the result of each frame of a flow, independently of the forwarding cores.
 
 use std::time::Duration;
 
 use opus_core::Time;
 
-/// It came to the destination's node.
+/// The frame reached the destination node.
+// RENAME CAME ARRIVED
 const CAME: u8 = 1;
-/// The program there got it within the deadline.
+/// The frame was delivered within the deadline.
 const ON_TIME: u8 = 2;
-/// The program there got it later.
+/// The frame was delivered after the deadline.
 const LATE: u8 = 4;
-/// It came to the join over the first of its links, or over the second.
+/// The frame reached the join over the first or the second link.
 const JOINED: [u8; 2] = [8, 16];
 
-/// A node where two ways meet, and from which two nodes they come.
+/// A node at which two paths meet, and its two predecessors.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Join {
     pub(super) node: usize,
     pub(super) from: [usize; 2],
 }
 
-/// See the module.
+/// The per-frame results of one flow.
 #[derive(Debug)]
+// RENAME Ledger FrameLog
 pub(super) struct Ledger {
     /// Sequence of the first frame.
     first: u64,
     deadline: Duration,
     destination: usize,
     join: Option<Join>,
-    /// A byte of marks a frame.
+    /// One byte of flags per frame.
     frames: Vec<u8>,
-    /// Frames that a program got once more.
+    /// Frames delivered more than once.
     pub(super) duplicates: u64,
-    /// Frames on time that were counted only.
+    /// On-time frames that were counted without being simulated.
+    // RENAME passed skipped
     passed: u64,
 }
 
-/// Frames by what became of them.
+/// Frame counts by result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+// RENAME Counts FrameCounts
 pub(super) struct Counts {
     pub(super) offered: u64,
     pub(super) on_time: u64,
-    /// They came after their deadline.
+    /// Frames that arrived after their deadline.
     pub(super) late: u64,
-    /// They never came.
+    /// Frames that never arrived.
     pub(super) lost: u64,
-    /// They came to the join.
+    /// Frames that reached the join.
     pub(super) at_join: u64,
-    /// They came there both ways.
+    /// Frames that reached the join over both paths.
     pub(super) both_at_join: u64,
 }
 
@@ -86,18 +90,19 @@ impl Ledger {
         last.map(|last| last as u64)
     }
 
-    /// Counts frames that would go as the last one did.
+    /// Counts skipped frames as on time.
+    // RENAME pass skip
     pub(super) const fn pass(&mut self, frames: u64) {
         self.passed += frames;
     }
 
-    /// A copy of the frame came to a node.
+    /// Records the arrival of a copy at a node.
     pub(super) fn on_arrival(&mut self, seq: u64, from: usize, to: usize) {
         let mut marks = if to == self.destination { CAME } else { 0 };
         if let Some(join) = self.join.filter(|join| join.node == to) {
-            let ways = join.from.iter().zip(JOINED);
-            marks |= ways
-                .filter(|&(&way, _)| way == from)
+            let predecessors = join.from.iter().zip(JOINED);
+            marks |= predecessors
+                .filter(|&(&predecessor, _)| predecessor == from)
                 .fold(0, |marks, (_, mark)| marks | mark);
         }
         if marks != 0 {
@@ -105,7 +110,7 @@ impl Ledger {
         }
     }
 
-    /// The destination's program got the frame that was sent at `sent`.
+    /// Records the delivery of a frame that was sent at `sent`.
     pub(super) fn on_delivery(&mut self, now: Time, seq: u64, sent: Time) {
         let is_on_time = now - sent <= self.deadline;
         let marks = self.marks(seq);
@@ -136,7 +141,8 @@ impl Ledger {
         }
     }
 
-    /// Panics if no such frame was sent: a core made it up.
+    /// Returns the flags of a frame. Panics if the frame was never sent, which is a defect of a
+    /// core.
     fn marks(&mut self, seq: u64) -> &mut u8 {
         let at = usize::try_from(seq - self.first).expect("frames fit into memory");
         &mut self.frames[at]
@@ -148,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_frame_counts_once_and_by_its_best_end() {
+    fn counts_each_frame_once_by_its_best_result() {
         let join = Join {
             node: 3,
             from: [1, 2],
@@ -160,7 +166,7 @@ mod tests {
         for (seq, from, to) in [(10, 1, 3), (10, 2, 3), (11, 2, 3), (10, 3, 4), (11, 3, 4)] {
             ledger.on_arrival(seq, from, to);
         }
-        // Came, but was dropped there as late.
+        // This frame arrives but is dropped as late.
         ledger.on_arrival(12, 3, 4);
         ledger.on_delivery(Time(5_000), 10, Time(0));
         ledger.on_delivery(Time(5_001), 11, Time(0));

@@ -1,8 +1,8 @@
-//! Lines between nodes, one for each direction of a link: how long they take and what they lose.
+//! Directed links with delay, loss and outages.
 //!
-//! Loss is drawn from *decks*: of each 10,000 sends exactly the share that the link loses is lost,
-//! in random order. Each send is lost as likely as it would be by itself, but the count over many
-//! does not wander, so that what forwarding does shows in fewer frames.
+//! Losses are drawn from a shuffled *deck*: exactly the link's loss rate of every 10,000 sends is
+//! lost, in random order. Each send has the usual loss probability, but the total has almost no
+//! variance. Forwarding effects therefore show up in fewer frames.
 
 use std::time::Duration;
 
@@ -14,11 +14,12 @@ use rand::{RngExt, seq::index};
 /// Sends of one deck.
 const DECK: u32 = 10_000;
 
-/// An outage lasts far longer than a frame is on its way, as plans take it.
+/// Mean outage duration. Plans assume that it is much longer than a frame's transit time.
 pub(super) const OUTAGE: Duration = Duration::from_secs(10);
 
-/// All lines of a network, and what takes them out together.
+/// All directed links of a network and their risk groups.
 #[derive(Debug)]
+// RENAME Lines DirectedLinks
 pub(super) struct Lines {
     nodes: usize,
     all: Vec<Line>,
@@ -27,20 +28,21 @@ pub(super) struct Lines {
     risks: Vec<Group>,
 }
 
-/// See the module.
+/// One direction of a link.
 #[derive(Debug)]
+// RENAME Line DirectedLink
 pub(super) struct Line {
     pub(super) from: usize,
     pub(super) to: usize,
     pub(super) delay: Duration,
     pub(super) deck: Deck,
-    /// Positions among those of all lines.
+    /// Indices into the network's risk groups.
     risks: Vec<usize>,
 }
 
 impl Lines {
-    /// Of several links between the same nodes the first counts, as in plans. `outage`: how long
-    /// one lasts on average.
+    /// Builds the links. Of parallel links only the first is used, as in plans. `outage` is the
+    /// mean outage duration.
     pub(super) fn new(network: &Network, outage: Duration, seed: Seed) -> Self {
         let nodes = network.nodes();
         let mut lines = Self {
@@ -73,7 +75,7 @@ impl Lines {
     }
 
     fn add_risk(&mut self, outage: f64, lasts: Duration, seed: Seed) -> Option<usize> {
-        // What is never out takes nothing out.
+        // A risk that never occurs needs no group.
         if outage <= 0.0 {
             return None;
         }
@@ -81,7 +83,7 @@ impl Lines {
         let seed = seed.derive("risk", at as u64);
         let risk = Group::seeded(Risk { outage, lasts }, seed);
         self.risks
-            .push(risk.expect("what is always out is no link"));
+            .push(risk.expect("the outage fraction is below 1"));
         Some(at)
     }
 
@@ -97,7 +99,7 @@ impl Lines {
         &mut self.all[line].deck
     }
 
-    /// Nothing passes between two nodes any more.
+    /// Drops all further traffic between two nodes.
     pub(super) fn cut(&mut self, one: usize, other: usize) {
         for (from, to) in [(one, other), (other, one)] {
             if let Some(line) = self.between(from, to) {
@@ -111,17 +113,17 @@ impl Lines {
         self.all.iter()
     }
 
-    /// Whether what is sent over the line at this time, which must not decrease, is lost.
+    /// Whether a send on `line` at `now` is lost. `now` must not decrease between calls.
     pub(super) fn loses(&mut self, line: usize, now: Time) -> bool {
         let line = &mut self.all[line];
         let mut risks = line.risks.iter();
         let is_out = risks.any(|&risk| self.risks[risk].out_until(now).is_some());
-        // Also what is sent into an outage is one of the deck.
+        // A send during an outage still consumes a card of the deck.
         line.deck.loses() || is_out
     }
 
-    /// Until when nothing takes the line out, if nothing does at this time, which must not
-    /// decrease.
+    /// Returns the start of the link's next outage, or `None` during an outage. `now` must not
+    /// decrease between calls.
     pub(super) fn works_until(&mut self, line: usize, now: Time) -> Option<Time> {
         let risks = self.all[line].risks.iter();
         let mut until = risks.map(|&risk| self.risks[risk].works_until(now));
@@ -129,19 +131,19 @@ impl Lines {
     }
 }
 
-/// Which sends are lost.
+/// A shuffled sequence that decides which sends are lost.
 #[derive(Debug)]
 pub(super) struct Deck {
     loss: f64,
     rng: Rng,
-    /// Sends taken.
+    /// Sends consumed from the current deck.
     at: u32,
-    /// Those that are lost, the next one last.
+    /// Positions of the remaining losses, in descending order.
     lost: Vec<u32>,
 }
 
 impl Deck {
-    /// `loss`: share of the sends, 0 to 1.
+    /// Creates a deck with a loss rate between 0 and 1.
     pub(super) const fn new(loss: f64, rng: Rng) -> Self {
         Self {
             loss,
@@ -164,7 +166,7 @@ impl Deck {
         is_lost
     }
 
-    /// How many sends will surely get through next; without loss all do.
+    /// Returns the number of upcoming sends that are certain to succeed.
     pub(super) fn ahead(&mut self) -> u64 {
         if self.loss <= 0.0 {
             return u64::MAX;
@@ -176,9 +178,10 @@ impl Deck {
         u64::from(next - self.at)
     }
 
-    /// Takes sends that get through, at most [`Self::ahead`].
+    /// Skips successful sends, at most [`Self::ahead`].
+    // RENAME pass skip
     pub(super) fn pass(&mut self, sends: u64) {
-        assert!(sends <= self.ahead(), "a lost send is passed over");
+        assert!(sends <= self.ahead(), "cannot skip a lost send");
         if self.loss > 0.0 {
             self.at += u32::try_from(sends).expect("at most a deck");
         }
@@ -191,7 +194,7 @@ impl Deck {
     )]
     fn shuffle(&mut self) {
         let share = self.loss.min(1.0) * f64::from(DECK);
-        // Whole, and on average the exact share.
+        // Round randomly, so that the mean loss rate is exact.
         let whole = share.floor();
         let more = self.rng.random::<f64>() < share - whole;
         let lost = whole as usize + usize::from(more);
@@ -210,13 +213,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_loses_its_share_in_random_order() {
+    fn deck_loses_the_exact_rate_in_random_order() {
         for loss in [0.0, 0.000_25, 0.03, 1.0] {
             let mut deck = Deck::new(loss, Seed::new(1).rng());
             let lost: Vec<bool> = (0..40 * DECK).map(|_| deck.loses()).collect();
             let sends = f64::from(40 * DECK);
             let share = lost.iter().filter(|&&lost| lost).count() as f64 / sends;
-            // Rounded once a deck: 4 sigma of 40 coins over all sends.
+            // Each deck rounds once, so the tolerance is 4 sigma of 40 coin flips.
             assert!((share - loss).abs() <= 4.0 * 3.2 / sends, "{share}");
             let twice = lost.windows(2).filter(|two| two[0] && two[1]).count() as f64;
             let expected = loss * loss * sends;
@@ -226,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn sends_that_are_passed_over_are_those_that_get_through() {
+    fn skips_only_successful_sends() {
         let deck = || Deck::new(0.01, Seed::new(2).rng());
         let (mut one, mut other) = (deck(), deck());
         for _ in 0..2_000 {

@@ -1,8 +1,7 @@
-//! What nodes know of their links: a probe machine each follows them over the lines that frames
-//! take, and all that they tell is joined as whoever plans does it.
+//! Measures links with one probe machine per node, and merges the reports as the planner does.
 //!
-//! Probes are lost like frames. What nodes tell each other comes at once: how it travels is not
-//! tried here.
+//! Probes use the same links as frames and are lost like them. Reports reach the planner instantly,
+//! because their transport is not under test here.
 
 use std::time::Duration;
 
@@ -21,39 +20,39 @@ use opus_relay::Install;
 use super::{carry::told, line::Lines};
 use crate::{driver::id_of, queue::Queue};
 
-/// Slots are compared between nodes; each is so long.
+/// Duration of a probe slot. Slots are aligned across nodes.
 const SLOT: Duration = Duration::from_millis(100);
 /// Slots that the planner keeps of each link.
 const SLOTS: usize = 4_096;
-/// What is believed of a link that was little tried is told so often.
+/// Interval at which nodes receive the prior for links with few samples.
 const PRIOR_EVERY: Duration = Duration::from_secs(30);
 
-/// See the module.
+/// A link measurement in progress.
 pub(super) struct Survey {
     now: Time,
     lines: Lines,
     probes: Vec<Probe>,
-    /// When each will be woken next.
+    /// Next scheduled wake-up of each node.
     woken_at: Vec<Option<Time>>,
     queue: Queue<Happening>,
     map: LinkMap,
 }
 
+// RENAME Happening SurveyEvent
 enum Happening {
     Message { line: usize, message: Message },
     Wake(usize),
 }
 
 impl Survey {
-    /// Follows all links of the network for so long; `outage`: how long one lasts on average.
-    /// Returns the overlay that plans are made on. `look` is called now and then with the time
-    /// since the beginning, the last time at the end.
+    /// Measures all links for `lasting` and returns the measured overlay. `outage` is the mean
+    /// outage duration. `observe` is called periodically and at the end, with the elapsed time.
     pub(super) fn run(
         network: &Network,
         lasting: Duration,
         outage: Duration,
         seed: Seed,
-        mut look: impl FnMut(Duration, &Self),
+        mut observe: impl FnMut(Duration, &Self),
     ) -> Overlay {
         let seed = seed.derive("survey", 0);
         let nodes = 0..network.nodes();
@@ -86,12 +85,12 @@ impl Survey {
                     survey.handle(node, Input::Command(Command::Prior(prior)));
                 }
             }
-            look(survey.now - begin, &survey);
+            observe(survey.now - begin, &survey);
         }
         survey.overlay()
     }
 
-    /// The overlay as it is known by now.
+    /// Returns the overlay as measured so far.
     pub(super) fn overlay(&self) -> Overlay {
         self.map.overlay(self.slot())
     }
@@ -149,7 +148,7 @@ impl Survey {
 
     fn send(&mut self, from: usize, to: NodeId, message: Message) {
         let line = self.lines.between(from, to.index() as usize);
-        let line = line.expect("only neighbours are followed, and they answer");
+        let line = line.expect("probes are sent only between neighbours");
         if !self.lines.loses(line, self.now) {
             let at = self.now + self.lines.get(line).delay;
             self.queue.push(at, Happening::Message { line, message });
@@ -157,7 +156,8 @@ impl Survey {
     }
 }
 
-/// The parts of a flow's plan, made on what was measured; none if no path is known to be in time.
+/// Returns the per-node parts of a plan based on measurements. It is empty if no known path meets
+/// the deadline.
 pub(super) fn planned(overlay: &Overlay, flow: Flow, goal: Goal) -> Vec<(usize, Install)> {
     let place = |node| overlay.nodes.binary_search(&id_of(node)).ok();
     let Some((source, destination)) = place(flow.source).zip(place(flow.destination)) else {

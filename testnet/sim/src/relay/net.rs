@@ -1,7 +1,7 @@
-//! Forwarding cores joined by lines that delay and lose frames, in virtual time.
+//! Forwarding cores connected by lossy links, in virtual time.
 //!
-//! Each core is driven as a node does it: one mutation, then drain. A frame is written once by the
-//! core; what arrives is a slice of that.
+//! Each core is driven as in a real node: one mutation, then drain. A core writes each frame once,
+//! and the receiver gets a slice of that buffer.
 
 use std::time::Duration;
 
@@ -26,34 +26,35 @@ pub(super) const OVERLAY: OverlayId = OverlayId(5);
 const SINK: u32 = 1;
 /// Sequence of the first frame: that of a node's first start.
 pub(super) const SEQ_FIRST: u64 = 1 << 40 | 1;
-/// Frames that a node writes at a time, bytes.
+/// Bytes that a node writes at a time.
 const WRITE: usize = 16 << 10;
-/// Memory for frames is taken in such pieces.
+/// Allocation size of the frame buffer.
 const PIECE: usize = 64 << 10;
 
-/// See the module.
+/// A network of forwarding cores that carries one flow.
 #[derive(Debug)]
+// RENAME Net CoreNetwork
 pub(super) struct Net {
     pub(super) now: Time,
     nodes: Vec<Node>,
     lines: Lines,
-    /// Data frames given to each line so far, resent ones too.
+    /// Data frames sent on each link, including retransmissions.
     sends: Vec<u64>,
     queue: Queue<Happening>,
     out: BytesMut,
     pub(super) ledger: Ledger,
     pub(super) trace: Trace,
-    /// Data frames that lines lost.
+    /// Data frames lost on links.
     pub(super) lost: u64,
-    /// How far the time of outages is ahead of ours.
+    /// Offset of the outage clock from the simulation clock.
     ahead: Duration,
     footprint: Footprint,
-    /// The lines of a frame that nothing hit, and that found the cores without a memory of losses.
+    /// The links that a frame takes without loss, when the cores remember no earlier losses.
     usual: Vec<(usize, bool)>,
 }
 
-/// What came since the last frame was sent: the lines taken, each as often as it was, and whether
-/// by data or an answer; and whether some of it was lost.
+/// The transmissions since the last frame was sent, as link and data flag, and whether any of them
+/// was lost.
 #[derive(Debug, Default)]
 struct Footprint {
     sends: Vec<(usize, bool)>,
@@ -61,6 +62,7 @@ struct Footprint {
 }
 
 #[derive(Debug)]
+// RENAME Node CoreNode
 struct Node {
     forward: Forward,
     /// When the queue will next wake it.
@@ -69,15 +71,16 @@ struct Node {
 }
 
 #[derive(Debug)]
+// RENAME Happening CoreEvent
 enum Happening {
-    /// A frame comes to the end of a line.
+    /// A frame arrives at the end of a link.
     Frame { line: usize, frame: Bytes },
     /// A timer of a node may be due.
     Wake(usize),
 }
 
 impl Net {
-    /// A core for each node, all of which carry one timed flow over the lines.
+    /// Creates one core per node and opens a timed flow on all of them.
     pub(super) fn new(
         nodes: usize,
         (source, destination): (usize, usize),
@@ -154,7 +157,7 @@ impl Net {
         self.drain(node);
     }
 
-    /// The core of a node, for what makes no output.
+    /// Returns the core of a node, for calls that produce no output.
     pub(super) fn forward(&mut self, node: usize) -> &mut Forward {
         &mut self.nodes[node].forward
     }
@@ -172,12 +175,12 @@ impl Net {
         self.drain(source);
     }
 
-    /// Nothing passes between two nodes any more; nobody is told.
+    /// Silently drops all further traffic between two nodes.
     pub(super) fn cut(&mut self, one: usize, other: usize) {
         self.lines.cut(one, other);
     }
 
-    /// The process of a node ends: its neighbours see their channels close.
+    /// Crashes a node. Its neighbours see their channels close.
     pub(super) fn kill(&mut self, node: usize) {
         self.nodes[node].is_dead = true;
         let lines = self.lines.iter().filter(|line| line.to == node);
@@ -189,28 +192,31 @@ impl Net {
         }
     }
 
-    /// The weather goes on by itself.
+    /// Advances the outage clock without advancing the simulation.
+    // RENAME change_weather advance_outages
     pub(super) fn change_weather(&mut self, by: Duration) {
         self.ahead += by;
     }
 
-    /// Whether nothing of the last frame was lost, and it came in time.
+    /// Whether the last frame arrived on time without any loss.
+    // RENAME is_calm was_loss_free
     pub(super) fn is_calm(&self) -> bool {
         !self.footprint.is_hit && self.ledger.is_on_time()
     }
 
-    /// The last frame went the usual way.
+    /// Records the links of the last frame as the normal path.
     pub(super) fn note_usual(&mut self) {
         self.usual.clone_from(&self.footprint.sends);
     }
 
-    /// Whether the last frame took the usual lines.
+    /// Whether the last frame took the normal path.
     pub(super) fn was_usual(&self) -> bool {
         self.footprint.sends == self.usual
     }
 
-    /// How many frames, the first now and the others `every` later, will surely go as the last one
-    /// did: nothing on its lines is lost or out until each is `flight` old.
+    /// Returns the number of upcoming frames that are certain to behave like the last one. Frames
+    /// are `every` apart, and their links must stay free of loss and outages for `flight`.
+    // RENAME alike skippable_frames
     pub(super) fn alike(&mut self, every: Duration, flight: Duration) -> u64 {
         let now = self.now + self.ahead;
         let mut frames = u64::MAX;
@@ -219,14 +225,15 @@ impl Net {
             let ahead = self.lines.deck(line).ahead();
             frames = frames.min(ahead / times.count() as u64);
             let until = self.lines.works_until(line, now).unwrap_or(now);
-            let room = (until - now + every).saturating_sub(flight);
-            let of_line = room.as_micros() / every.as_micros();
+            let window = (until - now + every).saturating_sub(flight);
+            let of_line = window.as_micros() / every.as_micros();
             frames = frames.min(u64::try_from(of_line).unwrap_or(u64::MAX));
         }
         frames
     }
 
-    /// Counts frames that go as the last one did, instead of carrying them.
+    /// Counts frames that behave like the last one, without simulating them.
+    // RENAME pass skip
     pub(super) fn pass(&mut self, frames: u64) {
         for &(line, is_data) in &self.footprint.sends {
             self.lines.deck(line).pass(frames);
@@ -246,13 +253,13 @@ impl Net {
         self.now = self.now.max(until);
     }
 
-    /// Data frames given to the line from one node to another, resent ones too.
+    /// Data frames sent from one node to another, including retransmissions.
     pub(super) fn sends(&self, from: usize, to: usize) -> u64 {
         let line = self.lines.between(from, to);
         line.map_or(0, |line| self.sends[line])
     }
 
-    /// Data frames given to all lines.
+    /// Data frames sent on all links.
     pub(super) fn all_sends(&self) -> u64 {
         self.sends.iter().sum()
     }
@@ -290,7 +297,7 @@ impl Net {
         self.drain(node);
     }
 
-    /// Fetches all that came of one mutation.
+    /// Drains all outputs of a core after a mutation.
     fn drain(&mut self, at: usize) {
         loop {
             let (mut frames, mut bytes) = (0, 0);
@@ -322,7 +329,8 @@ impl Net {
         self.arm(at);
     }
 
-    /// A wake-up that comes too early does nothing, so one that moved back needs no other.
+    /// Schedules a wake-up if the deadline moved earlier. An early wake-up is harmless, so a later
+    /// deadline needs no new event.
     fn arm(&mut self, node: usize) {
         let of = &mut self.nodes[node];
         let Some(due) = of.forward.poll_timeout() else {
@@ -358,7 +366,7 @@ impl Net {
 
     fn transmit(&mut self, at: usize, frame: Bytes) {
         let header = Header::read(&frame).expect("cores write frames that can be read");
-        // What tells counters only is never lost: nothing depends on it here.
+        // Frames that only carry counters are never dropped, because no result depends on them.
         if header.kind != Kind::Top && self.loses(at, header.kind == Kind::Data) {
             return;
         }

@@ -1,12 +1,12 @@
-//! The object that a run writes.
+//! The JSON result of a relay scenario.
 
 use serde::Serialize;
 
-/// The result of one run. Keys are a contract; what did not occur is null. `wall_s` and
-/// `peak_rss_bytes` are filled in by who has a clock.
+/// The result of one run. The JSON keys are stable, and unmeasured values are null. The caller
+/// fills in `wall_s` and `peak_rss_bytes`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct RelayOutcome {
-    /// Version of these keys.
+    /// Version of the result format.
     pub schema: u32,
     /// Name of the scenario.
     pub scenario: String,
@@ -16,65 +16,65 @@ pub struct RelayOutcome {
     pub nodes: usize,
     /// Virtual seconds, of all flows together.
     pub virtual_s: u64,
-    /// Share of the data frames that links lost.
+    /// Fraction of data frames lost on links.
     pub loss: f64,
     /// Frames and timeouts handled.
     pub events: u64,
-    /// Seconds of real time.
+    /// Wall-clock time in seconds.
     pub wall_s: Option<f64>,
-    /// Largest resident memory.
+    /// Peak resident memory.
     pub peak_rss_bytes: Option<u64>,
-    /// Over all events.
+    /// Hash of all events.
     pub trace_hash: String,
-    /// Figure 5 of the paper, one a way to forward.
+    /// Figure 5 of the paper, one row per forwarding strategy.
     pub rows: Option<Vec<Row>>,
-    /// Flows, each carried for each target.
+    /// One row per flow and target.
     pub flows: Option<Vec<FlowRow>>,
-    /// What came of the feasible ones.
+    /// Summary of the feasible flows.
     pub targets: Option<Vec<TargetRow>>,
-    /// The same flows by plans that know only what the nodes measured of their links.
+    /// The same flows with plans based only on measurements.
     pub flows_measured: Option<Vec<FlowRow>>,
-    /// What came of the feasible ones.
+    /// Summary of the feasible flows with those plans.
     pub targets_measured: Option<Vec<TargetRow>>,
-    /// Two links of each flow that fail together.
+    /// The shared-risk pair of each flow.
     pub shared: Option<Vec<SharedRow>>,
-    /// What came of the feasible flows by plans that know what was measured of each link, and take
-    /// all for independent.
+    /// Summary of the feasible flows with measured plans that ignore shared risk.
     pub targets_apart: Option<Vec<TargetRow>>,
-    /// What each node got of all that others sent, whole nodes being at work.
+    /// Delivery per sink, in trials on complete nodes.
     pub sinks: Option<Vec<SinkRow>>,
-    /// A link of a plan that turned bad.
+    /// The degraded link.
     pub drift: Option<DriftRow>,
-    /// Links and relays that die under load.
+    /// Link and relay failures under load.
     pub cuts: Option<Vec<CutRow>>,
-    /// Copies through the window that tells them apart.
+    /// Results of the deduplication trial.
     pub copies: Option<CopyCounts>,
-    /// Names of what was expected and does not hold.
+    /// Names of the failed expectations.
     pub expect_failed: Vec<String>,
 }
 
-/// One way to forward the frames of figure 5. `offered = on_time + late + lost`.
+/// One forwarding strategy of figure 5. `offered = on_time + late + lost`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
+// RENAME-PUB Row Figure5Row
 pub struct Row {
     /// `single`, `forward_one`, `forward_each`, `resend`, `auto_tight` or `auto_slack`.
     pub name: String,
     /// Frames that the source sent.
     pub offered: u64,
-    /// That the destination's program got within the deadline.
+    /// Frames delivered within the deadline.
     pub on_time: u64,
-    /// That came later.
+    /// Frames that arrived late.
     pub late: u64,
-    /// That did not come.
+    /// Frames that never arrived.
     pub lost: u64,
-    /// That the program got once more.
+    /// Frames delivered more than once.
     pub duplicates_delivered: u64,
-    /// Sends over all links, an offered frame.
+    /// Transmissions on all links per offered frame.
     pub tx_per_frame: f64,
-    /// Sends over the last link.
+    /// Transmissions on the last link per offered frame.
     pub join_tx_per_frame: f64,
-    /// Share of which a copy came to the node where both ways meet.
+    /// Fraction of frames that reached the node where both paths meet.
     pub at_join: f64,
-    /// Share that came there both ways.
+    /// Fraction of frames that reached it over both paths.
     pub both_at_join: f64,
 }
 
@@ -85,31 +85,31 @@ pub struct FlowRow {
     pub id: usize,
     /// Nodes of its overlay.
     pub nodes: usize,
-    /// The deadline over the least delay; for 1.7, 5 ms come on top.
+    /// Deadline as a multiple of the minimum delay. Flows with factor 1.7 get another 5 ms.
     pub factor: f64,
-    /// Milliseconds.
+    /// Delivery deadline.
     pub deadline_ms: f64,
-    /// Share that shall be on time.
+    /// Target on-time fraction.
     pub target: f64,
-    /// Whether all links together, each used once, would reach that.
+    /// Whether flooding every link once would meet the target.
     pub feasible: bool,
-    /// The share that they reach, computed.
+    /// Computed on-time fraction of flooding.
     pub flood: f64,
     /// Frames that the source sent.
     pub offered: u64,
-    /// That the destination's program got within the deadline.
+    /// Frames delivered within the deadline.
     pub on_time: u64,
-    /// That came later.
+    /// Frames that arrived late.
     pub late: u64,
-    /// That did not come.
+    /// Frames that never arrived.
     pub lost: u64,
-    /// Of those offered.
+    /// Fraction of offered frames delivered on time.
     pub on_time_fraction: f64,
-    /// Sends over all links, an offered frame.
+    /// Transmissions on all links per offered frame.
     pub tx_per_frame: f64,
-    /// The same of two disjoint paths, computed.
+    /// Computed transmissions per frame with two disjoint paths.
     pub two_path_tx: f64,
-    /// Frames that the program got once more.
+    /// Frames delivered more than once.
     pub duplicates_delivered: u64,
     /// Whether the target was reached.
     pub met: bool,
@@ -120,40 +120,40 @@ pub struct FlowRow {
 pub struct TargetRow {
     /// The target.
     pub target: f64,
-    /// The deadline over the least delay.
+    /// Deadline as a multiple of the minimum delay.
     pub factor: f64,
     /// Flows.
     pub feasible: usize,
-    /// Those that reached it.
+    /// Flows that met the target.
     pub met: usize,
     /// Sends of a frame, mean over the flows.
     pub tx_per_frame: f64,
-    /// The same over that of two disjoint paths.
+    /// Transmissions relative to two disjoint paths.
     pub tx_over_two_paths: f64,
-    /// And over that of the cheapest graph of Spines that reaches the target.
+    /// Transmissions relative to the cheapest Spines graph that meets the target.
     pub tx_over_four_graphs: f64,
-    /// Share of the way from the best path to all links, in frames on time.
+    /// Fraction closed of the reliability gap between the best path and flooding.
     pub gap: f64,
 }
 
-/// A flow of which a link or a relay dies. `offered = on_time + late + lost`.
+/// A flow in which a link or a relay fails. `offered = on_time + late + lost`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct CutRow {
-    /// Which ways there are, and what dies.
+    /// Name of the path configuration and the fault.
     pub name: String,
     /// Frames that the source sent.
     pub offered: u64,
-    /// That the destination's program got within the deadline.
+    /// Frames delivered within the deadline.
     pub on_time: u64,
-    /// That came later.
+    /// Frames that arrived late.
     pub late: u64,
-    /// That did not come.
+    /// Frames that never arrived.
     pub lost: u64,
-    /// That the program got once more.
+    /// Frames delivered more than once.
     pub duplicates_delivered: u64,
-    /// From the fault until the last frame was sent that was not on time; 0 if all were.
+    /// Time from the fault until the last missed frame was sent. Zero if none was missed.
     pub missed_for_ms: f64,
-    /// The same in round trips over the way that dies.
+    /// The same time in round trips of the failed path.
     pub missed_for_round_trips: f64,
 }
 
@@ -164,58 +164,59 @@ pub struct SharedRow {
     pub id: usize,
     /// The ends of both links.
     pub links: [[usize; 2]; 2],
-    /// In how many slots each link had been tried when they were found to fail together; none: they
-    /// were not, or no longer at the end.
+    /// Probe slots per link until the shared risk was detected. Null if it was not considered
+    /// shared at the end.
     pub found_after_slots: Option<u64>,
-    /// The outage that they share as it was believed at the end.
+    /// Final estimate of the shared outage fraction.
     pub outage: f64,
-    /// Other groups of links that were believed to fail together at the end.
+    /// False shared-risk groups at the end.
     pub wrong: usize,
 }
 
-/// One node that receives. `offered = on_time + late + lost`.
+/// Delivery to one sink. `offered = on_time + late + lost`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct SinkRow {
-    /// Which.
+    /// Node index.
     pub node: usize,
     /// Frames that others sent.
     pub offered: u64,
-    /// That its program got within the deadline.
+    /// Frames delivered within the deadline.
     pub on_time: u64,
-    /// That it got later.
+    /// Frames delivered late.
     pub late: u64,
-    /// That did not come.
+    /// Frames that never arrived.
     pub lost: u64,
-    /// Of those offered.
+    /// Fraction of offered frames delivered on time.
     pub on_time_fraction: f64,
-    /// The same of the sender of which it got least.
+    /// On-time fraction of the worst sender.
     pub on_time_least: f64,
-    /// That the program got once more.
+    /// Frames delivered more than once.
     pub duplicates_delivered: u64,
 }
 
-/// A link that began to lose more.
+/// A link whose loss rate increased.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct DriftRow {
-    /// Its ends.
+    /// Sending end of the link.
     pub from: usize,
-    /// See `from`.
+    /// Receiving end of the link.
     pub to: usize,
-    /// From then until frames followed a plan that does not rely on it; none: they never did.
+    /// Seconds until frames followed a plan that does not depend on the link. Null if they never
+    /// did.
     pub replanned_s: Option<f64>,
 }
 
-/// Copies of a flow that come in disorder.
+/// Results of deduplicating a reordered flow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct CopyCounts {
     /// Frames.
     pub frames: u64,
-    /// Copies of them, the first included.
+    /// Copies received, including first copies.
     pub copies: u64,
-    /// Starts of the source, after which sequences go on far ahead.
+    /// Source restarts, after which the sequence jumps ahead.
     pub restarts: u64,
-    /// Later copies that were taken for first ones.
+    /// Duplicates that were accepted as first copies.
     pub taken_twice: u64,
-    /// First copies that were not taken.
+    /// First copies that were dropped.
     pub dropped_in_time: u64,
 }

@@ -1,4 +1,4 @@
-//! A scenario of the relay, as a TOML file with `kind = "relay"`.
+//! The TOML format of scenarios with `kind = "relay"`.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,47 +8,48 @@ use super::{
 };
 use crate::small::{Small, change};
 
-/// See the module.
+/// A relay scenario.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RelayScenario {
     /// Always `relay`.
     pub kind: String,
-    /// Of the file, without folder and extension.
+    /// File name without directory and extension.
     pub name: String,
-    /// What it proves, in a sentence.
+    /// The claim that the scenario tests, in one sentence.
     pub claim: String,
-    /// Seeds that it runs with.
+    /// Seeds to run.
     pub seeds: Vec<u64>,
-    /// What is tried.
+    /// The experiment to run.
     pub trial: Trial,
-    /// What is expected.
+    /// Bounds on the results.
     #[serde(default)]
     pub expect: RelayExpect,
-    /// How it runs where time is short.
+    /// Reduced settings for CI.
     #[serde(default)]
     pub ci: Option<Small>,
 }
 
-/// What is tried: the table `[trial.NAME]`.
+/// The experiment to run, selected by the table `[trial.NAME]`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+// RENAME-PUB Trial RelayTrial
 pub enum Trial {
     /// The network of the paper's figure 5.
     Figure5(Figure5),
     /// The seeded set of flows.
     Flows(Flows),
-    /// A link or a relay dies under load.
+    /// A link or relay failure under load.
     Failover(Failover),
-    /// Copies of a long flow.
+    /// Deduplication of a long flow.
     Copies(Copies),
-    /// Many that send to all.
+    /// Several senders on a spanner.
     Many(Many),
-    /// A link of a plan turns bad.
+    /// Replanning after a link degrades.
     Drift(Drift),
 }
 
-/// The scenario cannot run.
+/// An invalid scenario field.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {problem}")]
 pub struct RelayScenarioError {
@@ -57,40 +58,41 @@ pub struct RelayScenarioError {
 }
 
 impl RelayScenario {
-    /// Reads a file. Errors: it is no TOML, lacks a key or has one too many.
+    /// Parses a scenario. Errors: invalid TOML, a missing key or an unknown key.
     pub fn from_toml(text: &str) -> Result<Self, RelayScenarioError> {
-        toml::from_str(text).map_err(|error| no("file", error.to_string()))
+        toml::from_str(text).map_err(|error| invalid("file", error.to_string()))
     }
 
-    /// Whether a file is of this kind at all.
+    /// Whether `text` declares this kind of scenario.
+    // RENAME-PUB is_meant matches_kind
     pub fn is_meant(text: &str) -> bool {
         let table = text.parse::<toml::Table>();
         table.is_ok_and(|table| table.get("kind").and_then(toml::Value::as_str) == Some("relay"))
     }
 
-    /// Makes the scenario small, as its file says. Returns what was changed, for people; none if
-    /// the file says nothing. Errors: an expectation that it leaves out does not exist.
+    /// Applies the `[ci]` settings, if any, and returns a description of each change. Errors: they
+    /// name an unknown key.
     pub fn shrink(&mut self) -> Result<Vec<String>, RelayScenarioError> {
         let Some(small) = self.ci.clone() else {
             return Ok(Vec::new());
         };
-        let mut told = Vec::new();
-        let changed = change(&mut self.trial, &small.trial);
-        told.extend(changed.map_err(|problem| no("ci.trial", problem))?);
+        let mut changes = Vec::new();
+        let overridden = change(&mut self.trial, &small.trial);
+        changes.extend(overridden.map_err(|problem| invalid("ci.trial", problem))?);
         if let Trial::Flows(trial) = &self.trial {
-            // Nothing can be expected of targets that are left out.
+            // Drop the expectations of targets that no longer run.
             let targets = &mut self.expect.targets;
             targets.retain(|expect| trial.targets.contains(&expect.target));
         }
         let applied = small.apply(&mut self.seeds, &mut self.expect);
-        told.extend(applied.map_err(|problem| no("ci.without", problem))?);
-        Ok(told)
+        changes.extend(applied.map_err(|problem| invalid("ci.without", problem))?);
+        Ok(changes)
     }
 
-    /// Errors: a value is beyond its limits.
+    /// Validates the scenario. Errors: a value is out of range.
     pub fn check(&self) -> Result<(), RelayScenarioError> {
         if self.seeds.is_empty() {
-            return Err(no("seeds", "names none".to_owned()));
+            return Err(invalid("seeds", "must not be empty".to_owned()));
         }
         let checked = match &self.trial {
             Trial::Figure5(trial) => trial.check(),
@@ -100,10 +102,10 @@ impl RelayScenario {
             Trial::Many(trial) => trial.check(),
             Trial::Drift(trial) => trial.check(),
         };
-        checked.map_err(|(field, problem)| no(field, problem.to_owned()))
+        checked.map_err(|(field, problem)| invalid(field, problem.to_owned()))
     }
 }
 
-const fn no(field: &'static str, problem: String) -> RelayScenarioError {
+const fn invalid(field: &'static str, problem: String) -> RelayScenarioError {
     RelayScenarioError { field, problem }
 }

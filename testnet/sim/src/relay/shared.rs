@@ -1,8 +1,8 @@
-//! Two links that fail together, while all others fail as often by themselves.
+//! Plants a shared-risk pair of links among links that fail equally often but independently.
 //!
-//! They are those by which the source would send if no links failed together. Each looks like any
-//! other link of the overlay; only what probes met at the same time tells the two apart. Whoever
-//! takes links for independent sends over both, and loses each frame that meets their outage.
+//! The pair consists of the two links that the source would use if all links were independent. Each
+//! looks like any other link, and only simultaneous probe losses reveal the correlation. A planner
+//! that assumes independence uses both links and loses every frame sent during their outage.
 //!
 //! Source: relay.md, section 12, "correlation".
 
@@ -19,34 +19,37 @@ use serde::{Deserialize, Serialize};
 use super::outcome::SharedRow;
 use crate::driver::id_of;
 
-/// An idle link is tried in one slot of this time.
+/// Probe interval of an idle link.
+// RENAME TRIED_EVERY PROBE_INTERVAL
 const TRIED_EVERY: Duration = Duration::from_millis(250);
 
-/// What befalls the links of an overlay, in place of what else would.
+/// Link faults that replace those of the generated overlay.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+// RENAME-PUB Shared SharedRisk
 pub struct Shared {
-    /// Share of the time in which each link is out, and the two of them together.
+    /// Outage fraction of each link. The pair shares its outages.
     pub outage: f64,
-    /// How long that lasts on average, milliseconds.
+    /// Mean outage duration in milliseconds.
     pub lasts_ms: u32,
-    /// Share of its sends that each link loses.
+    /// Loss rate of every link.
     pub loss: f64,
 }
 
 /// Two links of an overlay, by their ends.
+// RENAME Pair LinkPair
 pub(super) type Pair = [[usize; 2]; 2];
 
 impl Shared {
     pub(super) fn check(&self) -> Result<(), (&'static str, &'static str)> {
         if !(self.outage > 0.0 && self.outage <= 0.5) {
-            return Err(("shared.outage", "is not above 0 and at most .5"));
+            return Err(("shared.outage", "must be above 0 and at most 0.5"));
         }
         if !(0.0..=0.5).contains(&self.loss) {
-            return Err(("shared.loss", "is not within 0 and .5"));
+            return Err(("shared.loss", "must be between 0 and 0.5"));
         }
         if !(1..=3_600_000).contains(&self.lasts_ms) {
-            return Err(("shared.lasts_ms", "is not within 1 and 3,600,000"));
+            return Err(("shared.lasts_ms", "must be between 1 and 3,600,000"));
         }
         Ok(())
     }
@@ -55,8 +58,8 @@ impl Shared {
         Duration::from_millis(self.lasts_ms.into())
     }
 
-    /// The nodes and links of `network`, with two of them that fail together: those that a plan for
-    /// `target` relies on if none do.
+    /// Returns a copy of `network` with a shared-risk pair. The pair is the two links that a plan
+    /// for `target` would otherwise rely on.
     pub(super) fn plant(&self, network: &Network, flow: Flow, target: f64) -> (Network, Pair) {
         let links = network.links().iter().map(|link| Link {
             loss: self.loss,
@@ -66,7 +69,7 @@ impl Shared {
         let mut links: Vec<Link> = links.collect();
         let network = |links, groups| {
             let network = Network::new(network.nodes(), links, groups);
-            network.expect("the shares were checked")
+            network.expect("the fractions were validated")
         };
         let pair = first_links(&network(links.clone(), Vec::new()), flow, target);
         for at in pair {
@@ -83,7 +86,7 @@ fn first_links(network: &Network, flow: Flow, target: f64) -> [usize; 2] {
     let plan = plan(&Reach::new(network, flow), Goal { target, recovery });
     let hot = plan.hot.iter().map(|hot| hot.link);
     let standby = plan.standby(flow.source).unwrap_or_default();
-    // Where one link is enough, any other one may fail with it.
+    // If the plan needs only one link, any other outgoing link completes the pair.
     let others = network.outgoing(flow.source);
     let all = hot.chain(standby.iter().chain(others).copied());
     let mut first = all.filter(|&link| network.links()[link].from == flow.source);
@@ -92,14 +95,14 @@ fn first_links(network: &Network, flow: Flow, target: f64) -> [usize; 2] {
     [one, other.expect("each node has several neighbours")]
 }
 
-/// What the nodes found out about the two links so far.
+/// Tracks the detection of the shared-risk pair.
 #[derive(Debug)]
 pub(super) struct Findings {
     row: SharedRow,
 }
 
 impl Findings {
-    /// `id`: of the flow.
+    /// Starts tracking for the flow `id`.
     pub(super) fn new(id: usize, links: Pair) -> Self {
         let row = SharedRow {
             id,
@@ -109,8 +112,8 @@ impl Findings {
         Self { row }
     }
 
-    /// Takes the groups of links that are known after `measured`.
-    pub(super) fn look(&mut self, measured: Duration, groups: &[Group]) {
+    /// Updates the result with the groups known after measuring for `measured`.
+    pub(super) fn observe(&mut self, measured: Duration, groups: &[Group]) {
         let pair = self.row.links.map(name);
         let has_both = |group: &&Group| pair.iter().all(|link| group.links.contains(link));
         let found = groups.iter().filter(|group| group.found);
@@ -129,7 +132,7 @@ impl Findings {
     }
 }
 
-/// A link as the nodes know it.
+/// Converts node indices to the link id that probes use.
 fn name([from, to]: [usize; 2]) -> ring::Link {
     ring::Link {
         from: id_of(from),
@@ -137,7 +140,8 @@ fn name([from, to]: [usize; 2]) -> ring::Link {
     }
 }
 
-/// The same network in the eyes of who takes links for independent: each is out as often.
+/// Returns the network with the same outage fraction per link, but without shared risks.
+// RENAME apart without_shared_risk
 pub(super) fn apart(network: &Network) -> Network {
     let links = network.links().iter().map(|link| {
         let groups = link.groups.iter().map(|&group| network.groups()[group]);
@@ -149,7 +153,7 @@ pub(super) fn apart(network: &Network) -> Network {
         }
     });
     let apart = Network::new(network.nodes(), links.collect(), Vec::new());
-    apart.expect("its links were lawful before")
+    apart.expect("the original links were valid")
 }
 
 #[cfg(test)]
@@ -167,7 +171,7 @@ mod tests {
     };
 
     #[test]
-    fn the_two_links_look_like_all_others_and_fail_together() {
+    fn planted_pair_has_normal_loss_and_shared_outage() {
         for id in [0, 19, 37] {
             let (network, flow) = flow(id, 0);
             let (planted, [one, other]) = SHARED.plant(&network, flow, TARGET);
@@ -185,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn who_takes_links_for_independent_misses_a_target_that_can_be_met() {
+    fn assuming_independence_misses_a_feasible_target() {
         let goal = Goal {
             target: TARGET,
             recovery: true,
@@ -197,7 +201,7 @@ mod tests {
             let of = |plan| predict(&reach, &plan, 0).reliability;
             let known = of(plan(&reach, goal));
             let believed = of(plan(&Reach::new(&apart, flow), goal));
-            // Frames that meet the outage of both links are lost, unless there is a third way.
+            // Frames sent during the shared outage are lost unless the plan has a third path.
             assert!(
                 known >= TARGET && believed < TARGET,
                 "{id}: {known}, {believed}"
@@ -206,25 +210,25 @@ mod tests {
     }
 
     #[test]
-    fn links_that_are_not_believed_any_more_were_not_found() {
+    fn withdrawn_group_does_not_count_as_detected() {
         let pair = [[0, 1], [0, 2]];
         let mut findings = Findings::new(3, pair);
-        let mut look = |s, groups: &[&[[usize; 2]]]| {
+        let mut observe = |s, groups: &[&[[usize; 2]]]| {
             let group = |links: &&[[usize; 2]]| Group {
                 links: links.iter().copied().map(name).collect(),
                 outage: 0.01,
                 found: true,
             };
-            findings.look(
+            findings.observe(
                 Duration::from_secs(s),
                 &groups.iter().map(group).collect::<Vec<_>>(),
             );
             (findings.row.found_after_slots, findings.row.wrong)
         };
-        assert_eq!(look(30, &[]), (None, 0));
-        assert_eq!(look(60, &[&pair]), (Some(240), 0));
-        assert_eq!(look(90, &[&[[0, 1], [3, 4]]]), (None, 1));
-        assert_eq!(look(120, &[&[[0, 1], [0, 2], [3, 4]]]), (Some(480), 1));
-        assert_eq!(look(150, &[&pair, &[[0, 2], [3, 4]]]), (Some(480), 1));
+        assert_eq!(observe(30, &[]), (None, 0));
+        assert_eq!(observe(60, &[&pair]), (Some(240), 0));
+        assert_eq!(observe(90, &[&[[0, 1], [3, 4]]]), (None, 1));
+        assert_eq!(observe(120, &[&[[0, 1], [0, 2], [3, 4]]]), (Some(480), 1));
+        assert_eq!(observe(150, &[&pair, &[[0, 2], [3, 4]]]), (Some(480), 1));
     }
 }

@@ -1,7 +1,7 @@
-//! Whole nodes that carry one timed application: the machines of a node with all that they say to
-//! each other, over links that lose single messages and frames.
+//! Runs one timed application on complete nodes, over links that drop individual messages and
+//! frames.
 //!
-//! Each frame holds the moment of its sending, so that who sees all nodes can tell what was late.
+//! Each frame contains its send time, so that the simulator can detect late deliveries.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -24,13 +24,14 @@ const CONTACTS: usize = 3;
 /// The attachments of a node.
 const SINK: u32 = 1;
 const SOURCE: u32 = 2;
-/// Those that were refused are tried again after this, as programs do it.
+/// Delay before a refused attachment is retried.
 const RETRY: Duration = Duration::from_secs(1);
-/// By then all have joined, or never will.
+/// Maximum time to wait for all nodes to join.
 const JOINED_MAX: Duration = Duration::from_secs(60);
 
-/// See the module.
+/// A network of complete nodes with delivery counters.
 #[derive(Debug)]
+// RENAME Whole NodeNetwork
 pub(super) struct Whole {
     pub(super) driver: Driver<OverlayNode>,
     pub(super) overlay: OverlayId,
@@ -40,15 +41,16 @@ pub(super) struct Whole {
     senders: Vec<usize>,
     /// Attachments that were refused.
     refused: Vec<(usize, Role)>,
-    /// Frames sent before are not counted.
+    /// Start of the measurement. Earlier frames are not counted.
     since: Time,
     /// Frames that each sender sent since then.
     sent: BTreeMap<usize, u64>,
-    /// What each node got of each sender.
+    /// Deliveries, keyed by receiver and sender.
     got: BTreeMap<(usize, NodeId), Got>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
+// RENAME Got Received
 struct Got {
     on_time: u64,
     late: u64,
@@ -58,12 +60,12 @@ struct Got {
 }
 
 impl Whole {
-    /// All nodes of `topology` receive what `senders` send; the first of them deploys `spec`.
-    /// Returns when all have joined, or a minute later.
+    /// Starts all nodes, deploys the application at the first sender and attaches a sink
+    /// everywhere. Returns when all nodes have joined, or after one minute.
     pub(super) fn new(
         topology: Topology,
         conditions: Conditions,
-        (wish, senders): (&Spec, Vec<usize>),
+        (app_spec, senders): (&Spec, Vec<usize>),
         seed: Seed,
     ) -> Self {
         let nodes = topology.len();
@@ -74,38 +76,38 @@ impl Whole {
         };
         let secret = seed.derive("owner", 0).bytes();
         let owner = spec::owner_of(&secret);
-        let mut whole = Self {
+        let mut this = Self {
             driver: Driver::new(network.expect("the conditions were checked"), options),
-            overlay: spec::overlay_of(&wish.name, &owner),
-            app: AppRef::new(&wish.name, owner),
-            deadline: Duration::from_millis(wish.sla.deadline_ms.into()),
+            overlay: spec::overlay_of(&app_spec.name, &owner),
+            app: AppRef::new(&app_spec.name, owner),
+            deadline: Duration::from_millis(app_spec.sla.deadline_ms.into()),
             senders,
             refused: Vec::new(),
             since: Time::ZERO,
             sent: BTreeMap::new(),
             got: BTreeMap::new(),
         };
-        whole.start(nodes, &seed);
-        let signed = SignedApp::sign(wish, NETWORK, &secret);
+        this.start(nodes, &seed);
+        let signed = SignedApp::sign(app_spec, NETWORK, &secret);
         let deploy = Command::Deploy {
             id: 1,
-            signed: signed.expect("a lawful application").encode(),
+            signed: signed.expect("the application is valid").encode(),
             dry_run: false,
         };
-        let root = whole.senders[0];
-        whole.driver.command(root, MachineCommand::Site(deploy));
-        whole.attach(root, Role::Source);
-        whole.run_for(Duration::from_secs(2));
+        let root = this.senders[0];
+        this.driver.command(root, MachineCommand::Site(deploy));
+        this.attach(root, Role::Source);
+        this.run_for(Duration::from_secs(2));
         for node in 0..nodes {
-            whole.attach(node, Role::Sink);
+            this.attach(node, Role::Sink);
         }
-        for number in 1..whole.senders.len() {
-            whole.attach(whole.senders[number], Role::Source);
+        for number in 1..this.senders.len() {
+            this.attach(this.senders[number], Role::Source);
         }
-        while whole.joined() + 1 < nodes && whole.driver.now() < Time::ZERO + JOINED_MAX {
-            whole.run_for(RETRY);
+        while this.joined() + 1 < nodes && this.driver.now() < Time::ZERO + JOINED_MAX {
+            this.run_for(RETRY);
         }
-        whole
+        this
     }
 
     fn start(&mut self, nodes: usize, seed: &Seed) {
@@ -147,7 +149,7 @@ impl Whole {
         joined.count()
     }
 
-    /// Each sender sends a frame each `gap`, each at moments of its own, for so long.
+    /// Runs for `lasting` while each sender sends one frame per `gap`, at a random phase.
     pub(super) fn stream(&mut self, gap: Duration, lasting: Duration, seed: Seed) {
         let mut rng = seed.rng();
         let begins = self.driver.now();
@@ -173,7 +175,7 @@ impl Whole {
         let (overlay, now) = (self.overlay, self.driver.now());
         let frames = [Bytes::copy_from_slice(&now.0.to_le_bytes())];
         let publish = |peer: &mut OverlayNode, at| peer.publish(at, overlay, 0, &frames, false);
-        // What a sender may not send is missed by all.
+        // A frame that cannot be sent counts as missed by all sinks.
         *self.sent.entry(sender).or_default() += 1;
         if let Some(Err(error)) = self.driver.mutate(sender, publish) {
             let text = format!("cannot send: {error}");
@@ -195,7 +197,8 @@ impl Whole {
         }
     }
 
-    /// Programs take what they are given.
+    /// Consumes and counts the delivered frames.
+    // RENAME hear drain_events
     fn hear(&mut self) {
         while let Some((node, event)) = self.driver.poll_event() {
             match event {
@@ -227,12 +230,12 @@ impl Whole {
 
     fn count(&mut self, node: usize, from: NodeId, seq: u64, sent: Time) {
         let got = self.got.entry((node, from)).or_default();
-        let is_again = seq <= got.last;
+        let is_duplicate = seq <= got.last;
         got.last = got.last.max(seq);
         if sent < self.since {
             return;
         }
-        if is_again {
+        if is_duplicate {
             got.twice += 1;
         } else if self.driver.now().since(sent) <= self.deadline {
             got.on_time += 1;
@@ -241,7 +244,7 @@ impl Whole {
         }
     }
 
-    /// Frames count from here on.
+    /// Resets the counters and starts the measurement.
     pub(super) fn begin_count(&mut self) {
         self.since = self.driver.now();
         self.sent.clear();
@@ -254,7 +257,7 @@ impl Whole {
         }
     }
 
-    /// What each node got of all that others sent, once the last frame is past its deadline.
+    /// Runs past the last deadline and returns the delivery counts of each sink.
     pub(super) fn sinks(&mut self, totals: &mut Totals) -> Vec<SinkRow> {
         self.run_for(2 * self.deadline);
         self.tell(totals);
@@ -279,7 +282,7 @@ impl Whole {
         rows.collect()
     }
 
-    /// Links that carry first copies by the plan of the first sender, from the source on first.
+    /// Returns the primary links of the first sender's plan, starting at the source.
     pub(super) fn hot(&self) -> Vec<(NodeId, NodeId)> {
         let root = self.driver.host(self.senders[0]);
         let plan = root.and_then(|root| root.site().plan(self.overlay));
@@ -287,6 +290,7 @@ impl Whole {
             .map_or_else(Vec::new, |plan| plan.hot)
     }
 
+    // RENAME tell add_to
     fn tell(&self, totals: &mut Totals) {
         let counts = self.driver.network().counts();
         totals.micros += self.driver.now().0;

@@ -1,4 +1,4 @@
-//! Reading of scenario files.
+//! Tests of scenario parsing.
 
 use super::*;
 
@@ -40,7 +40,7 @@ fn error(text: &str) -> String {
 }
 
 #[test]
-fn a_scenario_is_read_with_the_defaults_of_what_it_leaves_out() {
+fn omitted_keys_take_their_defaults() {
     let scenario = Scenario::from_toml(TEXT).unwrap();
     assert_eq!(scenario.topology, Topology::TransitStub);
     assert_eq!(scenario.app.cap, 12);
@@ -52,7 +52,7 @@ fn a_scenario_is_read_with_the_defaults_of_what_it_leaves_out() {
 }
 
 #[test]
-fn an_unknown_key_is_refused_with_its_line() {
+fn rejects_unknown_key_with_its_line() {
     let message = error(&TEXT.replace("alpha", "alhpa"));
     assert!(message.contains("line 14"), "{message}");
     assert!(message.contains("alhpa"), "{message}");
@@ -61,20 +61,20 @@ fn an_unknown_key_is_refused_with_its_line() {
 }
 
 #[test]
-fn a_value_out_of_its_range_is_refused_with_its_line_and_the_range() {
+fn rejects_out_of_range_value_with_line_and_range() {
     assert!(Scenario::from_toml(&TEXT.replace("alpha = 1.25", "alpha = inf")).is_ok());
     let message = error(&TEXT.replace("alpha = 1.25", "alpha = 0.5"));
     assert_eq!(message, "line 14: alpha must be 1 to 16, or inf");
     assert!(error(&TEXT.replace("50.0]", "58.0]")).starts_with("line 16: publish_s"));
     assert!(error(&TEXT.replace("nodes = [3]", "nodes = [30]")).contains("must exist"));
     assert!(error(&TEXT.replace("share = 0.1", "")).contains("needs nodes or a share"));
-    assert!(error(&TEXT.replace("rate = 0.01", "rate = 1.5")).contains("no probability"));
+    assert!(error(&TEXT.replace("rate = 0.01", "rate = 1.5")).contains("not a probability"));
     assert!(error(&TEXT.replace("nodes = 10", "")).contains("must be given"));
     assert!(error(&TEXT.replace("seeds = [1, 2]", "seeds = []")).starts_with("line 7: seeds"));
 }
 
 #[test]
-fn a_topology_is_a_word_and_perhaps_a_file() {
+fn parses_topology_kind_and_optional_file() {
     let of = |text: &str| Topology::try_from(text.to_owned());
     assert_eq!(of("matrix a b.txt"), Ok(Topology::Matrix("a b.txt".into())));
     assert_eq!(of("ts600 g.alt").unwrap().to_string(), "ts600 g.alt");
@@ -84,13 +84,13 @@ fn a_topology_is_a_word_and_perhaps_a_file() {
 }
 
 #[test]
-fn prices_change_only_where_there_are_some() {
+fn price_fault_requires_provider_settings() {
     let fault = "[[faults]]\nat_s = 1.0\nkind = \"price\"\nproviders = [1]\nhalf_ms = 5.0\n";
     let prices = "[prices]\nproviders = 8\ninside = 0.3\n";
     assert!(error(&format!("{TEXT}\n{fault}")).contains("prices must be given"));
     let both = format!("{TEXT}\n{fault}\n{prices}");
     assert!(Scenario::from_toml(&both).is_ok());
-    assert!(error(&both.replace("half_ms = 5.0", "")).contains("price providers"));
+    assert!(error(&both.replace("half_ms = 5.0", "")).contains("price needs providers"));
     assert!(error(&both.replace("half_ms = 5.0", "half_ms = -5.0")).contains("half_ms"));
     assert!(error(&both.replace("inside = 0.3", "inside = 0.0")).contains("inside"));
 }

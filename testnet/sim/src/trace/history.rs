@@ -1,33 +1,34 @@
-//! The last events of every node, in one ring of bytes.
+//! The recent events of all nodes, stored in one ring buffer.
 //!
-//! Each event names the place of the one before it of the same node, so a node's history is read
-//! backward, and writing goes through memory in order: with a ring a node, each event would touch
-//! three places that no cache holds. The ring has room for so many events of every node on the
-//! average; of a node that is quiet among busy ones fewer are left.
+//! Each event links to the previous event of the same node, so a history is read backwards and all
+//! writes are sequential. With one ring per node, each event would cause three cache misses. The
+//! ring is sized for the requested number of events per node on average, so a quiet node among busy
+//! ones keeps fewer.
 
 use opus_core::Time;
 
 use super::Kind;
 
-/// Bytes of an event in the ring, on the average: head, a small message.
+/// Typical size of an event in the ring: the header and a small message.
 const EVENT_BYTES: usize = 64;
-/// Least and most bytes of the ring. Overflow: the oldest events go.
+/// Minimum and maximum ring size in bytes. Overflow: the oldest events are overwritten.
 const BYTES: (usize, usize) = (4 << 20, 128 << 20);
-/// Time, kind, peer, length, place of the event before.
+/// Header size: time, kind, peer, length and position of the previous event.
 const HEAD: usize = 8 + 1 + 4 + 4 + 8;
 /// Bytes of one event's content. Overflow: cut.
 const CONTENT_MAX: usize = 64 << 10;
 
-/// See the module.
+/// A ring buffer of events with one linked list per node.
 #[derive(Clone, Debug)]
 pub(super) struct History {
     ring: Vec<u8>,
     /// The ring's length once it is full.
     size: usize,
-    /// Bytes written so far, gaps included; modulo `size` the place of the next event.
+    /// Bytes written so far, including padding. Modulo `size`, this is the next write position.
     written: u64,
-    /// By node: where its last event lies, plus one; 0 for none.
+    /// Position of each node's last event plus one, or 0 if it has none.
     last: Vec<u64>,
+    // RENAME most events_max
     most: usize,
 }
 
@@ -41,23 +42,23 @@ pub(super) struct Event {
 }
 
 impl History {
-    /// Of `nodes` nodes `most` events each; 0 keeps nothing.
-    pub(super) fn new(nodes: usize, most: usize) -> Self {
-        let (least, largest) = BYTES;
+    /// Creates a history of up to `events_max` events per node. Zero disables it.
+    pub(super) fn new(nodes: usize, events_max: usize) -> Self {
+        let (min, largest) = BYTES;
         Self::with_size(
             nodes,
-            most,
-            (nodes * most * EVENT_BYTES).clamp(least, largest),
+            events_max,
+            (nodes * events_max * EVENT_BYTES).clamp(min, largest),
         )
     }
 
-    fn with_size(nodes: usize, most: usize, size: usize) -> Self {
+    fn with_size(nodes: usize, events_max: usize, size: usize) -> Self {
         Self {
             ring: Vec::new(),
             size,
             written: 0,
-            last: vec![0; if most > 0 { nodes } else { 0 }],
-            most,
+            last: vec![0; if events_max > 0 { nodes } else { 0 }],
+            most: events_max,
         }
     }
 
@@ -90,7 +91,7 @@ impl History {
         self.written += (HEAD + content.len()) as u64;
     }
 
-    /// What is kept of a node, oldest first.
+    /// Returns the retained events of a node, oldest first.
     pub(super) fn events(&self, node: usize) -> Vec<Event> {
         let mut events = Vec::new();
         let mut next = self.last.get(node).copied().unwrap_or(0);
@@ -114,7 +115,8 @@ impl History {
         events
     }
 
-    /// The place of the next `bytes`, which lie in one piece: at the end a gap is left.
+    /// Returns the position for `bytes` contiguous bytes, padding the end of the ring if needed.
+    // RENAME room reserve
     fn room(&mut self, bytes: usize) -> usize {
         let place = self.place(self.written);
         if place + bytes <= self.size {
@@ -156,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_do_not_mix_and_only_the_last_events_are_told() {
+    fn keeps_the_last_events_of_each_node_separately() {
         let mut history = History::new(3, 4);
         for at in 0..30 {
             push(&mut history, usize::from(at % 3 == 0), at, &[7; 9]);
@@ -169,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_go_when_the_ring_is_full_whatever_the_lengths() {
+    fn full_ring_drops_oldest_events_of_any_length() {
         let mut history = History::with_size(2, 50, 1_000);
         for at in 0..500_u64 {
             let length = usize::try_from(at * 37 % 101).unwrap();
@@ -192,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_huge_content_is_cut_and_none_is_kept_if_none_is_asked_for() {
+    fn truncates_large_events_and_can_be_disabled() {
         let mut history = History::new(1, 1);
         push(&mut history, 0, 1, &vec![1; 100_000]);
         assert_eq!(history.events(0)[0].content.len(), CONTENT_MAX);

@@ -1,4 +1,4 @@
-//! A cut that parts the network: what each side is told of itself, and how it becomes one again.
+//! Measures how fast each side of a partition learns its size, and how fast the trees merge.
 
 use opus_core::Time;
 use opus_dicast::{
@@ -14,18 +14,21 @@ use crate::{
     hierarchy::{Census, Hierarchy},
 };
 
-/// See the module.
+/// State of the most recent partition.
+// RENAME Parts Partition
 pub(super) struct Parts {
     at: u64,
     healed: Option<u64>,
-    /// By node, whether it was cut off.
+    /// Per node: whether it is on the side that was cut off.
     pub(super) sides: Vec<bool>,
-    /// Whether all are one tree again: sides mean nothing any more.
+    /// Whether the trees have merged, after which `sides` is irrelevant.
     pub(super) over: bool,
+    // RENAME told times
     pub(super) told: Parted,
 }
 
 impl Watch {
+    // RENAME parted on_partition
     pub(in crate::dicast) fn parted(&mut self, second: u64, sides: Vec<bool>) {
         self.cut = Some(Parts {
             at: second,
@@ -42,7 +45,7 @@ impl Watch {
         }
     }
 
-    pub(super) fn look_at_cut(
+    pub(super) fn measure_partition(
         &mut self,
         driver: &Driver<DicastNode>,
         hierarchy: &Hierarchy<'_>,
@@ -75,7 +78,7 @@ impl Watch {
         if census.covered == census.alive {
             cut.told.one_tree_s = Some(after);
             cut.over = true;
-            // Each side was in a tree of its own until this second.
+            // Each side had its own tree until now, so membership restarts from zero.
             for part in &mut self.parts {
                 part.seated_s = part.seated_s.map(|_| 0);
             }
@@ -83,8 +86,9 @@ impl Watch {
     }
 }
 
-/// How many live nodes know the size of their side exactly, how many to 1 %, and how many there
-/// are.
+/// Counts the live nodes that know the size of their side exactly, those within 1 %, and all live
+/// nodes.
+// RENAME counted count_accurate_nodes
 fn counted(driver: &Driver<DicastNode>, sides: &[bool]) -> (usize, usize, usize) {
     let (mut right, mut near, mut alive) = (0, 0, 0);
     for side in [false, true] {

@@ -1,4 +1,4 @@
-//! Every live node's answers, judged by the oracle.
+//! Checks every live node's aggregates against the oracle.
 
 use std::time::Duration;
 
@@ -19,23 +19,25 @@ use crate::{
     driver::Driver,
 };
 
-/// What the answers for the load were like in one second.
+/// Statistics of the load aggregates in one second.
 #[derive(Default)]
+// RENAME Seen AnswerStats
 struct Seen {
     ages: Vec<f64>,
     halves: Vec<f64>,
     errors: Vec<f64>,
-    /// The farthest that one was beyond what honest nodes alone could give.
+    /// Largest distance from the range that the honest nodes alone could produce.
     shift: f64,
 }
 
 impl Watch {
+    // RENAME judge check_answers
     pub(super) fn judge(
         &mut self,
         driver: &Driver<DicastNode>,
         second: u64,
         workload: &Workload,
-        moment: &mut Moment,
+        sample: &mut Moment,
     ) {
         let steady = self.scenario.is_steady(second);
         let alive = driver.hosts().count();
@@ -47,7 +49,7 @@ impl Watch {
         for side in self.sides() {
             let mut oracle = Oracle::new(&workload.past, self.parts_of(side));
             for (node, host) in driver.hosts() {
-                // What a liar's own machine says is nobody's concern.
+                // Aggregates at a misreporting node carry no guarantee.
                 if self.liars[node] || !self.is_on(side, node) {
                     continue;
                 }
@@ -73,15 +75,15 @@ impl Watch {
         if steady {
             self.halves.extend_from_slice(&seen.halves);
             self.errors.extend_from_slice(&seen.errors);
-            self.look_at_shift(seen.shift, alive);
+            self.measure_shift(seen.shift, alive);
         }
-        moment.age_s = middle_and_most(&mut seen.ages);
-        moment.half_width_over_eps = middle_and_most(&mut seen.halves);
-        moment.error_over_eps = middle_and_most(&mut seen.errors);
+        sample.age_s = middle_and_most(&mut seen.ages);
+        sample.half_width_over_eps = middle_and_most(&mut seen.halves);
+        sample.error_over_eps = middle_and_most(&mut seen.errors);
     }
 
-    /// How far liars move the mean, over what they could by their range.
-    fn look_at_shift(&mut self, most: f64, alive: usize) {
+    /// Records the shift of the mean, relative to the shift possible with values inside the range.
+    fn measure_shift(&mut self, most: f64, alive: usize) {
         let liars = self.liars.iter().filter(|&&lies| lies).count();
         if liars == 0 {
             return;
@@ -92,7 +94,7 @@ impl Watch {
         self.out.shift_over_ranges = Some(before.max(shift));
     }
 
-    /// The oracle of a network without its liars; none if there are none.
+    /// Returns an oracle over the honest nodes only, or `None` if all nodes are honest.
     fn honest<'a>(&self, workload: &'a Workload) -> Option<Oracle<'a>> {
         if !self.liars.contains(&true) {
             return None;
@@ -106,7 +108,8 @@ impl Watch {
         Some(Oracle::new(&workload.past, parts))
     }
 
-    /// The sides to be judged apart: none but the whole if no cut parts the network.
+    /// Returns the sides to check separately. Without a partition, `None` stands for the whole
+    /// network.
     fn sides(&self) -> Vec<Option<bool>> {
         match &self.cut {
             Some(cut) if !cut.over => vec![Some(false), Some(true)],
@@ -129,25 +132,28 @@ impl Watch {
     }
 }
 
-/// How far a value is beyond the means that honest nodes had within its age.
+/// Returns the distance of `value` from the means that honest nodes had within the aggregate's age.
 fn shift(honest: &mut Oracle<'_>, value: f64, answer: &Answer) -> f64 {
     let (least, most) = honest.mean(whole(answer.age), 0, 0);
     (value - most).max(least - value)
 }
 
+// RENAME is_lawful_mean is_valid_mean
 fn is_lawful_mean(oracle: &mut Oracle<'_>, answer: &Answer) -> bool {
     let seconds = whole(answer.age);
     let (least, most) = oracle.mean(seconds, answer.missing_max, answer.double_max);
     answer.lo <= most + 1e-9 && answer.hi >= least - 1e-9
 }
 
+// RENAME is_lawful_count is_valid_count
 fn is_lawful_count(oracle: &mut Oracle<'_>, answer: &Answer) -> bool {
     let seconds = whole(answer.age);
     let (least, most) = oracle.count(seconds, answer.missing_max, answer.double_max);
     answer.lo <= most && answer.hi >= least
 }
 
-/// The values that were in force within an age, at the end of a second: one for each begun second.
+/// Rounds an age up to whole seconds, which is the number of past values that it covers.
+// RENAME whole whole_seconds
 fn whole(age: Duration) -> u64 {
     let micros = age.as_micros();
     let seconds = u64::try_from(micros.div_ceil(1_000_000)).unwrap_or(u64::MAX);

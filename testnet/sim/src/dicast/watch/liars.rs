@@ -1,4 +1,4 @@
-//! Agents that lie, and whether they are found; and those that were deposed though they did not.
+//! Measures the detection of misreporting agents and counts removals of honest agents.
 
 use opus_core::NodeId;
 use opus_stack::DicastNode;
@@ -6,31 +6,33 @@ use opus_stack::DicastNode;
 use super::Watch;
 use crate::{dicast::history::percentile, driver::Driver};
 
-/// How long answers may still tell of what a liar said after it lost its post: a record stands
-/// until a newer one is told.
+/// Seconds for which a false report may still affect aggregates after its agent lost the role. A
+/// record stays until a newer one replaces it.
+// RENAME SETTLES SETTLE_S
 const SETTLES: u64 = 60;
 
-/// What becomes of lying agents.
+/// Detection state of the misreporting agents.
 #[derive(Debug, Default)]
+// RENAME Liars Misreporting
 pub(super) struct Liars {
-    /// Who lied as an agent at some time.
+    /// All nodes that have misreported as an agent.
     all: Vec<usize>,
-    /// Who holds the post with which it began to lie, and since when it lies.
+    /// Misreporting agents that still hold their role, each with the second at which it started.
     acting: Vec<(usize, u64)>,
-    /// Seconds until they were found.
+    /// Detection times in seconds.
     found: Vec<f64>,
-    /// Until when answers may be wrong.
+    /// Second until which aggregates may be wrong.
     until: u64,
 }
 
 impl Watch {
-    /// The agent lies from this second on.
+    /// Records that an agent starts misreporting.
     pub(in crate::dicast) fn corrupted(&mut self, node: usize, second: u64) {
         self.lying.all.push(node);
         self.lying.acting.push((node, second));
     }
 
-    /// A machine says that it deposed this agent.
+    /// Records that an agent was removed for misreporting.
     pub(in crate::dicast) fn deposed(&mut self, agent: NodeId, second: u64) {
         let node = agent.index() as usize;
         if !self.lying.all.contains(&node) {
@@ -43,8 +45,8 @@ impl Watch {
         }
     }
 
-    /// Who gave its post away before it was found proves nothing.
-    pub(super) fn look_at_liars(&mut self, driver: &Driver<DicastNode>, second: u64) {
+    /// Stops tracking agents that gave up their role before detection, since they prove nothing.
+    pub(super) fn measure_misreporting(&mut self, driver: &Driver<DicastNode>, second: u64) {
         let holds = |node: usize| {
             let host = driver.hosts().find(|(other, _)| *other == node);
             host.is_some_and(|(_, host)| host.dicast().seat_above(1).is_some())
@@ -55,11 +57,13 @@ impl Watch {
         self.lying.acting.retain(|(node, _)| holds(*node));
     }
 
-    /// Whether an agent may have told its lie to whom answers now.
+    /// Whether current aggregates may contain a false report.
+    // RENAME is_lied_to may_be_tainted
     pub(super) fn is_lied_to(&self, second: u64) -> bool {
         second < self.lying.until
     }
 
+    // RENAME told_of_liars record_detection_times
     pub(super) fn told_of_liars(&mut self) {
         if self.scenario.lying_agents.is_none() {
             return;

@@ -1,4 +1,4 @@
-//! Restarts of public nodes: how soon after the last one every node counts all members again.
+//! Measures how soon after a rolling restart every node counts all members again.
 
 use opus_dicast::{Scope, aggregate::KeyId};
 use opus_stack::DicastNode;
@@ -7,14 +7,15 @@ use super::Watch;
 use crate::driver::Driver;
 
 /// Seconds for which every node has to count all members.
+// RENAME LASTS STABLE_S
 const LASTS: u64 = 15;
 
-/// See the module.
+/// Recovery state since the most recent restart.
 #[derive(Default)]
 pub(super) struct Recovery {
-    /// When the last public node was back.
+    /// Second at which the last public node restarted.
     restarted: Option<u64>,
-    /// Start of the present time in which every node counts all members.
+    /// Start of the current period in which every node counts all members.
     whole_since: Option<u64>,
     pub(super) recovered_s: Option<u64>,
 }
@@ -28,7 +29,7 @@ impl Watch {
         };
     }
 
-    pub(super) fn look_at_recovery(&mut self, driver: &Driver<DicastNode>, second: u64) {
+    pub(super) fn measure_recovery(&mut self, driver: &Driver<DicastNode>, second: u64) {
         let recovery = &mut self.recovery;
         let (Some(restarted), None) = (recovery.restarted, recovery.recovered_s) else {
             return;

@@ -1,19 +1,23 @@
-//! Who sits where: each live node in one cluster of level 1, and none for long without.
+//! Checks that each live node belongs to exactly one level-1 cluster, apart from short transitions.
 
 use opus_stack::DicastNode;
 
 use super::Watch;
 use crate::{dicast::Moment, driver::Driver, hierarchy::Hierarchy};
 
-/// How long a node may sit with two agents: for so long whoever joins is told as a possible double.
+/// Seconds for which two agents may list the same node. For that long, aggregates report a joining
+/// node as a possible duplicate.
+// RENAME TWICE_WITHIN DOUBLE_GRACE_S
 const TWICE_WITHIN: u64 = 15;
 
-/// See the module. By node, in seconds.
+/// Per node, the seconds spent in two clusters or in none, and the resulting totals.
+// RENAME Seats Memberships
 pub(super) struct Seats {
     twice: Vec<u64>,
     orphaned: Vec<u64>,
     pub(super) twice_violations: u64,
     pub(super) orphan_s_max: u64,
+    // RENAME posts_hidden hidden_agent_s
     pub(super) posts_hidden: u64,
 }
 
@@ -30,12 +34,12 @@ impl Seats {
 }
 
 impl Watch {
-    /// Who has a seat, and since when; who has two; who was put out though it lives.
-    pub(super) fn look_at_seats(
+    /// Updates membership durations, double memberships and evictions of live nodes.
+    pub(super) fn check_memberships(
         &mut self,
         driver: &Driver<DicastNode>,
         hierarchy: &Hierarchy<'_>,
-        moment: &mut Moment,
+        sample: &mut Moment,
     ) {
         let mut rosters = vec![0_u32; self.parts.len()];
         for (node, _) in hierarchy.seats() {
@@ -54,21 +58,21 @@ impl Watch {
                 continue;
             }
             part.gone_s = 0;
-            let seated = hierarchy.is_seated(driver, node);
+            let is_member = hierarchy.is_seated(driver, node);
             if part.seated_s.is_some_and(|since| since > 0) && hierarchy.is_put_out(driver, node) {
                 self.out.live_expelled += 1;
             }
             part.seated_s = Some(match part.seated_s {
-                Some(since) if seated => since + 1,
+                Some(since) if is_member => since + 1,
                 Some(_) | None => 0,
             });
             let orphaned = &mut self.seats.orphaned[node];
-            *orphaned = if seated { 0 } else { *orphaned + 1 };
+            *orphaned = if is_member { 0 } else { *orphaned + 1 };
             self.seats.orphan_s_max = self.seats.orphan_s_max.max(*orphaned);
-            moment.unseated += usize::from(!seated);
+            sample.unseated += usize::from(!is_member);
             let twice = &mut self.seats.twice[node];
             *twice = if rosters[node] > 1 { *twice + 1 } else { 0 };
-            moment.seated_twice += usize::from(rosters[node] > 1);
+            sample.seated_twice += usize::from(rosters[node] > 1);
             self.seats.twice_violations += u64::from(*twice == TWICE_WITHIN + 1);
         }
         let hidden = hierarchy.agents();

@@ -1,4 +1,4 @@
-//! Whether the nodes of each site sit together as they shall.
+//! Checks that the nodes of each site are co-located in the hierarchy.
 
 use std::collections::BTreeMap;
 
@@ -8,16 +8,17 @@ use opus_stack::DicastNode;
 use super::Watch;
 use crate::{driver::Driver, hierarchy::Hierarchy};
 
-/// From this second on the nodes of a site have to sit together, ...
+/// Second from which co-location is checked.
 const FROM: u64 = 30;
-/// ... but for so long.
+/// Seconds for which a site may violate co-location.
 const WITHIN: u64 = 20;
 
-/// See the module.
+/// Co-location state of all sites.
+// RENAME Together Colocation
 pub(super) struct Together {
-    /// Of each node.
+    /// Site label of each node.
     labels: Vec<Option<Label>>,
-    /// Since when which sites do not.
+    /// Start of each current violation.
     since: BTreeMap<Label, u64>,
     pub(super) violations: u64,
 }
@@ -31,7 +32,8 @@ impl Together {
         }
     }
 
-    /// None if there are no sites.
+    /// Returns the number of violations, or `None` if there are no sites.
+    // RENAME told violation_count
     pub(super) fn told(&self) -> Option<u64> {
         let any = self.labels.iter().any(Option::is_some);
         any.then_some(self.violations)
@@ -39,7 +41,7 @@ impl Together {
 }
 
 impl Watch {
-    pub(super) fn look_at_sites(
+    pub(super) fn check_sites(
         &mut self,
         driver: &Driver<DicastNode>,
         hierarchy: &Hierarchy<'_>,

@@ -1,4 +1,4 @@
-//! What is counted, byte by byte, and looks at all hosts.
+//! Tests of traffic accounting and host inspection.
 
 use opus_net::Shape;
 
@@ -6,10 +6,10 @@ use super::*;
 use crate::driver::account::{DIAL_BYTES, wire_bytes};
 
 #[test]
-fn a_dial_costs_both_sides_and_a_message_its_body_and_headers() {
+fn counts_dial_and_message_bytes_at_both_ends() {
     let mut driver = driver();
-    driver.command(0, Wish::Dial(1));
-    heard(&mut driver, 100);
+    driver.command(0, Script::Dial(1));
+    events_until(&mut driver, 100);
     let dialled = Traffic {
         sent: DIAL_BYTES,
         received: DIAL_BYTES,
@@ -20,10 +20,10 @@ fn a_dial_costs_both_sides_and_a_message_its_body_and_headers() {
     assert_eq!(driver.traffic_of(2), Traffic::default());
     let before = driver.traffic();
     // The number 7 is one byte of CBOR.
-    driver.command(0, Wish::Send(1, 7));
-    driver.command(0, Wish::Send(2, 7));
-    driver.command(0, Wish::Frames(1, 1));
-    heard(&mut driver, 1_100);
+    driver.command(0, Script::Send(1, 7));
+    driver.command(0, Script::Send(2, 7));
+    driver.command(0, Script::Frames(1, 1));
+    events_until(&mut driver, 1_100);
     let after = driver.traffic();
     let sent = after.nodes[0].since(&before.nodes[0]);
     assert_eq!(
@@ -44,8 +44,8 @@ fn a_dial_costs_both_sides_and_a_message_its_body_and_headers() {
 fn a_failed_dial_costs_what_the_dialler_sent() {
     let mut driver = driver();
     driver.crash(1, false);
-    driver.command(0, Wish::Dial(1));
-    heard(&mut driver, 1_000);
+    driver.command(0, Script::Dial(1));
+    events_until(&mut driver, 1_000);
     let dialler = driver.traffic_of(0);
     assert_eq!(
         (dialler.sent, dialler.received, dialler.dials),
@@ -55,15 +55,15 @@ fn a_failed_dial_costs_what_the_dialler_sent() {
 }
 
 #[test]
-fn a_lost_message_was_sent_and_a_doubled_one_is_received_twice() {
+fn counts_lost_message_as_sent_and_duplicate_twice() {
     let options = Options {
         transport: Transport::Datagrams,
         ..Options::default()
     };
     let mut driver = driver_with(Conditions::default(), options);
-    driver.command(0, Wish::Dial(1));
-    driver.command(0, Wish::Dial(2));
-    heard(&mut driver, 100);
+    driver.command(0, Script::Dial(1));
+    driver.command(0, Script::Dial(2));
+    events_until(&mut driver, 100);
     for (to, loss, duplicate) in [(1, 1.0, 0.0), (2, 0.0, 1.0)] {
         let conditions = Conditions {
             loss: Loss::Bernoulli { rate: loss },
@@ -77,9 +77,9 @@ fn a_lost_message_was_sent_and_a_doubled_one_is_received_twice() {
         driver.shape(&[0], &[to], shape).unwrap();
     }
     let before = driver.traffic();
-    driver.command(0, Wish::Send(1, 7));
-    driver.command(0, Wish::Send(2, 7));
-    heard(&mut driver, 1_000);
+    driver.command(0, Script::Send(1, 7));
+    driver.command(0, Script::Send(2, 7));
+    events_until(&mut driver, 1_000);
     let after = driver.traffic();
     let passed = |node: usize| after.nodes[node].since(&before.nodes[node]);
     assert_eq!(passed(0).sent, 58);
@@ -87,10 +87,10 @@ fn a_lost_message_was_sent_and_a_doubled_one_is_received_twice() {
 }
 
 #[test]
-fn all_running_hosts_are_looked_at_in_order() {
+fn lists_running_hosts_in_order() {
     let mut driver = driver();
     driver.crash(1, false);
-    driver.command(2, Wish::Alarm(Time::from_secs(9)));
+    driver.command(2, Script::Alarm(Time::from_secs(9)));
     let hosts: Vec<(usize, Option<Time>)> = driver
         .hosts()
         .map(|(node, host)| (node, host.alarm))
@@ -106,10 +106,10 @@ fn without_a_history_the_trace_is_the_same() {
             ..Options::default()
         };
         let mut driver = driver_with(Conditions::default(), options);
-        driver.command(0, Wish::Dial(1));
-        heard(&mut driver, 100);
-        driver.command(0, Wish::Send(1, 7));
-        heard(&mut driver, 200);
+        driver.command(0, Script::Dial(1));
+        events_until(&mut driver, 100);
+        driver.command(0, Script::Send(1, 7));
+        events_until(&mut driver, 200);
         let recent = driver.trace.recent(1, |bytes| format!("{bytes:?}"));
         (driver.trace.hash(), recent)
     };

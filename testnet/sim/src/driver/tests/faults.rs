@@ -1,4 +1,4 @@
-//! Faults of nodes and links: stalls, clocks, bad ways, and that nothing under way is forgotten.
+//! Tests of stalls, clock skew and link faults, including checks that no packet leaks.
 
 use std::time::Duration;
 
@@ -11,110 +11,110 @@ const DATAGRAMS: fn() -> Options = || Options {
     ..Options::default()
 };
 
-fn messages(heard: &[(u64, usize, Heard)], hearer: usize) -> Vec<u64> {
-    let message = |&(_, node, what): &(u64, usize, Heard)| match what {
-        Heard::Message(_, number) if node == hearer => Some(number),
-        Heard::Message(..)
-        | Heard::Up(_)
-        | Heard::Down(_)
-        | Heard::Failed(_)
-        | Heard::Frame(..)
-        | Heard::Alarm => None,
+fn messages(events: &[(u64, usize, Observed)], receiver: usize) -> Vec<u64> {
+    let message = |&(_, node, what): &(u64, usize, Observed)| match what {
+        Observed::Message(_, number) if node == receiver => Some(number),
+        Observed::Message(..)
+        | Observed::Up(_)
+        | Observed::Down(_)
+        | Observed::Failed(_)
+        | Observed::Frame(..)
+        | Observed::Alarm => None,
     };
-    heard.iter().filter_map(message).collect()
+    events.iter().filter_map(message).collect()
 }
 
-fn say(driver: &mut Driver<Parrot>, from: usize, to: usize, numbers: std::ops::Range<u64>) {
+fn send_all(driver: &mut Driver<ScriptedHost>, from: usize, to: usize, numbers: std::ops::Range<u64>) {
     for number in numbers {
-        assert!(driver.command(from, Wish::Send(to, number)));
+        assert!(driver.command(from, Script::Send(to, number)));
     }
 }
 
 #[test]
-fn a_stalled_node_handles_all_late_in_order_and_its_timers_before_or_after() {
+fn resumed_node_handles_inputs_and_timers_in_wake_order() {
     for wake in [Wake::InputsFirst, Wake::TimersFirst] {
         let mut driver = connected(Conditions::default());
-        driver.command(1, Wish::Alarm(Time::from_millis(1_500)));
+        driver.command(1, Script::Alarm(Time::from_millis(1_500)));
         assert!(driver.pause(1, Duration::from_secs(3), wake));
         assert!(
             !driver.pause(1, Duration::from_secs(9), wake),
             "it is stalled"
         );
-        say(&mut driver, 0, 1, 0..3);
-        driver.command(1, Wish::Send(0, 7));
-        assert!(heard(&mut driver, 3_099).is_empty());
+        send_all(&mut driver, 0, 1, 0..3);
+        driver.command(1, Script::Send(0, 7));
+        assert!(events_until(&mut driver, 3_099).is_empty());
         assert_eq!(driver.waiting_at(1), 4);
-        let late: Vec<Heard> = heard(&mut driver, 3_105).into_iter().map(|h| h.2).collect();
-        let mut order: Vec<Heard> = (0..3).map(|number| Heard::Message(0, number)).collect();
+        let late: Vec<Observed> = events_until(&mut driver, 3_105).into_iter().map(|h| h.2).collect();
+        let mut order: Vec<Observed> = (0..3).map(|number| Observed::Message(0, number)).collect();
         match wake {
-            Wake::InputsFirst => order.push(Heard::Alarm),
-            Wake::TimersFirst => order.insert(0, Heard::Alarm),
+            Wake::InputsFirst => order.push(Observed::Alarm),
+            Wake::TimersFirst => order.insert(0, Observed::Alarm),
         }
         assert_eq!(late, order, "{wake:?}");
-        let answer = [(3_110, 0, Heard::Message(1, 7))];
-        assert_eq!(heard(&mut driver, 9_000), answer, "a command waits too");
+        let answer = [(3_110, 0, Observed::Message(1, 7))];
+        assert_eq!(events_until(&mut driver, 9_000), answer, "a command waits too");
         assert!(!driver.is_paused(1) && driver.waiting_at(1) == 0);
     }
 }
 
 #[test]
-fn what_a_stalled_node_has_no_room_for_is_dropped_and_counted() {
+fn full_stall_buffer_drops_and_counts_inputs() {
     let mut driver = connected(Conditions::default());
     driver.pause(1, Duration::from_secs(3), Wake::InputsFirst);
-    say(&mut driver, 0, 1, 0..5_000);
-    let heard = heard(&mut driver, 5_000);
+    send_all(&mut driver, 0, 1, 0..5_000);
+    let events = events_until(&mut driver, 5_000);
     let kept = STALLED_MAX as u64;
-    assert_eq!(messages(&heard, 1), (0..kept).collect::<Vec<_>>());
+    assert_eq!(messages(&events, 1), (0..kept).collect::<Vec<_>>());
     assert_eq!(driver.counts().overflowed, 5_000 - kept);
     assert_eq!(driver.parcels.len(), 0);
 }
 
 #[test]
-fn a_stall_of_five_seconds_keeps_connections_and_one_of_eleven_breaks_them() {
+fn stall_breaks_connections_only_after_silence_timeout() {
     let mut driver = connected(Conditions::default());
     driver.pause(1, Duration::from_secs(5), Wake::InputsFirst);
-    assert!(heard(&mut driver, 30_000).is_empty());
+    assert!(events_until(&mut driver, 30_000).is_empty());
     driver.pause(1, Duration::from_secs(11), Wake::InputsFirst);
-    say(&mut driver, 0, 1, 0..1);
+    send_all(&mut driver, 0, 1, 0..1);
     let broken = [
-        (40_000, 0, Heard::Down(1)),
-        (41_000, 1, Heard::Message(0, 0)),
-        (41_000, 1, Heard::Down(0)),
+        (40_000, 0, Observed::Down(1)),
+        (41_000, 1, Observed::Message(0, 0)),
+        (41_000, 1, Observed::Down(0)),
     ];
-    assert_eq!(heard(&mut driver, 90_000), broken);
+    assert_eq!(events_until(&mut driver, 90_000), broken);
 }
 
 #[test]
-fn a_dial_to_a_stalled_node_waits_for_it_or_gives_up() {
+fn dial_to_stalled_node_completes_late_or_times_out() {
     let mut driver = driver();
     driver.pause(1, Duration::from_secs(4), Wake::InputsFirst);
-    driver.command(0, Wish::Dial(1));
-    let up = [(4_000, 0, Heard::Up(1)), (4_000, 1, Heard::Up(0))];
-    assert_eq!(heard(&mut driver, 9_000), up);
+    driver.command(0, Script::Dial(1));
+    let up = [(4_000, 0, Observed::Up(1)), (4_000, 1, Observed::Up(0))];
+    assert_eq!(events_until(&mut driver, 9_000), up);
     driver.pause(1, Duration::from_secs(30), Wake::InputsFirst);
-    driver.command(2, Wish::Dial(1));
-    let failed = (19_000, 2, Heard::Failed(1));
-    assert!(heard(&mut driver, 60_000).contains(&failed));
+    driver.command(2, Script::Dial(1));
+    let failed = (19_000, 2, Observed::Failed(1));
+    assert!(events_until(&mut driver, 60_000).contains(&failed));
     assert!(!driver.is_connected(1, 2));
 }
 
 #[test]
-fn a_stalled_node_that_dies_takes_with_it_what_waited() {
+fn crash_drops_inputs_buffered_during_a_stall() {
     let mut driver = connected(Conditions::default());
     driver.pause(1, Duration::from_secs(3), Wake::InputsFirst);
-    say(&mut driver, 0, 1, 0..9);
-    driver.command(2, Wish::Dial(1));
-    heard(&mut driver, 1_000);
+    send_all(&mut driver, 0, 1, 0..9);
+    driver.command(2, Script::Dial(1));
+    events_until(&mut driver, 1_000);
     driver.crash(1, false);
-    assert!(driver.restart(1, Parrot::default()));
-    let after = [(1_000, 2, Heard::Failed(1)), (1_010, 0, Heard::Down(1))];
-    assert_eq!(heard(&mut driver, 9_000), after);
+    assert!(driver.restart(1, ScriptedHost::default()));
+    let after = [(1_000, 2, Observed::Failed(1)), (1_010, 0, Observed::Down(1))];
+    assert_eq!(events_until(&mut driver, 9_000), after);
     assert_eq!(driver.parcels.len(), 0);
     assert!(!driver.is_paused(1));
 }
 
 #[test]
-fn a_clock_that_is_off_moves_its_timers_and_never_goes_back() {
+fn skewed_clock_shifts_timers_and_stays_monotonic() {
     let rows = [
         (0, 100_000, 1_100, 1_000),
         (0, -100_000, 900, 1_000),
@@ -124,8 +124,8 @@ fn a_clock_that_is_off_moves_its_timers_and_never_goes_back() {
     for (ahead, ppm, alarm, at) in rows {
         let mut driver = driver();
         driver.skew(2, Duration::from_secs(ahead), ppm);
-        driver.command(2, Wish::Alarm(Time::from_millis(alarm)));
-        assert_eq!(heard(&mut driver, 20_000), [(at, 2, Heard::Alarm)], "{ppm}");
+        driver.command(2, Script::Alarm(Time::from_millis(alarm)));
+        assert_eq!(events_until(&mut driver, 20_000), [(at, 2, Observed::Alarm)], "{ppm}");
         assert!(driver.defects().is_empty());
         assert_eq!(driver.local_time(1), driver.now());
         let before = driver.local_time(2);
@@ -135,16 +135,16 @@ fn a_clock_that_is_off_moves_its_timers_and_never_goes_back() {
 }
 
 #[test]
-fn a_clock_that_jumps_fires_an_armed_timer_at_once() {
+fn clock_jump_fires_armed_timer_immediately() {
     let mut driver = driver();
-    driver.command(2, Wish::Alarm(Time::from_secs(8 * 3_600)));
-    assert!(heard(&mut driver, 1_000).is_empty());
+    driver.command(2, Script::Alarm(Time::from_secs(8 * 3_600)));
+    assert!(events_until(&mut driver, 1_000).is_empty());
     driver.skew(2, Duration::from_secs(8 * 3_600), 0);
-    assert_eq!(heard(&mut driver, 1_001), [(1_000, 2, Heard::Alarm)]);
+    assert_eq!(events_until(&mut driver, 1_001), [(1_000, 2, Observed::Alarm)]);
 }
 
 #[test]
-fn datagrams_are_doubled_and_overtaken_alone() {
+fn only_datagrams_are_duplicated_and_reordered() {
     let conditions = Conditions {
         duplicate: 0.2,
         reorder: 0.3,
@@ -152,47 +152,48 @@ fn datagrams_are_doubled_and_overtaken_alone() {
     };
     let arrived = |options| {
         let mut driver = driver_with(conditions, options);
-        driver.command(0, Wish::Dial(1));
-        heard(&mut driver, 100);
-        say(&mut driver, 0, 1, 0..1_000);
-        let heard = heard(&mut driver, 5_000);
+        driver.command(0, Script::Dial(1));
+        events_until(&mut driver, 100);
+        send_all(&mut driver, 0, 1, 0..1_000);
+        let events = events_until(&mut driver, 5_000);
         assert_eq!(driver.parcels.len(), 0);
-        messages(&heard, 1)
+        messages(&events, 1)
     };
     let alone = arrived(DATAGRAMS());
-    // Four deviations of 200 doubles among 1,000 are 51.
+    // Four standard deviations of Binomial(1000, 0.2) are 51.
     assert!((1_149..=1_251).contains(&alone.len()), "{}", alone.len());
     assert!(!alone.is_sorted());
     let streamed = arrived(Options::default());
     assert_eq!(streamed, (0..1_000).collect::<Vec<_>>());
 }
 
-/// A frame that waits for a lost one is as late as that one: what follows a plan would not help.
+/// Head-of-line blocking delays every frame behind a lost one, so planned redundancy would not help
+/// on a stream.
 #[test]
-fn a_lost_frame_holds_up_no_other_as_a_datagram_and_all_behind_it_on_a_stream() {
+fn lost_frame_blocks_later_frames_only_on_streams() {
     let conditions = Conditions {
         loss: Loss::Bernoulli { rate: 0.3 },
         ..Conditions::default()
     };
     let arrived = |options| {
         let mut driver = driver_with(conditions, options);
-        driver.command(0, Wish::Dial(1));
-        heard(&mut driver, 1_000);
-        driver.command(0, Wish::Frames(1, 1_000));
-        let heard = heard(&mut driver, 5_000);
+        driver.command(0, Script::Dial(1));
+        events_until(&mut driver, 1_000);
+        driver.command(0, Script::Frames(1, 1_000));
+        let events = events_until(&mut driver, 5_000);
         assert_eq!(driver.parcels.len(), 0);
-        let frames = heard.into_iter().filter_map(|(ms, _, what)| match what {
-            Heard::Frame(_, number) => Some((ms - 1_000, number)),
-            Heard::Up(_)
-            | Heard::Down(_)
-            | Heard::Failed(_)
-            | Heard::Message(..)
-            | Heard::Alarm => None,
+        let frames = events.into_iter().filter_map(|(ms, _, what)| match what {
+            Observed::Frame(_, number) => Some((ms - 1_000, number)),
+            Observed::Up(_)
+            | Observed::Down(_)
+            | Observed::Failed(_)
+            | Observed::Message(..)
+            | Observed::Alarm => None,
         });
         frames.collect::<Vec<_>>()
     };
     let alone = arrived(DATAGRAMS());
-    // Four deviations of 300 losses among 1,000 are 58.
+    // Four standard deviations of Binomial(1000, 0.3) are 58.
     assert!((642..=758).contains(&alone.len()), "{}", alone.len());
     assert!(alone.iter().all(|&(ms, _)| ms == 10), "none waits");
     let streamed = arrived(Options::default());
@@ -204,99 +205,99 @@ fn a_lost_frame_holds_up_no_other_as_a_datagram_and_all_behind_it_on_a_stream() 
 #[test]
 fn a_one_way_cut_loses_datagrams_one_way() {
     let mut driver = driver_with(Conditions::default(), DATAGRAMS());
-    driver.command(0, Wish::Dial(1));
-    heard(&mut driver, 100);
+    driver.command(0, Script::Dial(1));
+    events_until(&mut driver, 100);
     let cut = driver.cut_one_way(&[0], &[1]).unwrap();
-    say(&mut driver, 0, 1, 0..3);
-    say(&mut driver, 1, 0, 10..13);
-    let crossed = heard(&mut driver, 200);
+    send_all(&mut driver, 0, 1, 0..3);
+    send_all(&mut driver, 1, 0, 10..13);
+    let crossed = events_until(&mut driver, 200);
     assert_eq!(messages(&crossed, 0), [10, 11, 12]);
     assert!(messages(&crossed, 1).is_empty());
     driver.repair(cut);
-    say(&mut driver, 0, 1, 3..4);
-    assert_eq!(messages(&heard(&mut driver, 300), 1), [3]);
+    send_all(&mut driver, 0, 1, 3..4);
+    assert_eq!(messages(&events_until(&mut driver, 300), 1), [3]);
 }
 
 #[test]
-fn single_ways_that_are_cut_leave_the_ways_back_and_all_others_open() {
+fn cutting_directed_links_leaves_other_links_open() {
     let mut driver = driver_with(Conditions::default(), DATAGRAMS());
     for peer in [1, 2] {
-        driver.command(0, Wish::Dial(peer));
+        driver.command(0, Script::Dial(peer));
     }
-    heard(&mut driver, 100);
+    events_until(&mut driver, 100);
     let cut = driver.cut_ways(&[(0, 1), (2, 0)]).unwrap();
     for (from, to) in [(0, 1), (1, 0), (0, 2), (2, 0)] {
-        say(&mut driver, from, to, 5..6);
+        send_all(&mut driver, from, to, 5..6);
     }
-    let all = heard(&mut driver, 200);
+    let all = events_until(&mut driver, 200);
     let arrived = [0, 1, 2].map(|node| messages(&all, node).len());
     assert_eq!(arrived, [1, 0, 1], "1 to 0 and 0 to 2");
     assert!(driver.repair(cut));
-    say(&mut driver, 0, 1, 6..7);
-    assert_eq!(messages(&heard(&mut driver, 300), 1), [6]);
+    send_all(&mut driver, 0, 1, 6..7);
+    assert_eq!(messages(&events_until(&mut driver, 300), 1), [6]);
     assert!(driver.cut_ways(&[(0, 3)]).is_err(), "there are three nodes");
 }
 
 #[test]
-fn a_hidden_node_is_dialled_by_nobody_and_dials_whom_it_likes() {
+fn hidden_node_can_dial_but_cannot_be_dialled() {
     let mut driver = driver();
     driver.hide(1);
-    driver.command(0, Wish::Dial(1));
-    let failed = [(10_000, 0, Heard::Failed(1))];
-    assert_eq!(heard(&mut driver, 20_000), failed);
-    driver.command(1, Wish::Dial(0));
-    let up = [(20_020, 0, Heard::Up(1)), (20_020, 1, Heard::Up(0))];
-    let mut all = heard(&mut driver, 20_100);
-    all.sort_by_key(|heard| heard.1);
+    driver.command(0, Script::Dial(1));
+    let failed = [(10_000, 0, Observed::Failed(1))];
+    assert_eq!(events_until(&mut driver, 20_000), failed);
+    driver.command(1, Script::Dial(0));
+    let up = [(20_020, 0, Observed::Up(1)), (20_020, 1, Observed::Up(0))];
+    let mut all = events_until(&mut driver, 20_100);
+    all.sort_by_key(|events| events.1);
     assert_eq!(all, up);
-    say(&mut driver, 0, 1, 4..5);
-    assert_eq!(messages(&heard(&mut driver, 20_200), 1), [4]);
+    send_all(&mut driver, 0, 1, 4..5);
+    assert_eq!(messages(&events_until(&mut driver, 20_200), 1), [4]);
 }
 
 #[test]
-fn what_a_node_says_can_be_changed_on_its_way_and_that_of_others_is_not() {
+fn tampering_changes_only_messages_of_that_node() {
     let options = Options {
         encode: true,
         ..Options::default()
     };
     let mut driver = driver_with(Conditions::default(), options);
-    driver.command(0, Wish::Dial(1));
-    heard(&mut driver, 100);
+    driver.command(0, Script::Dial(1));
+    events_until(&mut driver, 100);
     driver.tamper(0, |number, _| *number += 100, Seed::new(1).rng());
-    say(&mut driver, 0, 1, 1..3);
-    say(&mut driver, 1, 0, 1..2);
-    let all = heard(&mut driver, 200);
+    send_all(&mut driver, 0, 1, 1..3);
+    send_all(&mut driver, 1, 0, 1..2);
+    let all = events_until(&mut driver, 200);
     assert_eq!(messages(&all, 1), [101, 102]);
     assert_eq!(messages(&all, 0), [1]);
     assert!(driver.defects().is_empty());
 }
 
 #[test]
-fn a_clog_holds_datagrams_back_and_a_partition_loses_them() {
+fn hold_delays_datagrams_and_partition_drops_them() {
     for (clogs, expected) in [(true, vec![0, 1, 2, 3]), (false, vec![3])] {
         let mut driver = driver_with(Conditions::default(), DATAGRAMS());
-        driver.command(0, Wish::Dial(1));
-        heard(&mut driver, 100);
+        driver.command(0, Script::Dial(1));
+        events_until(&mut driver, 100);
         let cut = if clogs {
             driver.hold(&[1])
         } else {
             driver.partition(&[1])
         };
-        say(&mut driver, 0, 1, 0..3);
-        assert!(heard(&mut driver, 2_000).is_empty());
+        send_all(&mut driver, 0, 1, 0..3);
+        assert!(events_until(&mut driver, 2_000).is_empty());
         driver.repair(cut.unwrap());
-        say(&mut driver, 0, 1, 3..4);
-        assert_eq!(messages(&heard(&mut driver, 3_000), 1), expected);
+        send_all(&mut driver, 0, 1, 3..4);
+        assert_eq!(messages(&events_until(&mut driver, 3_000), 1), expected);
         assert_eq!(driver.parcels.len(), 0);
     }
 }
 
 #[test]
-fn a_bad_link_is_bad_for_its_nodes_only() {
+fn shape_affects_only_the_selected_link() {
     let mut driver = driver_with(Conditions::default(), DATAGRAMS());
-    driver.command(0, Wish::Dial(1));
-    driver.command(0, Wish::Dial(2));
-    heard(&mut driver, 100);
+    driver.command(0, Script::Dial(1));
+    driver.command(0, Script::Dial(2));
+    events_until(&mut driver, 100);
     let shape = Shape {
         conditions: Conditions {
             loss: Loss::Bernoulli { rate: 0.5 },
@@ -307,34 +308,34 @@ fn a_bad_link_is_bad_for_its_nodes_only() {
     };
     let shape = driver.shape(&[0], &[1], shape).unwrap();
     for (from, to) in [(0, 1), (1, 0), (0, 2)] {
-        say(&mut driver, from, to, 0..100);
+        send_all(&mut driver, from, to, 0..100);
     }
-    let all = heard(&mut driver, 1_000);
+    let all = events_until(&mut driver, 1_000);
     let lossy = messages(&all, 1).len();
     assert!((30..=70).contains(&lossy), "{lossy} of 100");
     assert_eq!(messages(&all, 0).len(), 100);
     assert_eq!(messages(&all, 2).len(), 100);
-    let late = |hearer| all.iter().find(|row| row.1 == hearer).map(|row| row.0);
+    let late = |receiver| all.iter().find(|row| row.1 == receiver).map(|row| row.0);
     assert_eq!(
         [late(0), late(1), late(2)],
         [Some(110), Some(150), Some(110)]
     );
     assert!(driver.unshape(shape));
-    say(&mut driver, 0, 1, 0..100);
-    assert_eq!(messages(&heard(&mut driver, 2_000), 1).len(), 100);
+    send_all(&mut driver, 0, 1, 0..100);
+    assert_eq!(messages(&events_until(&mut driver, 2_000), 1).len(), 100);
 }
 
 #[test]
-fn a_node_that_is_killed_while_messages_are_held_leaves_none_behind() {
+fn crash_frees_held_messages() {
     let mut driver = connected(Conditions::default());
     driver.partition(&[1]).unwrap();
-    say(&mut driver, 0, 1, 0..5_000);
-    say(&mut driver, 1, 0, 0..5);
+    send_all(&mut driver, 0, 1, 0..5_000);
+    send_all(&mut driver, 1, 0, 0..5);
     assert_eq!(driver.counts().overflowed, 5_000 - 4_096);
     driver.crash(1, true);
-    heard(&mut driver, 30_000);
+    events_until(&mut driver, 30_000);
     driver.repair_all();
-    heard(&mut driver, 60_000);
+    events_until(&mut driver, 60_000);
     assert_eq!(driver.parcels.len(), 0);
 }
 
@@ -352,22 +353,22 @@ fn equal_seeds_give_equal_traces_through_all_faults() {
         let network = Network::new(matrix.into(), conditions, Seed::new(seed)).unwrap();
         let mut driver = Driver::new(network, DATAGRAMS());
         for node in 0..3 {
-            driver.start(node, Parrot::default());
+            driver.start(node, ScriptedHost::default());
         }
         for node in 0..3 {
-            driver.command(node, Wish::Dial((node + 1) % 3));
+            driver.command(node, Script::Dial((node + 1) % 3));
         }
-        heard(&mut driver, 100);
+        events_until(&mut driver, 100);
         driver.skew(0, Duration::from_secs(1), 150);
         driver.pause(1, Duration::from_millis(700), Wake::TimersFirst);
         driver.cut_one_way(&[2], &[0]).unwrap();
         for number in 0..200 {
-            driver.command(0, Wish::Send(1, number));
-            driver.command(2, Wish::Send(1, number));
+            driver.command(0, Script::Send(1, number));
+            driver.command(2, Script::Send(1, number));
             driver.run_until(driver.now() + Duration::from_millis(9));
         }
         driver.crash(2, false);
-        driver.restart(2, Parrot::default());
+        driver.restart(2, ScriptedHost::default());
         driver.run_until(Time::from_secs(30));
         assert!(driver.network().counts().lost > 10, "the links are used");
         (driver.trace.hash(), driver.trace.events())

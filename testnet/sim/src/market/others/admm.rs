@@ -1,35 +1,36 @@
-//! The allotment by ADMM: pairs and cells solve small problems in turns, and agree in the end.
+//! Slot allocation by ADMM: bidders and cells alternately solve local problems until they agree.
 //!
-//! Each pair says what it wants of each cell, each cell what it can give to whom, and a price grows
-//! on what differs. Either all go on with what the other side said some rounds before, or they wait
-//! for fresh answers, and have fewer turns. An allotment is what the cells would give at that
-//! moment; slots may be cut in pieces.
+//! Each bidder requests an amount from each cell, each cell grants what its capacity allows, and a
+//! dual price accumulates the difference. The parties either iterate on stale replies or wait for
+//! fresh ones and iterate less often. The allotment at any time is what the cells grant, and it may
+//! be fractional.
 
 use std::collections::VecDeque;
 
 use crate::market::replay::{Demand, Scene};
 
-/// Penalties on what differs, of which the best is told; values are about 1 a slot.
+/// Penalty parameters to try. The best result is reported. Values are about 1 per slot.
 const PENALTIES: [f64; 4] = [0.03, 0.1, 0.3, 1.0];
-/// Turns until the market before the crowd is settled.
+/// Iterations used to converge before the flash crowd.
 const SETTLE_TURNS: usize = 100;
-/// Halvings of an interval in which a price is looked for.
+/// Bisection steps in a price search.
+// RENAME HALVINGS BISECTION_STEPS
 const HALVINGS: usize = 40;
 const MICROS: f64 = 1e6;
 
-/// How old news are.
+/// The staleness of replies and the iteration rate.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pace {
-    /// Turns until an answer is heard; at least 1.
+    /// Iterations until a reply arrives. At least 1.
     pub(super) age: usize,
-    /// Rounds that a turn takes; at least 1.
+    /// Rounds per iteration. At least 1.
     pub(super) turn: usize,
 }
 
-/// The worth after each round with the best of all penalties, from what the market `before` came
-/// to; millionths.
+/// Returns the utility after each round in millionths, for the best penalty. The solver first
+/// converges on `before`.
 pub(super) fn best_of(before: &Scene, after: &Scene, pace: Pace, rounds: usize) -> Vec<i128> {
-    // Where answers are old the price must go in smaller steps, or it swings.
+    // Stale replies need a smaller step, or the price oscillates.
     let step = 1.0 / pace.age as f64;
     let runs = PENALTIES.map(|penalty| {
         let mut solver = Solver::new(before, pace.age, penalty, step);
@@ -51,16 +52,19 @@ pub(super) fn best_of(before: &Scene, after: &Scene, pace: Pace, rounds: usize) 
     best.unwrap_or_default()
 }
 
-/// One number for each way from a pair to a cell, in the order of `Demand::costs`.
+/// One value per bidder and reachable cell, in the order of the bidder's `costs`.
+// RENAME Ways EdgeValues
 type Ways = Vec<Vec<f64>>;
 
 struct Solver {
     penalty: f64,
-    /// Share of a difference that the price goes.
+    /// Step size of the dual update.
     step: f64,
-    /// What pairs wanted and cells would give, of as many rounds as news are old; the newest last.
+    /// Requests and grants of the last `age` iterations, newest last.
+    // RENAME said history
     said: VecDeque<(Ways, Ways)>,
-    /// Sums of what differed.
+    /// Scaled dual variables: the accumulated differences between requests and grants.
+    // RENAME debts duals
     debts: Ways,
 }
 
@@ -76,26 +80,28 @@ impl Solver {
         }
     }
 
-    /// All pairs say what they want, by what cells said `age` rounds before; then cells answer.
+    /// Runs one iteration. Bidders update their requests from grants that are `age` iterations old,
+    /// and then cells update their grants.
+    // RENAME turn iterate
     fn turn(&mut self, scene: &Scene) {
         let (wanted, given) = self
             .said
             .pop_front()
-            .expect("news are a round old at least");
+            .expect("the history holds at least one iteration");
         let (mut wants, mut asks) = (Vec::new(), Vec::new());
         for (at, pair) in scene.pairs.iter().enumerate() {
-            let debts = &mut self.debts[at];
+            let duals = &mut self.debts[at];
             let differs = wanted[at].iter().zip(&given[at]);
-            for (debt, (wanted, given)) in debts.iter_mut().zip(differs) {
-                *debt += self.step * (wanted - given);
+            for (dual, (wanted, given)) in duals.iter_mut().zip(differs) {
+                *dual += self.step * (wanted - given);
             }
-            let aims = given[at].iter().zip(&*debts);
-            let aims: Vec<f64> = aims.map(|(given, debt)| given - debt).collect();
+            let aims = given[at].iter().zip(&*duals);
+            let aims: Vec<f64> = aims.map(|(given, dual)| given - dual).collect();
             let want = want(scene, pair, &aims, self.penalty);
             asks.push(
                 want.iter()
-                    .zip(&*debts)
-                    .map(|(want, debt)| want + debt)
+                    .zip(&*duals)
+                    .map(|(want, dual)| want + dual)
                     .collect(),
             );
             wants.push(want);
@@ -104,11 +110,11 @@ impl Solver {
     }
 
     fn worth(&self, scene: &Scene) -> i128 {
-        let (_, given) = self.said.back().expect("news are a round old at least");
+        let (_, given) = self.said.back().expect("the history holds at least one iteration");
         let worth = scene.pairs.iter().zip(given).map(|(pair, given)| {
             let mut slots: f64 = given.iter().sum();
             let costs = pair.costs.iter().zip(given);
-            let costs: f64 = costs.map(|(&way, given)| cost(scene, way) * given).sum();
+            let costs: f64 = costs.map(|(&edge, given)| cost(scene, edge) * given).sum();
             let mut worth = -costs;
             for &marginal in pair.marginals.iter() {
                 worth += marginal as f64 / MICROS * slots.clamp(0.0, 1.0);
@@ -125,19 +131,20 @@ impl Solver {
     }
 }
 
-/// What a slot costs by delay and reserve.
+/// Returns the delay cost plus the reserve price of one slot.
 fn cost(scene: &Scene, (cell, delay): (usize, opus_market::Money)) -> f64 {
     (delay + scene.cells[cell].1).0 as f64 / MICROS
 }
 
-/// What is best for a pair that should not go far from `aims`.
+/// Solves a bidder's subproblem: maximum utility with a quadratic penalty on the distance from
+/// `aims`.
 fn want(scene: &Scene, pair: &Demand, aims: &[f64], penalty: f64) -> Vec<f64> {
-    let costs: Vec<f64> = pair.costs.iter().map(|&way| cost(scene, way)).collect();
+    let costs: Vec<f64> = pair.costs.iter().map(|&edge| cost(scene, edge)).collect();
     let at = |price: f64| {
-        let ways = aims.iter().zip(&costs);
-        ways.map(move |(aim, cost)| (aim + (price - cost) / penalty).max(0.0))
+        let edges = aims.iter().zip(&costs);
+        edges.map(move |(aim, cost)| (aim + (price - cost) / penalty).max(0.0))
     };
-    // The worth of the next piece of a slot falls with the price that one would pay for it.
+    // A higher price means more slots and so a lower marginal value. Bisect for the crossing.
     let next = |slots: f64| {
         let marginals = pair.marginals.iter().enumerate();
         let mut open = marginals.skip_while(|&(nth, _)| (nth + 1) as f64 <= slots);
@@ -155,18 +162,18 @@ fn want(scene: &Scene, pair: &Demand, aims: &[f64], penalty: f64) -> Vec<f64> {
     at(low).collect()
 }
 
-/// Cells give what is wanted, less the same for all where that is too much.
+/// Solves the cells' subproblems. An oversubscribed cell reduces all requests by the same amount.
 fn give(scene: &Scene, mut wanted: Ways) -> Ways {
     let mut of_cell = vec![Vec::new(); scene.cells.len()];
     for (pair, (demand, wanted)) in scene.pairs.iter().zip(&wanted).enumerate() {
-        for (way, (&(cell, _), &wants)) in demand.costs.iter().zip(wanted).enumerate() {
+        for (edge, (&(cell, _), &wants)) in demand.costs.iter().zip(wanted).enumerate() {
             if wants > 0.0 {
-                of_cell[cell].push((pair, way, wants));
+                of_cell[cell].push((pair, edge, wants));
             }
         }
     }
-    for ways in &mut wanted {
-        ways.fill(0.0);
+    for edges in &mut wanted {
+        edges.fill(0.0);
     }
     for (asked, &(slots, _)) in of_cell.iter().zip(&scene.cells) {
         let sum = |less: f64| -> f64 {
@@ -175,8 +182,8 @@ fn give(scene: &Scene, mut wanted: Ways) -> Ways {
                 .map(|&(.., wants)| (wants - less).max(0.0))
                 .sum()
         };
-        let most = asked.iter().map(|&(.., wants)| wants).fold(0.0, f64::max);
-        let (mut low, mut high) = (0.0, most);
+        let max = asked.iter().map(|&(.., wants)| wants).fold(0.0, f64::max);
+        let (mut low, mut high) = (0.0, max);
         if sum(0.0) <= f64::from(slots) {
             high = 0.0;
         }
@@ -188,8 +195,8 @@ fn give(scene: &Scene, mut wanted: Ways) -> Ways {
                 high = less;
             }
         }
-        for &(pair, way, wants) in asked {
-            wanted[pair][way] = (wants - high).max(0.0);
+        for &(pair, edge, wants) in asked {
+            wanted[pair][edge] = (wants - high).max(0.0);
         }
     }
     wanted
@@ -200,10 +207,10 @@ mod tests {
     use opus_core::Seed;
 
     use super::*;
-    use crate::market::{World, stage::best};
+    use crate::market::{World, phase::best};
 
     #[test]
-    fn with_fresh_news_it_comes_near_the_optimum() {
+    fn converges_near_the_optimum_with_fresh_replies() {
         let world = World {
             nodes: 120,
             apps: 8,

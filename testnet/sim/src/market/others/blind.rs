@@ -1,17 +1,16 @@
-//! Policies that know how much is asked for, and not what it is worth.
+//! Baseline policies that know demand but not utility.
 
 use opus_core::Seed;
 use opus_model::terms::split;
 use opus_optimum::{allocate::Row, instance::Instance};
 use rand::seq::SliceRandom;
 
-/// Who has what by a policy; equal seeds give equal allotments.
+/// Computes an allotment. Equal seeds give equal results.
 pub(super) type Policy = fn(&Instance, Seed) -> Vec<Row>;
 
-/// Each pair has as many slots as it has load, or its part if there are too few: what autoscalers
-/// come to.
+/// Allots slots in proportion to load, up to each bidder's demand. Autoscalers converge to this.
 pub(super) fn proportional(instance: &Instance, _: Seed) -> Vec<Row> {
-    let mut places = Places::new(instance);
+    let mut placement = Places::new(instance);
     let pairs = pairs(instance);
     let slots: u64 = instance.cells.iter().map(|cell| cell.slots).sum();
     let wants: u64 = pairs.iter().map(|&(.., slots)| slots).sum();
@@ -20,38 +19,37 @@ pub(super) fn proportional(instance: &Instance, _: Seed) -> Vec<Row> {
         .map(|&(app, region, _)| instance.regions[region].demand[app]);
     let shares = split(slots.min(wants), &demand.collect::<Vec<_>>());
     for (&(app, region, wants), share) in pairs.iter().zip(shares) {
-        places.place(app, region, share.min(wants));
+        placement.place(app, region, share.min(wants));
     }
-    places.rows
+    placement.rows
 }
 
-/// Applications take all that they want, one after the other: first those whose requests are worth
-/// most.
+/// Serves applications completely, in descending order of value per request.
 pub(super) fn priority(instance: &Instance, _: Seed) -> Vec<Row> {
-    let mut places = Places::new(instance);
+    let mut placement = Places::new(instance);
     let mut pairs = pairs(instance);
     let scale = |app: usize| instance.apps[app].worth.curve.scale;
     pairs.sort_by(|one, other| scale(other.0).total_cmp(&scale(one.0)));
     for (app, region, wants) in pairs {
-        places.place(app, region, wants);
+        placement.place(app, region, wants);
     }
-    places.rows
+    placement.rows
 }
 
-/// Who comes first gets the nearest free slot.
+/// Gives each request the nearest free slot, in random arrival order.
 pub(super) fn nearest(instance: &Instance, seed: Seed) -> Vec<Row> {
-    let mut places = Places::new(instance);
+    let mut placement = Places::new(instance);
     let mut queue: Vec<(usize, usize)> = (pairs(instance).into_iter())
         .flat_map(|(app, region, wants)| (0..wants).map(move |_| (app, region)))
         .collect();
     queue.shuffle(&mut seed.derive("queue", 0).rng());
     for (app, region) in queue {
-        places.place(app, region, 1);
+        placement.place(app, region, 1);
     }
-    places.rows
+    placement.rows
 }
 
-/// Application, region, and as many slots as serve all of the load.
+/// Returns application, region and the slots needed to serve the whole load.
 fn pairs(instance: &Instance) -> Vec<(usize, usize, u64)> {
     let regions = instance.regions.iter().enumerate();
     let pairs = regions.flat_map(|(at, region)| {
@@ -66,10 +64,11 @@ fn pairs(instance: &Instance) -> Vec<(usize, usize, u64)> {
     pairs.collect()
 }
 
-/// What is free, and who has the rest.
+/// The free slots and the allotment so far.
+// RENAME Places Placement
 struct Places {
     free: Vec<u64>,
-    /// By region, the nearest first; cells out of reach are left out.
+    /// Reachable cells of each region, nearest first.
     near: Vec<Vec<usize>>,
     rows: Vec<Row>,
 }

@@ -1,7 +1,7 @@
-//! Agents trade under constant input, and who sees all of them checks what they do.
+//! One phase of a market trial: agents trade under constant input while their actions are checked.
 //!
-//! Every trade is replayed by [`Replay`], which knows nothing of the protocol; books are looked at
-//! ten times a round; the optimum is that of `opus_model`.
+//! [`Replay`] checks every trade independently of the protocol. The cells' books are sampled ten
+//! times per round, and the exact solver provides the optimum.
 
 use opus_market::{Money, exchange::Config};
 use opus_optimum::{
@@ -15,24 +15,27 @@ use crate::market::{
     replay::{Deed, Fault, Replay, Scene, bound},
 };
 
-/// Looks at the books in a round.
+/// Samples of the books per round.
+// RENAME LOOKS SAMPLES_PER_ROUND
 const LOOKS: u32 = 10;
 
-/// Of messages, in the order of `opus_market::exchange::wire::Body`.
+/// Message names, in the order of the wire format's variants.
 const KINDS: [&str; 10] = [
     "exits", "bid", "prepare", "give", "renew", "vote", "commit", "done", "abort", "outcome",
 ];
 
-/// Who has what, and what was asked for a slot of each cell when it came to that.
+/// An allotment and the ask price of each cell at that allotment.
 #[derive(Clone, Debug, Default)]
+// RENAME Held Allotment
 pub(super) struct Held {
     pub(super) rows: Vec<Row>,
     pub(super) prices: Vec<Money>,
 }
 
-/// The best allotment of `instance`, and its prices. Panics if it is not lawful: ours are drawn.
+/// Returns the optimal allotment with its prices, and its utility. Panics if `instance` is invalid.
+// RENAME best solve
 pub(super) fn best(instance: &Instance) -> (Held, i128) {
-    let mut market = Market::new(instance.clone()).expect("a drawn market is lawful");
+    let mut market = Market::new(instance.clone()).expect("a generated market is valid");
     market.solve();
     let held = Held {
         rows: market.rows(),
@@ -41,26 +44,29 @@ pub(super) fn best(instance: &Instance) -> (Held, i128) {
     (held, market.utility())
 }
 
-/// Agents under constant input, from an allotment on.
+/// Agents that trade under constant input, starting from a given allotment.
 #[derive(Debug)]
+// RENAME Stage TradingPhase
 pub(super) struct Stage {
     pub(super) scene: Scene,
     pub(super) network: Network,
-    /// What the best allotment is worth.
+    /// Utility of the optimal allotment.
     pub(super) top: i128,
     regions: usize,
 }
 
-/// What came of the trades of a stage.
+/// The result of a phase.
 #[derive(Clone, Debug, Default)]
+// RENAME Course PhaseResult
 pub(super) struct Course {
-    /// What the allotment is worth, at first and after each round.
+    /// Utility at the start and after each round.
     pub(super) utility: Vec<i128>,
     /// Slots that were placed, taken or moved, by round.
     pub(super) moves: Vec<u64>,
-    /// Applications whose floor was short, after each round.
+    /// Applications below their floor after each round.
     pub(super) short: Vec<u64>,
-    /// As decided, with what each gained.
+    /// Trades in decision order, with their true gains.
+    // RENAME deeds trades
     pub(super) deeds: Vec<Deed>,
     pub(super) counts: Counts,
     pub(super) drops: u64,
@@ -68,14 +74,14 @@ pub(super) struct Course {
     pub(super) oversold: u64,
     pub(super) certificates: Vec<(i128, i128)>,
     pub(super) certificates_wrong: u64,
-    /// Slots that a region pays for and no cell charges, or the reverse, in the end.
+    /// Slots that at the end are paid for but not charged, or the reverse.
     pub(super) unbalanced: u64,
-    /// Of the first trade that was wrong.
+    /// Description of the first invalid trade.
     pub(super) fault: Option<String>,
 }
 
 impl Stage {
-    /// Agents that find `instance` as `held` says, and have heard the prices of then.
+    /// Creates agents for `instance` that start with the holdings and prices in `held`.
     pub(super) fn new(
         instance: &Instance,
         held: &Held,
@@ -97,24 +103,24 @@ impl Stage {
         }
     }
 
-    /// Lets all trade for so many rounds, and then end what they began.
+    /// Runs for `rounds` rounds and lets the trades in progress finish.
     pub(super) fn run(&mut self, rounds: u32) -> Course {
-        let mut course = Course::default();
+        let mut result = Course::default();
         for _ in 0..rounds {
-            course.oversold += self.round(|_| {});
+            result.oversold += self.round(|_| {});
         }
         let (end, counts) = (self.network.now(), self.network.counts());
         self.network.finish();
-        course.counts = counts;
-        self.replay(rounds, self.network.deeds(end), &mut course);
-        self.certify(rounds, &mut course);
-        course.unbalanced = differing(&self.network);
-        course
+        result.counts = counts;
+        self.replay(rounds, self.network.deeds(end), &mut result);
+        self.certify(rounds, &mut result);
+        result.unbalanced = differing(&self.network);
+        result
     }
 
-    /// One round; `look` is called at each look at the books. Counts the cells that had more
-    /// tenants than slots.
-    pub(super) fn round(&mut self, mut look: impl FnMut(&Network)) -> u64 {
+    /// Runs one round and calls `observe` at each sample of the books. Returns the number of
+    /// oversold cells observed.
+    pub(super) fn round(&mut self, mut observe: impl FnMut(&Network)) -> u64 {
         let mut oversold = 0;
         for _ in 0..LOOKS {
             let round = Config::default().round;
@@ -125,12 +131,12 @@ impl Stage {
             }
             let cells = used.iter().zip(&self.scene.cells);
             oversold += cells.filter(|(used, (slots, _))| *used > slots).count() as u64;
-            look(&self.network);
+            observe(&self.network);
         }
         oversold
     }
 
-    /// What the agents have in the end.
+    /// Returns the agents' current holdings and prices.
     pub(super) fn held(&mut self) -> Held {
         let held = self.network.held().into_iter();
         let rows = held.map(|(pair, cell, slots)| Row {
@@ -145,41 +151,42 @@ impl Stage {
         }
     }
 
-    /// What it is worth that pairs hold slots like this; a cell with too many tenants counts as
-    /// nothing. For stages that are not replayed: what was held at first is forgotten.
+    /// Returns the utility of `held`, or zero if it oversells a cell. This overwrites the initial
+    /// holdings, so the phase cannot be replayed afterwards.
     pub(super) fn worth(&mut self, held: Vec<(usize, usize, u32)>) -> i128 {
         self.scene.held = held;
         Replay::new(&self.scene).map_or(0, |replay| replay.utility())
     }
 
-    fn replay(&self, rounds: u32, deeds: Vec<Deed>, course: &mut Course) {
-        let mut replay = Replay::new(&self.scene).expect("a stage begins with what is possible");
+    fn replay(&self, rounds: u32, deeds: Vec<Deed>, result: &mut Course) {
+        let mut replay = Replay::new(&self.scene).expect("the initial holdings are feasible");
         let mut deeds = deeds.into_iter().peekable();
         let mut bids = self.bids(&replay);
-        course.utility.push(replay.utility());
+        result.utility.push(replay.utility());
         for round in 1..=rounds {
             let mut moves = 0;
-            while let Some(mut deed) = deeds.next_if(|deed| deed.round <= round) {
-                if let Err(fault) = replay.apply(&mut deed) {
-                    let told = || format!("round {round}: {fault}, moves {:?}", deed.moves);
-                    course.fault.get_or_insert_with(told);
+            while let Some(mut trade) = deeds.next_if(|trade| trade.round <= round) {
+                if let Err(fault) = replay.apply(&mut trade) {
+                    let describe = || format!("round {round}: {fault}, moves {:?}", trade.moves);
+                    result.fault.get_or_insert_with(describe);
                     match fault {
-                        Fault::Worse { .. } => course.negative += 1,
-                        Fault::Oversold(_) | Fault::NotHeld { .. } => course.oversold += 1,
+                        Fault::Worse { .. } => result.negative += 1,
+                        Fault::Oversold(_) | Fault::NotHeld { .. } => result.oversold += 1,
                     }
                 }
-                moves += deed.moves.iter().map(|to| u64::from(to.3)).sum::<u64>();
-                course.deeds.push(deed);
+                moves += trade.moves.iter().map(|to| u64::from(to.3)).sum::<u64>();
+                result.deeds.push(trade);
             }
             let before = std::mem::replace(&mut bids, self.bids(&replay));
-            course.drops += u64::from(bids.0 < before.0);
-            course.moves.push(moves);
-            course.short.push(bids.1);
-            course.utility.push(replay.utility());
+            result.drops += u64::from(bids.0 < before.0);
+            result.moves.push(moves);
+            result.short.push(bids.1);
+            result.utility.push(replay.utility());
         }
     }
 
-    /// The utility with what is bid for floors, and how many applications have less than theirs.
+    /// Returns the utility including floor premiums, and the number of applications below their
+    /// floor.
     fn bids(&self, replay: &Replay<'_>) -> (i128, u64) {
         let mut slots = vec![0; self.scene.pairs.len()];
         for (pair, _, held) in replay.held() {
@@ -199,7 +206,7 @@ impl Stage {
         (replay.utility() + raised, short)
     }
 
-    fn certify(&self, rounds: u32, course: &mut Course) {
+    fn certify(&self, rounds: u32, result: &mut Course) {
         let epochs = u64::from(rounds) / Config::default().epoch_rounds;
         for (epoch, utility, above, prices) in self.network.certificates() {
             if epoch > epochs {
@@ -207,24 +214,25 @@ impl Stage {
             }
             let holds = utility <= self.top && self.top <= above;
             let honest = above >= bound(&self.scene, &prices);
-            course.certificates_wrong += u64::from(!holds || !honest);
-            course.certificates.push((utility, above));
+            result.certificates_wrong += u64::from(!holds || !honest);
+            result.certificates.push((utility, above));
         }
     }
 }
 
 impl Course {
-    /// The first round after which the allotment is worth `share` of `top`.
+    /// Returns the first round after which utility reaches the fraction `share` of `top`.
     pub(super) fn reached(&self, top: i128, share: f64) -> Option<u32> {
         reached(&self.utility, top, share)
     }
 
-    /// Writes down what all scenarios tell.
-    pub(super) fn tell(&self, stage: &Stage, out: &mut Outcome) {
-        out.start = Some(part(self.utility[0], stage.top));
-        out.end = self.utility.last().map(|&end| part(end, stage.top));
-        out.rounds_to_99 = self.reached(stage.top, 0.99);
-        out.rounds_to_999 = self.reached(stage.top, 0.999);
+    /// Writes the figures that all trials report.
+    // RENAME tell write_to
+    pub(super) fn tell(&self, phase: &Stage, out: &mut Outcome) {
+        out.start = Some(part(self.utility[0], phase.top));
+        out.end = self.utility.last().map(|&end| part(end, phase.top));
+        out.rounds_to_99 = self.reached(phase.top, 0.99);
+        out.rounds_to_999 = self.reached(phase.top, 0.999);
         out.drops = Some(self.drops);
         out.negative_trades = Some(self.negative);
         out.oversold = Some(self.oversold);
@@ -234,7 +242,7 @@ impl Course {
         out.cert_gap = last.map(|&(utility, above)| 1.0 - part(utility, above));
         let rounds = self.moves.len() as f64;
         let moves: u64 = self.moves.iter().sum();
-        let cells = stage.scene.cells.len() as f64;
+        let cells = phase.scene.cells.len() as f64;
         out.price_per_cell_round = Some(self.counts.prices as f64 / cells / rounds);
         out.trade_per_move = (moves > 0).then(|| self.counts.trades as f64 / moves as f64);
         out.moves = Some(moves);
@@ -246,18 +254,20 @@ impl Course {
     }
 }
 
-/// The first position in `utility` of at least `share` of `top`.
+/// Returns the first index at which `utility` reaches the fraction `share` of `top`.
 pub(super) fn reached(utility: &[i128], top: i128, share: f64) -> Option<u32> {
     let at = utility.iter().position(|&now| part(now, top) >= share);
     at.and_then(|at| u32::try_from(at).ok())
 }
 
-/// One over the other.
+/// Returns `one` as a fraction of `of`.
+// RENAME part fraction
 pub(super) fn part(one: i128, of: i128) -> f64 {
     one as f64 / of as f64
 }
 
-/// Slots of which regions and cells think differently.
+/// Counts the slots on which bidders and cells disagree.
+// RENAME differing disputed_slots
 pub(super) fn differing(network: &Network) -> u64 {
     let mut slots = std::collections::BTreeMap::new();
     for (rows, sign) in [(network.held(), 1), (network.books(), -1)] {
