@@ -56,8 +56,7 @@ pub enum AltError {
     NotConnected,
 }
 
-// RENAME Part Section
-enum Part {
+enum Section {
     Header,
     Vertices,
     Edges,
@@ -65,7 +64,7 @@ enum Part {
 
 /// Reads a graph. Errors: [`AltError`].
 pub fn parse(text: &str) -> Result<Graph, AltError> {
-    let mut part = Part::Header;
+    let mut part = Section::Header;
     let mut counts = None;
     let mut vertices = 0;
     let mut links: Vec<(usize, usize, f64)> = Vec::new();
@@ -73,10 +72,10 @@ pub fn parse(text: &str) -> Result<Graph, AltError> {
         let mut fields = line.split_whitespace();
         let Some(first) = fields.next() else { continue };
         match (first, &part) {
-            ("VERTICES", Part::Header) => part = Part::Vertices,
-            ("EDGES", Part::Vertices) => part = Part::Edges,
-            (_, Part::Header) => counts = counts.or(header(first, fields)?),
-            (_, Part::Vertices) => {
+            ("VERTICES", Section::Header) => part = Section::Vertices,
+            ("EDGES", Section::Vertices) => part = Section::Edges,
+            (_, Section::Header) => counts = counts.or(header(first, fields)?),
+            (_, Section::Vertices) => {
                 let (nodes, _) = counts.ok_or(AltError::Missing("header"))?;
                 let node = index(Some(first), number, "node")?;
                 if node != vertices || node >= nodes {
@@ -88,7 +87,7 @@ pub fn parse(text: &str) -> Result<Graph, AltError> {
                 }
                 vertices += 1;
             }
-            (_, Part::Edges) => {
+            (_, Section::Edges) => {
                 let (nodes, _) = counts.ok_or(AltError::Missing("header"))?;
                 links.push(edge(first, fields, number, nodes)?);
             }
@@ -96,9 +95,9 @@ pub fn parse(text: &str) -> Result<Graph, AltError> {
     }
     let (nodes, arcs) = counts.ok_or(AltError::Missing("header"))?;
     match part {
-        Part::Header => return Err(AltError::Missing("VERTICES")),
-        Part::Vertices => return Err(AltError::Missing("EDGES")),
-        Part::Edges => {}
+        Section::Header => return Err(AltError::Missing("VERTICES")),
+        Section::Vertices => return Err(AltError::Missing("EDGES")),
+        Section::Edges => {}
     }
     if vertices != nodes {
         return Err(AltError::Count {
@@ -199,9 +198,18 @@ mod tests {
             assert!(SMALL.contains(from));
             parse(&SMALL.replace(from, to)).unwrap_err().to_string()
         };
-        assert_eq!(error("1 2 0 1", "1 3 0 1"), "line 11: node 3 is out of order or not below 3");
-        assert_eq!(error("1 2 0 1", "1 2"), "line 11: missing or invalid length");
-        assert_eq!(error("1 2 0 1", "1 x 0"), "line 11: missing or invalid second node");
+        assert_eq!(
+            error("1 2 0 1", "1 3 0 1"),
+            "line 11: node 3 is out of order or not below 3"
+        );
+        assert_eq!(
+            error("1 2 0 1", "1 2"),
+            "line 11: missing or invalid length"
+        );
+        assert_eq!(
+            error("1 2 0 1", "1 x 0"),
+            "line 11: missing or invalid second node"
+        );
         assert_eq!(
             error("1 2 0 1", "1 2 -4"),
             "line 11: a length is not a positive number"
@@ -210,9 +218,18 @@ mod tests {
             error("1 2 0 1", "1 2 NaN"),
             "line 11: a length is not a positive number"
         );
-        assert_eq!(error("1 T:0.1", "2 T:0.1"), "line 6: node 2 is out of order or not below 3");
-        assert_eq!(error("2 S:0 1 1 \n", ""), "found 2 nodes, but the header declares 3");
-        assert_eq!(error("0 1 5 2\n", ""), "found 4 arcs, but the header declares 6");
+        assert_eq!(
+            error("1 T:0.1", "2 T:0.1"),
+            "line 6: node 2 is out of order or not below 3"
+        );
+        assert_eq!(
+            error("2 S:0 1 1 \n", ""),
+            "found 2 nodes, but the header declares 3"
+        );
+        assert_eq!(
+            error("0 1 5 2\n", ""),
+            "found 4 arcs, but the header declares 6"
+        );
         assert_eq!(error("1 2 0 1", "0 1 4 4"), "the graph is not connected");
         assert_eq!(
             error("3 6 transtub", "x"),

@@ -19,17 +19,15 @@ use opus_model::{
 
 /// Weights of one millisecond relative to the miss probability, from most reliable to fastest
 /// paths.
-// RENAME MS DELAY_WEIGHTS
-const MS: [f64; 5] = [0.0, 1e-5, 1e-4, 1e-3, 1.0];
+const DELAY_WEIGHTS: [f64; 5] = [0.0, 1e-5, 1e-4, 1e-3, 1.0];
 /// Weight of one hop relative to the miss probability.
-// RENAME HOP HOP_WEIGHT
-const HOP: f64 = 1e-5;
+const HOP_WEIGHT: f64 = 1e-5;
 
 /// Returns the most reliable single path found within the deadline, if any.
 pub fn best_path(reach: &Reach<'_>) -> Option<(Plan, Prediction)> {
     let (source, limit_ms) = (reach.flow.source, reach.flow.deadline_ms);
     let path = lightest_in_time(reach, source, limit_ms, |link| {
-        reach.network.miss(link) + HOP
+        reach.network.miss(link) + HOP_WEIGHT
     })?;
     Some(predicted(reach, path))
 }
@@ -42,8 +40,8 @@ pub fn two_paths(reach: &Reach<'_>) -> Option<(Plan, Prediction)> {
         let delay_ms = path.iter().map(|&link| links[link].delay_ms).sum();
         in_time(delay_ms, flow.deadline_ms)
     };
-    let pairs = MS.iter().filter_map(|ms| {
-        let length = |link: usize| network.miss(link) + HOP + ms * links[link].delay_ms;
+    let pairs = DELAY_WEIGHTS.iter().filter_map(|ms| {
+        let length = |link: usize| network.miss(link) + HOP_WEIGHT + ms * links[link].delay_ms;
         disjoint_pair(network, flow.source, flow.destination, length)
     });
     let pairs = pairs.filter(|pair| pair.iter().all(is_in_time));

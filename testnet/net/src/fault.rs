@@ -49,13 +49,11 @@ pub(crate) struct Faults {
 struct Cut {
     id: CutId,
     effect: Effect,
-    // RENAME place scope
-    place: Place,
+    scope: CutScope,
 }
 
 #[derive(Clone, Debug)]
-// RENAME Place CutScope
-enum Place {
+enum CutScope {
     /// By node: frames from a node marked in `from` to one marked in `to` are affected.
     Sets {
         from: Vec<bool>,
@@ -68,13 +66,13 @@ enum Place {
 
 impl Cut {
     fn affects(&self, one: usize, other: usize) -> bool {
-        match &self.place {
-            Place::Sets {
+        match &self.scope {
+            CutScope::Sets {
                 from,
                 to,
                 both_ways,
             } => (from[one] && to[other]) || (*both_ways && from[other] && to[one]),
-            Place::Ways(ways) => ways.contains(&(one, other)),
+            CutScope::Ways(ways) => ways.contains(&(one, other)),
         }
     }
 }
@@ -98,7 +96,7 @@ impl Faults {
     ) -> Result<CutId, FaultError> {
         let all = self.up.len();
         let (from, to) = (marked(all, from)?, marked(all, to)?);
-        let sets = Place::Sets {
+        let sets = CutScope::Sets {
             from,
             to,
             both_ways,
@@ -116,7 +114,7 @@ impl Faults {
         if let Some(node) = ends.max().filter(|&node| node >= nodes) {
             return Err(FaultError::NoSuchNode { node, nodes });
         }
-        self.insert(effect, Place::Ways(ways.iter().copied().collect()))
+        self.insert(effect, CutScope::Ways(ways.iter().copied().collect()))
     }
 
     pub(crate) fn partition(
@@ -126,7 +124,7 @@ impl Faults {
     ) -> Result<CutId, FaultError> {
         let from = marked(self.up.len(), side)?;
         let to = from.iter().map(|inside| !inside).collect();
-        let sets = Place::Sets {
+        let sets = CutScope::Sets {
             from,
             to,
             both_ways: true,
@@ -174,13 +172,17 @@ impl Faults {
         self.incarnation[node]
     }
 
-    fn insert(&mut self, effect: Effect, cut_scope: Place) -> Result<CutId, FaultError> {
+    fn insert(&mut self, effect: Effect, cut_scope: CutScope) -> Result<CutId, FaultError> {
         if self.cuts.len() >= CUTS_MAX {
             return Err(FaultError::TooManyCuts);
         }
         let id = CutId(self.next_cut);
         self.next_cut += 1;
-        self.cuts.push(Cut { id, effect, place: cut_scope });
+        self.cuts.push(Cut {
+            id,
+            effect,
+            scope: cut_scope,
+        });
         Ok(id)
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A [`Topology`] gives the delay of every ordered pair of nodes. It comes from a matrix, a GT-ITM
 //! graph ([`alt`]), the [`transit_stub`] generator, or points in a plane ([`regions`]), which scale
-//! to 100,000 nodes. A [`Link`] takes the current time and a frame size and returns the frame's
+//! to 100,000 nodes. A [`EmulatedLink`] takes the current time and a frame size and returns the frame's
 //! [`Fate`]: delivered at some time, duplicated or lost. A [`Network`] combines both for `n` nodes.
 //! It adds crashes, cuts, degraded links ([`shape`]) and correlated outages ([`risk`]).
 //!
@@ -36,8 +36,8 @@ pub mod underlay;
 pub use crate::{
     conditions::{BadConditions, Conditions, Loss},
     fault::{CutId, Effect, FaultError},
-    link::{Fate, Link},
-    network::{Counts, Network},
+    link::{EmulatedLink, Fate},
+    network::{Network, NetworkCounts},
     regions::{BadRegions, Place, RegionParameters, Regions},
     risk::{Risk, RiskError},
     shape::{Shape, ShapeError, ShapeId},

@@ -1,7 +1,7 @@
 //! A directed link, which computes the arrival time of each frame.
 //!
 //! A frame waits for capacity, may be lost, and then takes the delay plus jitter. A datagram
-//! ([`Link::send`]) can be lost, duplicated and reordered. On a stream ([`Link::send_in_order`]), a
+//! ([`EmulatedLink::send`]) can be lost, duplicated and reordered. On a stream ([`EmulatedLink::send_in_order`]), a
 //! loss costs one retransmission timeout and delays all later data.
 
 use std::time::Duration;
@@ -32,20 +32,19 @@ pub enum Fate {
 
 /// A link with its delay and conditions. It takes about 120 bytes regardless of traffic.
 #[derive(Clone, Debug)]
-// RENAME Link EmulatedLink
-pub struct Link {
+pub struct EmulatedLink {
     delay: Duration,
     conditions: Conditions,
-    state: State,
+    state: LinkState,
 }
 
-impl Link {
+impl EmulatedLink {
     /// An idle link. `delay` is one way; `seed` should be derived for this direction of this pair.
     pub fn new(delay: Duration, conditions: Conditions, seed: Seed) -> Result<Self, BadConditions> {
         Ok(Self {
             delay,
             conditions: conditions.checked()?,
-            state: State::new(key(seed)),
+            state: LinkState::new(key(seed)),
         })
     }
 
@@ -56,7 +55,7 @@ impl Link {
 
     /// Sends `bytes` on a stream and returns their arrival time, which is after all earlier data.
     ///
-    /// Nothing is dropped, even if the queue is full. Check [`Link::backlog_bytes`] first to apply
+    /// Nothing is dropped, even if the queue is full. Check [`EmulatedLink::backlog_bytes`] first to apply
     /// back-pressure. `now` must not decrease.
     pub fn send_in_order(&mut self, now: Time, bytes: usize) -> Time {
         self.state
@@ -88,8 +87,7 @@ pub(crate) fn key(seed: Seed) -> u64 {
 /// The state of a used link. Draws are derived from the frame number, so it takes 40 bytes. A
 /// generator per link would take 320.
 #[derive(Clone, Debug)]
-// RENAME State LinkState
-pub(crate) struct State {
+pub(crate) struct LinkState {
     key: u64,
     /// Frames sent so far.
     frames: u64,
@@ -102,7 +100,7 @@ pub(crate) struct State {
     in_burst: bool,
 }
 
-impl State {
+impl LinkState {
     pub(crate) const fn new(key: u64) -> Self {
         Self {
             key,

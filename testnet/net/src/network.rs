@@ -9,7 +9,7 @@ use crate::{
     conditions::{BadConditions, Conditions},
     draws::Draws,
     fault::{CutId, Effect, FaultError, Faults},
-    link::{self, Fate, RTO_MIN, State},
+    link::{self, Fate, LinkState, RTO_MIN},
     risk::{Risk, RiskError, Risks},
     shape::{Shape, ShapeError, ShapeId, Shapes},
     topology::Topology,
@@ -33,17 +33,16 @@ pub struct Network {
     /// State of each link that has carried a frame under imperfect conditions. Iterated only to
     /// drop entries, so the order does not matter. Overflow: above [`LINKS_MAX`], idle links are
     /// dropped and restart with a new sub-seed.
-    links: FxHashMap<u64, State>,
+    links: FxHashMap<u64, LinkState>,
     links_max: usize,
     /// Number of times that idle links were dropped.
     generation: u64,
-    counts: Counts,
+    counts: NetworkCounts,
 }
 
 /// Frame counters by result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-// RENAME Counts NetworkCounts
-pub struct Counts {
+pub struct NetworkCounts {
     /// Frames sent. A held frame counts only when it is resent.
     pub sent: u64,
     /// Bytes sent.
@@ -73,7 +72,7 @@ impl Network {
             links: FxHashMap::default(),
             links_max: LINKS_MAX,
             generation: 0,
-            counts: Counts::default(),
+            counts: NetworkCounts::default(),
         })
     }
 
@@ -286,7 +285,7 @@ impl Network {
     }
 
     /// The frame counters so far.
-    pub const fn counts(&self) -> Counts {
+    pub const fn counts(&self) -> NetworkCounts {
         self.counts
     }
 
@@ -295,7 +294,7 @@ impl Network {
         self.counts.bytes += bytes as u64;
     }
 
-    fn link(&mut self, now: Time, from: usize, to: usize) -> &mut State {
+    fn link(&mut self, now: Time, from: usize, to: usize) -> &mut LinkState {
         let key = key(from, to);
         if self.links.len() >= self.links_max && !self.links.contains_key(&key) {
             self.links.retain(|_, link| !link.is_quiet(now));
@@ -306,7 +305,7 @@ impl Network {
         let (network, generation) = (self.key, self.generation);
         self.links.entry(key).or_insert_with(|| {
             let network = Draws::new(network, generation).word();
-            State::new(Draws::new(network, key).word())
+            LinkState::new(Draws::new(network, key).word())
         })
     }
 }

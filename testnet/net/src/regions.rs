@@ -69,7 +69,7 @@ pub enum BadRegions {
 #[derive(Clone, Debug)]
 pub struct Regions {
     centres: Vec<Place>,
-    nodes: Vec<Node>,
+    nodes: Vec<PlacedNode>,
 }
 
 /// A point in the plane, in one-way microseconds.
@@ -83,8 +83,7 @@ pub struct Place {
 }
 
 #[derive(Clone, Copy, Debug)]
-// RENAME Node PlacedNode
-struct Node {
+struct PlacedNode {
     place: Place,
     /// Up to [`MS_MAX`], so 20 bits; the region needs 8.
     access_us: u32,
@@ -178,14 +177,14 @@ impl Regions {
     }
 }
 
-fn node(parameters: &RegionParameters, centres: &[Place], rng: &mut Rng) -> Node {
+fn node(parameters: &RegionParameters, centres: &[Place], rng: &mut Rng) -> PlacedNode {
     let region = rng.random_range(0..centres.len());
     let centre = centres[region];
     let x_us = centre.x_us + scatter(parameters.sigma_ms, rng);
     let y_us = centre.y_us + scatter(parameters.sigma_ms, rng);
     let (min, max) = parameters.access_ms;
     let access = micros(min + (max - min) * rng.random::<f64>());
-    Node {
+    PlacedNode {
         place: Place { x_us, y_us },
         access_us: access.unsigned_abs(),
         region: u8::try_from(region).expect("at most 256 regions"),

@@ -22,8 +22,7 @@ use crate::{draws::Draws, link};
 pub const RISKS_MAX: usize = 1 << 16;
 
 /// Maximum length of an up or down period: about a year.
-// RENAME TURN_US_MAX PERIOD_US_MAX
-const TURN_US_MAX: f64 = 3.2e13;
+const PERIOD_US_MAX: f64 = 3.2e13;
 
 /// The outage statistics of a group.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -62,8 +61,7 @@ pub(crate) struct Risks {
     /// At most [`RISKS_MAX`]; more are refused.
     groups: Vec<Group>,
     /// Group indices of each link. The map is never iterated, so its order does not matter.
-    // RENAME of_way groups_of_link
-    of_way: FxHashMap<u64, Vec<usize>>,
+    groups_of_link: FxHashMap<u64, Vec<usize>>,
 }
 
 /// The outage process of one group. It can also be used without a [`crate::Network`].
@@ -72,8 +70,7 @@ pub struct Group {
     risk: Risk,
     key: u64,
     /// Number of up and down periods so far.
-    // RENAME turns periods
-    turns: u64,
+    periods: u64,
     is_out: bool,
     until: Time,
 }
@@ -106,7 +103,7 @@ impl Risks {
         }
         self.groups.push(Group::new(risk, key, position as u64));
         for link in links {
-            let groups = self.of_way.entry(link).or_default();
+            let groups = self.groups_of_link.entry(link).or_default();
             if groups.last() != Some(&position) {
                 groups.push(position);
             }
@@ -119,7 +116,7 @@ impl Risks {
         if self.groups.is_empty() {
             return None;
         }
-        let groups = self.of_way.get(&link)?;
+        let groups = self.groups_of_link.get(&link)?;
         let out = groups.iter().map(|&at| self.groups[at].out_until(now));
         out.max().flatten()
     }
@@ -137,11 +134,11 @@ impl Group {
         let mut group = Self {
             risk,
             key: draws.word(),
-            turns: 0,
+            periods: 0,
             is_out: draws.happens(risk.outage),
             until: Time::ZERO,
         };
-        group.until = Time::ZERO + group.turn();
+        group.until = Time::ZERO + group.sample_period();
         group
     }
 
@@ -160,7 +157,7 @@ impl Group {
     fn advance(&mut self, now: Time) {
         while self.until <= now {
             self.is_out = !self.is_out;
-            self.until = self.until + self.turn();
+            self.until = self.until + self.sample_period();
         }
     }
 
@@ -170,8 +167,7 @@ impl Group {
         clippy::cast_sign_loss,
         reason = "it is between a microsecond and a year"
     )]
-    // RENAME turn sample_period
-    fn turn(&mut self) -> Duration {
+    fn sample_period(&mut self) -> Duration {
         let Risk { outage, lasts } = self.risk;
         let lasts_us = lasts.as_micros() as f64;
         let mean_us = if self.is_out {
@@ -179,10 +175,10 @@ impl Group {
         } else {
             lasts_us * (1.0 - outage) / outage
         };
-        let unit = Draws::new(self.key, self.turns).unit();
-        self.turns += 1;
+        let unit = Draws::new(self.key, self.periods).unit();
+        self.periods += 1;
         let us = -libm::log1p(-unit) * mean_us;
-        Duration::from_micros(us.clamp(1.0, TURN_US_MAX) as u64)
+        Duration::from_micros(us.clamp(1.0, PERIOD_US_MAX) as u64)
     }
 }
 

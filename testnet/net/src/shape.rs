@@ -29,13 +29,12 @@ pub struct Shape {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Shapes {
     /// At most [`SHAPES_MAX`]; more are refused.
-    rows: Vec<Row>,
+    rows: Vec<ActiveShape>,
     next: u64,
 }
 
 #[derive(Clone, Debug)]
-// RENAME Row ActiveShape
-struct Row {
+struct ActiveShape {
     id: ShapeId,
     from: Vec<bool>,
     to: Vec<bool>,
@@ -70,7 +69,7 @@ impl Shapes {
         }
         let id = ShapeId(self.next);
         self.next += 1;
-        self.rows.push(Row {
+        self.rows.push(ActiveShape {
             id,
             from,
             to,
@@ -90,7 +89,7 @@ impl Shapes {
 
     /// Returns the shape that applies to a link, if any.
     pub(crate) fn between(&self, from: usize, to: usize) -> Option<&Shape> {
-        let hit = |row: &&Row| {
+        let hit = |row: &&ActiveShape| {
             let there = row.from[from] && row.to[to];
             there || (row.shape.both_ways && row.from[to] && row.to[from])
         };

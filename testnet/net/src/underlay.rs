@@ -24,31 +24,27 @@ const ROUTER_MS: f64 = 0.3;
 const NEAREST: usize = 4;
 
 /// The routers and sites with their links.
-// RENAME Ground Underlay
-struct Ground {
-    routers: Vec<Place>,
+struct Underlay {
+    routers: Vec<Coordinates>,
     graph: Graph,
     /// Distance of each pair of routers.
     distance: Vec<Vec<f64>>,
     /// Ends of the router links. The index of a link is its shared-risk group.
     wires: Vec<(usize, usize)>,
-    sites: Vec<Site>,
+    sites: Vec<UnderlaySite>,
 }
 
-// RENAME Site UnderlaySite
-struct Site {
-    place: Place,
+struct UnderlaySite {
+    place: Coordinates,
     /// Router and shared-risk group of each access line.
     lines: [(usize, usize); 2],
 }
 
-// RENAME Place Coordinates
-type Place = (f64, f64);
+type Coordinates = (f64, f64);
 
 /// Outage and loss probabilities of an access line or router link.
 #[derive(Clone, Copy, Debug)]
-// RENAME Weather FailureRates
-struct Weather {
+struct FailureRates {
     outage: f64,
     loss: f64,
 }
@@ -60,7 +56,7 @@ pub fn overlay(sites: usize, seed: Seed) -> Network {
     assert!(sites >= 6, "each site has {NEAREST} neighbours and more");
     let mut rng = seed.derive("underlay", sites as u64).rng();
     loop {
-        let underlay = Ground::draw(sites, &mut rng);
+        let underlay = Underlay::draw(sites, &mut rng);
         let pairs = underlay.pairs(&mut rng);
         let linked: Vec<_> = pairs.iter().map(|&(u, v)| (u, v, 1.0)).collect();
         let overlay = Graph::new(sites, &linked).expect("pairs are of sites");
@@ -70,9 +66,9 @@ pub fn overlay(sites: usize, seed: Seed) -> Network {
     }
 }
 
-impl Ground {
+impl Underlay {
     fn draw(sites: usize, rng: &mut Rng) -> Self {
-        let routers: Vec<Place> = (0..sites * 11 / 5)
+        let routers: Vec<Coordinates> = (0..sites * 11 / 5)
             .map(|_| (rng.random(), rng.random()))
             .collect();
         let mut wires = nearest_pairs(&routers, 3);
@@ -93,7 +89,7 @@ impl Ground {
                 let place = (rng.random(), rng.random());
                 let near = nearest(&routers, place);
                 let group = lines + 2 * site;
-                Site {
+                UnderlaySite {
                     place,
                     lines: [(near[0], group), (near[1], group + 1)],
                 }
@@ -110,7 +106,7 @@ impl Ground {
 
     /// Links each site to its nearest sites, and with probability one half to a random site.
     fn pairs(&self, rng: &mut Rng) -> Vec<(usize, usize)> {
-        let places: Vec<Place> = self.sites.iter().map(|site| site.place).collect();
+        let places: Vec<Coordinates> = self.sites.iter().map(|site| site.place).collect();
         let mut pairs = nearest_pairs(&places, NEAREST);
         for site in 0..places.len() {
             let other = rng.random_range(0..places.len());
@@ -125,12 +121,12 @@ impl Ground {
 
     fn overlay(&self, pairs: &[(usize, usize)], rng: &mut Rng) -> Network {
         let groups = self.wires.len() + 2 * self.sites.len();
-        let rates: Vec<Weather> = (0..groups)
+        let rates: Vec<FailureRates> = (0..groups)
             .map(|group| {
                 if group < self.wires.len() {
-                    Weather::of_wire(rng)
+                    FailureRates::of_wire(rng)
                 } else {
-                    Weather::of_line(rng)
+                    FailureRates::of_line(rng)
                 }
             })
             .collect();
@@ -190,7 +186,7 @@ impl Ground {
     }
 }
 
-impl Weather {
+impl FailureRates {
     /// Samples a router link: 80 % are good, 15 % mediocre and 5 % bad.
     fn of_wire(rng: &mut Rng) -> Self {
         let (outage, loss) = match rng.random_range(0..100) {
@@ -212,15 +208,14 @@ impl Weather {
 
     fn between(outage: (f64, f64), loss: (f64, f64), rng: &mut Rng) -> Self {
         Self {
-            outage: any_magnitude(outage, rng),
-            loss: any_magnitude(loss, rng),
+            outage: log_uniform(outage, rng),
+            loss: log_uniform(loss, rng),
         }
     }
 }
 
 /// Samples log-uniformly between `min` and `max`.
-// RENAME any_magnitude log_uniform
-fn any_magnitude((min, max): (f64, f64), rng: &mut Rng) -> f64 {
+fn log_uniform((min, max): (f64, f64), rng: &mut Rng) -> f64 {
     // Use square roots, which give the same result on every platform, unlike `powf`.
     let (mut value, mut root) = (min, max / min);
     let mut bits = rng.next_u32();
@@ -234,20 +229,20 @@ fn any_magnitude((min, max): (f64, f64), rng: &mut Rng) -> f64 {
     value
 }
 
-fn between(a: Place, b: Place) -> f64 {
+fn between(a: Coordinates, b: Coordinates) -> f64 {
     let (x, y) = (a.0 - b.0, a.1 - b.1);
     (x * x + y * y).sqrt()
 }
 
 /// All places by their distance from `from`.
-fn nearest(places: &[Place], from: Place) -> Vec<usize> {
+fn nearest(places: &[Coordinates], from: Coordinates) -> Vec<usize> {
     let mut order: Vec<usize> = (0..places.len()).collect();
     order.sort_by(|&a, &b| between(places[a], from).total_cmp(&between(places[b], from)));
     order
 }
 
 /// Links each point to its nearest neighbours and returns the distinct pairs in ascending order.
-fn nearest_pairs(places: &[Place], others: usize) -> Vec<(usize, usize)> {
+fn nearest_pairs(places: &[Coordinates], others: usize) -> Vec<(usize, usize)> {
     let mut pairs = Vec::new();
     for (place, &at) in places.iter().enumerate() {
         let near = nearest(places, at)
@@ -264,7 +259,7 @@ fn nearest_pairs(places: &[Place], others: usize) -> Vec<(usize, usize)> {
 }
 
 /// A minimum spanning tree, as ascending pairs. Source: Prim 1957.
-fn spanning(places: &[Place]) -> Vec<(usize, usize)> {
+fn spanning(places: &[Coordinates]) -> Vec<(usize, usize)> {
     let mut tree = Vec::new();
     let mut nearest: Vec<(f64, usize)> = places
         .iter()

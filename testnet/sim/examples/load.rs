@@ -90,7 +90,10 @@ impl Toy {
             let first = self.index * CHILDREN + 1;
             for child in first..(first + CHILDREN).min(self.nodes) {
                 let received = self.received;
-                self.send(id_of(child), ToyMessage::ParentHeartbeat { number, received });
+                self.send(
+                    id_of(child),
+                    ToyMessage::ParentHeartbeat { number, received },
+                );
             }
         }
         if self.heartbeats.is_multiple_of(RANDOM_DIAL_EVERY) {
@@ -113,7 +116,9 @@ impl Host for Toy {
     fn handle(&mut self, _now: Time, input: Input<(), ToyMessage>) {
         match input {
             Input::Connected(peer) if Some(peer) == self.parent() => self.parent_up = true,
-            Input::Connected(peer) if Some(peer) == self.visited => self.send(peer, ToyMessage::Hello),
+            Input::Connected(peer) if Some(peer) == self.visited => {
+                self.send(peer, ToyMessage::Hello);
+            }
             Input::Disconnected(peer) if Some(peer) == self.parent() => self.parent_up = false,
             Input::Received { message, .. } => {
                 self.received += match message {

@@ -11,15 +11,13 @@ use std::{
 
 use opus_core::Time;
 
-use crate::tree::{Claims, chain, loops};
+use crate::tree::{ReportedPositions, chain, loops};
 
 /// Heartbeat interval of the overlay.
-// RENAME BEAT HEARTBEAT_INTERVAL
-pub const BEAT: Duration = Duration::from_secs(2);
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 /// Heartbeat intervals after which nodes must agree on a stable path or edge: one to send the
 /// update, three missed heartbeats to detect a lost neighbour, and one in reserve.
-// RENAME BEATS_TO_AGREE HEARTBEATS_TO_AGREE
-pub const BEATS_TO_AGREE: u32 = 5;
+pub const HEARTBEATS_TO_AGREE: u32 = 5;
 
 /// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,7 +70,7 @@ impl TreeChecks {
     pub fn observe(
         &mut self,
         now: Time,
-        claims: &Claims,
+        claims: &ReportedPositions,
         reachable: impl Fn(usize, usize) -> bool,
     ) -> Vec<Broken> {
         let mut broken = Vec::new();
@@ -86,24 +84,24 @@ impl TreeChecks {
         broken
     }
 
-    fn check_loops(&mut self, now: Time, claims: &Claims, broken: &mut Vec<Broken>) {
+    fn check_loops(&mut self, now: Time, claims: &ReportedPositions, broken: &mut Vec<Broken>) {
         let present = loops(claims);
         self.loops.retain(|cycle, _| present.contains(cycle));
         for cycle in present {
             let (since, reported) = self.loops.entry(cycle.clone()).or_insert((now, false));
-            if !*reported && now.since(*since) > BEAT {
+            if !*reported && now.since(*since) > HEARTBEAT_INTERVAL {
                 *reported = true;
                 broken.push(Broken {
                     node: cycle[0],
                     sentence: "no loop stands longer than a beat",
-                    expected: format!("gone within {:?}", BEAT),
+                    expected: format!("gone within {HEARTBEAT_INTERVAL:?}"),
                     got: format!("{cycle:?} since {since:?}"),
                 });
             }
         }
     }
 
-    fn check_caps(&mut self, claims: &Claims, broken: &mut Vec<Broken>) {
+    fn check_caps(&mut self, claims: &ReportedPositions, broken: &mut Vec<Broken>) {
         for (node, claim) in claims.iter().enumerate() {
             let children = claim.as_ref().map_or(0, |claim| claim.children.len());
             if children <= self.cap {
@@ -122,14 +120,16 @@ impl TreeChecks {
     fn check_path(
         &mut self,
         now: Time,
-        claims: &Claims,
+        claims: &ReportedPositions,
         node: usize,
         reachable: &impl Fn(usize, usize) -> bool,
         broken: &mut Vec<Broken>,
     ) {
         let actual = chain(claims, node, self.root).filter(|chain| {
             let below = std::iter::once(&node).chain(chain);
-            below.zip(chain).all(|(&below, &above)| reachable(below, above))
+            below
+                .zip(chain)
+                .all(|(&below, &above)| reachable(below, above))
         });
         let (Some(claim), Some(actual)) = (&claims[node], actual) else {
             self.paths[node] = None;
@@ -144,7 +144,7 @@ impl TreeChecks {
         let (actual, since, mut reported) = state.unwrap_or((actual, now, false));
         if claim.path == actual.0 {
             reported = false;
-        } else if !reported && now.since(since) > BEAT * BEATS_TO_AGREE {
+        } else if !reported && now.since(since) > HEARTBEAT_INTERVAL * HEARTBEATS_TO_AGREE {
             reported = true;
             broken.push(Broken {
                 node,
@@ -159,7 +159,7 @@ impl TreeChecks {
     fn check_edge(
         &mut self,
         now: Time,
-        claims: &Claims,
+        claims: &ReportedPositions,
         node: usize,
         reachable: &impl Fn(usize, usize) -> bool,
         broken: &mut Vec<Broken>,
@@ -178,7 +178,7 @@ impl TreeChecks {
             .is_some_and(|claim| claim.children.contains(&node));
         if known {
             reported = false;
-        } else if !reported && now.since(since) > BEAT * BEATS_TO_AGREE {
+        } else if !reported && now.since(since) > HEARTBEAT_INTERVAL * HEARTBEATS_TO_AGREE {
             reported = true;
             broken.push(Broken {
                 node,
@@ -237,7 +237,10 @@ mod tests {
         claims[1].as_mut().unwrap().parent = Some(2);
         claims[2].as_mut().unwrap().children = vec![1];
         assert!(violations_after(&claims, 2).is_empty());
-        assert_eq!(violations_after(&claims, 9), ["no loop stands longer than a beat"]);
+        assert_eq!(
+            violations_after(&claims, 9),
+            ["no loop stands longer than a beat"]
+        );
     }
 
     #[test]

@@ -39,8 +39,7 @@ pub struct Churn {
 
 /// One entry of a churn schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME Change ChurnEvent
-pub enum Change {
+pub enum ChurnEvent {
     /// The node crashes, as with the driver's `crash`.
     Crash {
         /// Node index.
@@ -73,16 +72,16 @@ pub enum BadChurn {
 
 impl Churn {
     /// Returns the schedule for `nodes` nodes in time order. Errors: [`BadChurn`].
-    pub fn schedule(&self, nodes: usize, seed: Seed) -> Result<Vec<(Time, Change)>, BadChurn> {
+    pub fn schedule(&self, nodes: usize, seed: Seed) -> Result<Vec<(Time, ChurnEvent)>, BadChurn> {
         let crashes = self.crashes(nodes)?;
         let mut rng = seed.derive("churn", 0).rng();
-        let mut draft = Draft::new(self, nodes);
+        let mut draft = ScheduleBuilder::new(self, nodes);
         let newcomers: BTreeSet<usize> = self.newcomers.iter().copied().collect();
         for node in newcomers {
-            let at = self.moment(&mut rng);
+            let at = self.random_time(&mut rng);
             draft.joins.insert((at, node));
         }
-        let mut moments: Vec<Time> = (0..crashes).map(|_| self.moment(&mut rng)).collect();
+        let mut moments: Vec<Time> = (0..crashes).map(|_| self.random_time(&mut rng)).collect();
         moments.sort_unstable();
         for at in moments {
             draft.join_until(at);
@@ -92,8 +91,7 @@ impl Churn {
         Ok(draft.rows)
     }
 
-    // RENAME moment random_time
-    fn moment(&self, rng: &mut Rng) -> Time {
+    fn random_time(&self, rng: &mut Rng) -> Time {
         Time(rng.random_range(self.from.0..self.until.0))
     }
 
@@ -112,10 +110,14 @@ impl Churn {
         }
         // Written so that NaN fails.
         if !(0.0..=CRASHES_MAX as f64).contains(&crashes) {
-            return Err(BadChurn::Number("the number of crashes must be between 0 and 2^20"));
+            return Err(BadChurn::Number(
+                "the number of crashes must be between 0 and 2^20",
+            ));
         }
         if !(0.0..=1.0).contains(&self.silent) {
-            return Err(BadChurn::Number("the fraction of silent crashes must be between 0 and 1"));
+            return Err(BadChurn::Number(
+                "the fraction of silent crashes must be between 0 and 1",
+            ));
         }
         if self.from >= self.until || self.down.0 > self.down.1 {
             return Err(BadChurn::Number("a range ends before it begins"));
@@ -124,12 +126,10 @@ impl Churn {
     }
 }
 
-// RENAME Draft ScheduleBuilder
-struct Draft {
-    rows: Vec<(Time, Change)>,
+struct ScheduleBuilder {
+    rows: Vec<(Time, ChurnEvent)>,
     /// Running nodes that may crash, in arbitrary order.
-    // RENAME mortal candidates
-    mortal: Vec<usize>,
+    candidates: Vec<usize>,
     /// Per node: whether it is exempt from crashes.
     spared: Vec<bool>,
     up: usize,
@@ -137,7 +137,7 @@ struct Draft {
     joins: BTreeSet<(Time, usize)>,
 }
 
-impl Draft {
+impl ScheduleBuilder {
     fn new(churn: &Churn, nodes: usize) -> Self {
         let mut spared = vec![false; nodes];
         for &node in &churn.spared {
@@ -151,7 +151,7 @@ impl Draft {
         Self {
             rows: Vec::new(),
             up: up.clone().count(),
-            mortal: up.filter(|&node| !spared[node]).collect(),
+            candidates: up.filter(|&node| !spared[node]).collect(),
             spared,
             joins: BTreeSet::new(),
         }
@@ -163,24 +163,24 @@ impl Draft {
                 return;
             }
             self.joins.pop_first();
-            self.rows.push((at, Change::Join { node }));
+            self.rows.push((at, ChurnEvent::Join { node }));
             self.up += 1;
             if !self.spared[node] {
-                self.mortal.push(node);
+                self.candidates.push(node);
             }
         }
     }
 
     fn crash(&mut self, at: Time, churn: &Churn, rng: &mut Rng) {
-        if self.mortal.is_empty() || self.up <= churn.up_min {
+        if self.candidates.is_empty() || self.up <= churn.up_min {
             return;
         }
         let node = self
-            .mortal
-            .swap_remove(rng.random_range(0..self.mortal.len()));
+            .candidates
+            .swap_remove(rng.random_range(0..self.candidates.len()));
         self.up -= 1;
         let silent = rng.random_bool(churn.silent);
-        self.rows.push((at, Change::Crash { node, silent }));
+        self.rows.push((at, ChurnEvent::Crash { node, silent }));
         let (min, max) = churn.down;
         let down = min + max.saturating_sub(min).mul_f64(rng.random::<f64>());
         // The restart must come strictly after the crash.
@@ -208,14 +208,14 @@ mod tests {
 
     /// Replays a schedule. Returns the number of crashes, the number of silent crashes and the
     /// minimum number of running nodes.
-    fn replay(churn: &Churn, rows: &[(Time, Change)], nodes: usize) -> (usize, usize, usize) {
+    fn replay(churn: &Churn, rows: &[(Time, ChurnEvent)], nodes: usize) -> (usize, usize, usize) {
         let mut up: Vec<bool> = (0..nodes).map(|n| !churn.newcomers.contains(&n)).collect();
         let (mut crashes, mut quiet) = (0, 0);
         let mut min = nodes;
         assert!(rows.is_sorted_by_key(|row| row.0));
         for &(at, change) in rows {
             match change {
-                Change::Crash { node, silent } => {
+                ChurnEvent::Crash { node, silent } => {
                     assert!(
                         up[node] && !churn.spared.contains(&node),
                         "{node} at {at:?}"
@@ -225,7 +225,7 @@ mod tests {
                     crashes += 1;
                     quiet += usize::from(silent);
                 }
-                Change::Join { node } => {
+                ChurnEvent::Join { node } => {
                     assert!(!up[node], "{node} at {at:?}");
                     up[node] = true;
                 }

@@ -17,7 +17,7 @@ use opus_model::availability::{
 use serde::Serialize;
 
 use self::replicas::{Requests, measure};
-pub use self::scenario::{ConsistencyScenario, ConsistencyScenarioError, Expect, World};
+pub use self::scenario::{ConsistencyScenario, ConsistencyScenarioError, ConsistencyWorld, Expect};
 
 /// Base delay between cells of the same region and of different regions, in milliseconds.
 const NEAR_MS: f64 = 12.0;
@@ -48,15 +48,14 @@ pub struct ConsistencyOutcome {
     /// Largest difference between predicted and measured availability.
     pub off: f64,
     /// One row per consistency level and replica count, plus one per chosen set.
-    pub rows: Vec<Row>,
+    pub rows: Vec<ConsistencyRow>,
     /// Names of the failed expectations.
     pub expect_failed: Vec<String>,
 }
 
 /// Availability of one replica set.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-// RENAME Row ConsistencyRow
-pub struct Row {
+pub struct ConsistencyRow {
     /// Consistency level.
     pub consistency: Consistency,
     /// Number of replicas.
@@ -107,7 +106,7 @@ pub fn run_consistency(
     );
     let rows = sets.iter().zip(measured.shares).map(|(set, measured)| {
         let (need, replicas, chosen) = set;
-        Row {
+        ConsistencyRow {
             consistency: need.consistency,
             replicas: replicas.len(),
             chosen: *chosen,
@@ -115,7 +114,7 @@ pub fn run_consistency(
             measured,
         }
     });
-    let rows: Vec<Row> = rows.collect();
+    let rows: Vec<ConsistencyRow> = rows.collect();
     let mut outcome = ConsistencyOutcome {
         schema: 1,
         scenario: scenario.name.clone(),
@@ -135,7 +134,7 @@ pub fn run_consistency(
     Ok(outcome)
 }
 
-fn need(world: &World, consistency: Consistency) -> Need {
+fn need(world: &ConsistencyWorld, consistency: Consistency) -> Need {
     Need {
         consistency,
         writes: world.writes,
@@ -144,7 +143,7 @@ fn need(world: &World, consistency: Consistency) -> Need {
 }
 
 /// Assigns cells to regions round-robin, so that the first few cells are far apart.
-fn sites(world: &World) -> Sites {
+fn sites(world: &ConsistencyWorld) -> Sites {
     let sites = (0..world.cells).map(|cell| Site {
         region: cell % world.regions,
         rate: world.rate / world.cells as f64,
@@ -158,7 +157,7 @@ fn sites(world: &World) -> Sites {
     })
 }
 
-fn delay_ms(world: &World, u: usize, v: usize) -> f64 {
+fn delay_ms(world: &ConsistencyWorld, u: usize, v: usize) -> f64 {
     let apart = u.abs_diff(v) as f64;
     if u % world.regions == v % world.regions {
         NEAR_MS + apart
@@ -167,7 +166,7 @@ fn delay_ms(world: &World, u: usize, v: usize) -> f64 {
     }
 }
 
-fn hash(rows: &[Row]) -> String {
+fn hash(rows: &[ConsistencyRow]) -> String {
     let mut hasher = blake3::Hasher::new();
     for row in rows {
         hasher.update(&(row.replicas as u64).to_le_bytes());

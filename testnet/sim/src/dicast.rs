@@ -7,17 +7,17 @@
 //! A *mark* is an increment of a sum key at one node. It measures how long an update takes to reach
 //! all other nodes.
 
-mod adversity;
 mod directory;
 mod expect;
+mod faults;
 mod history;
-mod lies;
-mod nearness;
+mod leaf_delay;
+mod misreport;
+mod monitor;
 mod oracle;
 mod outcome;
 mod scenario;
 mod sites;
-mod watch;
 mod workload;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -30,18 +30,18 @@ use opus_stack::{DicastNode, NodeEvent};
 use rand::RngExt;
 
 use self::{
-    adversity::{Act, Adversity},
     directory::Directory,
-    watch::Watch,
+    faults::{Action, Faults},
+    monitor::Monitor,
     workload::Workload,
 };
 pub use self::{
     expect::DicastExpect,
     history::Moment,
-    outcome::{Crashed, DicastOutcome, Parted},
+    outcome::{CrashRecovery, DicastOutcome, PartitionRecovery},
     scenario::{
-        Comings, Crash, Cut, CutKind, DicastScenario, DicastScenarioError, LyingAgents, Pauses,
-        Sites,
+        ChurnSettings, Crash, Cut, CutKind, DicastScenario, DicastScenarioError,
+        MisreportingAgents, Pauses, Sites,
     },
 };
 use crate::{
@@ -54,12 +54,10 @@ const LOAD: KeyId = KeyId(1);
 /// Keys of the eager and the lazy sum of marks.
 const MARKS: [KeyId; 2] = [KeyId(2), KeyId(3)];
 /// First of the additional keys, which behave like the load.
-// RENAME MORE FIRST_EXTRA_KEY
-const MORE: u16 = 4;
+const FIRST_EXTRA_KEY: u16 = 4;
 
 /// Interval at which nodes are polled for marks.
-// RENAME LOOK MARK_POLL_INTERVAL
-const LOOK: Duration = Duration::from_millis(100);
+const MARK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns the number of bytes freed while the given closure runs.
 pub type Weigh<'a> = &'a dyn Fn(&mut dyn FnMut()) -> u64;
@@ -97,35 +95,34 @@ pub fn run_dicast(
         ..Options::default()
     };
     let driver = Driver::new(network, options);
-    let adversity = Adversity::new(scenario, &driver, seed)?;
+    let adversity = Faults::new(scenario, &driver, seed)?;
     let labels = scenario.sites.as_ref().map_or_else(
         || vec![None; scenario.nodes],
         |sites| sites::draw(sites, &regions, scenario.nodes, seed),
     );
     let mut config = Config::default();
     config.audit.take_if(|_| !scenario.audits);
-    let mut run = Run {
+    let mut run = DicastRun {
         configs: (Arc::default(), Arc::new(config)),
         workload: Workload::new(scenario, &regions, seed),
-        watch: Watch::new(scenario, adversity.liars.clone(), labels.clone()),
+        monitor: Monitor::new(scenario, adversity.liars.clone(), labels.clone()),
         labels,
         scenario,
         seed,
         driver,
         rng: seed.derive("scenario", 0).rng(),
         regions,
-        adversity,
+        faults: adversity,
         directory: Directory::new(seed),
         boots: vec![0; scenario.nodes],
         starts: Vec::new(),
         agenda: BTreeMap::new(),
     };
-    run.all();
-    Ok(run.watch.outcome(scenario, named, run.driver, weigh))
+    run.run_to_end();
+    Ok(run.monitor.outcome(scenario, named, run.driver, weigh))
 }
 
-// RENAME Run DicastRun
-struct Run<'a> {
+struct DicastRun<'a> {
     scenario: &'a DicastScenario,
     /// Shared by all nodes.
     configs: (Arc<probe::Config>, Arc<Config>),
@@ -134,10 +131,8 @@ struct Run<'a> {
     rng: Rng,
     regions: Regions,
     workload: Workload,
-    // RENAME watch monitor
-    watch: Watch,
-    // RENAME adversity faults
-    adversity: Adversity,
+    monitor: Monitor,
+    faults: Faults,
     directory: Directory,
     /// Site label of each node.
     labels: Vec<Option<Label>>,
@@ -146,12 +141,11 @@ struct Run<'a> {
     /// First start of each node, in time order.
     starts: Vec<(Time, usize)>,
     /// Scheduled actions, keyed by time and sequence number.
-    agenda: BTreeMap<(Time, usize), Act>,
+    agenda: BTreeMap<(Time, usize), Action>,
 }
 
-impl Run<'_> {
-    // RENAME all run_to_end
-    fn all(&mut self) {
+impl DicastRun<'_> {
+    fn run_to_end(&mut self) {
         self.draw_starts();
         self.prepare();
         for second in 0..u64::from(self.scenario.duration_s) {
@@ -170,7 +164,7 @@ impl Run<'_> {
         self.starts = nodes.map(|node| (at(node, &mut self.rng), node)).collect();
         self.starts.sort_unstable();
         for (rank, (at, _)) in self.starts.iter().enumerate() {
-            self.agenda.insert((*at, rank), Act::Start(rank));
+            self.agenda.insert((*at, rank), Action::Start(rank));
         }
     }
 
@@ -188,9 +182,9 @@ impl Run<'_> {
         if self.scenario.is_marked_soon(second) {
             let mut at = now;
             while at < end {
-                at = at + LOOK;
+                at = at + MARK_POLL_INTERVAL;
                 self.driver.run_until(at.min(end));
-                self.watch.poll_marks(&self.driver, at.min(end));
+                self.monitor.poll_marks(&self.driver, at.min(end));
             }
         }
         self.driver.run_until(end);
@@ -200,7 +194,7 @@ impl Run<'_> {
             };
             let late = Refusal::UnknownMeasurement;
             match event {
-                Event::Refused { reason, .. } if reason != late => self.watch.refused += 1,
+                Event::Refused { reason, .. } if reason != late => self.monitor.refused += 1,
                 Event::WantSeeds if self.scenario.neighbours => self.introduce_others(node),
                 Event::Want(name) => self.look_up(node, name),
                 Event::Publish { name, contacts } => {
@@ -208,7 +202,7 @@ impl Run<'_> {
                     self.directory.publish(now, name, contacts);
                 }
                 Event::Left => self.on_left(node),
-                Event::Deposed(agent) => self.watch.deposed(agent, second),
+                Event::Deposed(agent) => self.monitor.deposed(agent, second),
                 Event::Refused { .. }
                 | Event::Joined(_)
                 | Event::Measure { .. }
@@ -222,7 +216,7 @@ impl Run<'_> {
             }
         }
         let hierarchy = Hierarchy::of(&self.driver);
-        self.watch.observe(
+        self.monitor.observe(
             &self.driver,
             &hierarchy,
             second + 1,
@@ -241,14 +235,14 @@ impl Run<'_> {
             let act = entry.remove();
             self.driver.run_until(at);
             match act {
-                Act::Start(rank) => self.start(rank),
-                Act::Leave(node) => self.leave(node),
-                Act::Stop(node) => self.stop(node),
-                Act::Crash(node) => {
+                Action::Start(rank) => self.start(rank),
+                Action::Leave(node) => self.leave(node),
+                Action::Stop(node) => self.stop(node),
+                Action::Crash(node) => {
                     self.driver.crash(node, true);
                 }
-                Act::Return(node) => self.return_of(node),
-                Act::Answer(node, name) => self.answer(node, name),
+                Action::Return(node) => self.restart(node),
+                Action::Answer(node, name) => self.answer(node, name),
             }
         }
     }
@@ -318,7 +312,7 @@ impl Run<'_> {
             let node = alive[self.rng.random_range(0..alive.len())];
             let command = self.workload.mark(node, which);
             self.driver.command(node, command);
-            self.watch.marked(which, Time::from_secs(second));
+            self.monitor.marked(which, Time::from_secs(second));
         }
     }
 }

@@ -15,30 +15,30 @@ use opus_net::Network;
 
 pub mod account;
 mod clock;
+mod connection_table;
 mod connections;
 mod datagrams;
 mod drain;
 mod faults;
-mod happening;
-mod links;
-mod parcels;
+mod nat_and_tampering;
+mod packets;
 mod settings;
 mod stall;
-mod strange;
+mod state;
 mod traffic;
 
 pub use self::{
     account::{Snapshot, Traffic, Usage},
     clock::SKEW_PPM_MAX,
-    settings::{Counts, Defect, Options, Tallies, Transport},
+    nat_and_tampering::Tamper,
+    settings::{Counts, Defect, Options, SendCounters, Transport},
     stall::{STALLED_MAX, Wake},
-    strange::Tamper,
 };
 use self::{
-    happening::{Happening, Node},
-    parcels::Parcels,
+    packets::PacketSlab,
     stall::Stalls,
-    traffic::Held,
+    state::{NodeState, Scheduled},
+    traffic::HeldPackets,
 };
 use crate::{
     host::Host,
@@ -54,14 +54,14 @@ const DEFECTS_MAX: usize = 64;
 pub struct Driver<H: Host> {
     options: Options,
     now: Time,
-    queue: Queue<Happening>,
+    queue: Queue<Scheduled>,
     network: Network,
-    nodes: Vec<Node<H>>,
-    parcels: Parcels<H::Message>,
+    nodes: Vec<NodeState<H>>,
+    parcels: PacketSlab<H::Message>,
     /// Dials in progress, as (from, to).
     dialling: BTreeSet<(usize, usize)>,
     /// Packets held by a cut, in order, keyed by (from, to).
-    held: BTreeMap<(usize, usize), Held>,
+    held: BTreeMap<(usize, usize), HeldPackets>,
     /// Connected pairs that a cut or a pause has silenced, with the start time.
     silent_since: BTreeMap<(usize, usize), Time>,
     stalls: Stalls<H::Command>,
@@ -74,21 +74,20 @@ pub struct Driver<H: Host> {
     counts: Counts,
     defects: Vec<Defect>,
     /// Reusable buffer for the debug text of a command.
-    // RENAME words command_text
-    words: String,
+    command_text: String,
 }
 
 impl<H: Host> Driver<H> {
     /// Creates a driver for `network` with no running hosts.
     pub fn new(network: Network, options: Options) -> Self {
         Self {
-            nodes: (0..network.len()).map(|_| Node::new()).collect(),
+            nodes: (0..network.len()).map(|_| NodeState::new()).collect(),
             trace: Trace::new(network.len(), options.recent, options.record),
             options,
             now: Time::ZERO,
             queue: Queue::new(),
             network,
-            parcels: Parcels::new(),
+            parcels: PacketSlab::new(),
             dialling: BTreeSet::new(),
             held: BTreeMap::new(),
             silent_since: BTreeMap::new(),
@@ -98,18 +97,21 @@ impl<H: Host> Driver<H> {
             events: VecDeque::new(),
             counts: Counts::default(),
             defects: Vec::new(),
-            words: String::new(),
+            command_text: String::new(),
         }
     }
 
     /// Starts `host` at `node` and dials its bootstrap contacts. Panics if the node is already
     /// running.
     pub fn start(&mut self, node: usize, host: H) {
-        assert!(self.nodes[node].host.is_none(), "node {node} is already running");
+        assert!(
+            self.nodes[node].host.is_none(),
+            "node {node} is already running"
+        );
         assert!(self.network.is_up(node), "node {node} is down; restart it");
         self.nodes[node].host = Some(host);
-        self.note(node, Kind::Started, None, &[]);
-        self.settle(node);
+        self.trace_event(node, Kind::Started, None, &[]);
+        self.drain(node);
         for peer in self.nodes[node].kept.clone() {
             self.dial(node, peer);
         }
@@ -135,13 +137,13 @@ impl<H: Host> Driver<H> {
             return false;
         }
         if self.nodes[node].stalled {
-            return self.put_off_command(node, command);
+            return self.defer_command(node, command);
         }
-        let mut words = std::mem::take(&mut self.words);
+        let mut words = std::mem::take(&mut self.command_text);
         words.clear();
         write!(words, "{command:?}").expect("writing into a string cannot fail");
-        self.note(node, Kind::Command, None, words.as_bytes());
-        self.words = words;
+        self.trace_event(node, Kind::Command, None, words.as_bytes());
+        self.command_text = words;
         self.input(node, opus_core::Input::Command(command));
         true
     }
@@ -151,7 +153,7 @@ impl<H: Host> Driver<H> {
     pub fn mutate<T>(&mut self, node: usize, act: impl FnOnce(&mut H, Time) -> T) -> Option<T> {
         let now = self.local_time(node);
         let result = act(self.nodes[node].host.as_mut()?, now);
-        self.settle(node);
+        self.drain(node);
         Some(result)
     }
 
@@ -163,7 +165,7 @@ impl<H: Host> Driver<H> {
             return false;
         };
         self.now = at;
-        self.happen(what);
+        self.dispatch(what);
         true
     }
 
@@ -219,7 +221,7 @@ impl<H: Host> Driver<H> {
     }
 
     /// Message counters of `node`, summed over all its incarnations.
-    pub fn tallies_of(&self, node: usize) -> Tallies {
+    pub fn tallies_of(&self, node: usize) -> SendCounters {
         self.nodes[node].tallies
     }
 
@@ -256,26 +258,25 @@ impl<H: Host> Driver<H> {
         &self.defects
     }
 
-    // RENAME happen dispatch
-    fn happen(&mut self, what: Happening) {
+    fn dispatch(&mut self, what: Scheduled) {
         if let Some(node) = self.stalled_for(&what) {
-            self.put_off(node, what);
+            self.defer(node, what);
             return;
         }
         match what {
-            Happening::Timeout { node } => self.on_timeout(node.get()),
-            Happening::Arrival {
+            Scheduled::Timeout { node } => self.on_timeout(node.get()),
+            Scheduled::Arrival {
                 from,
                 to,
                 connection,
                 parcel,
             } => self.on_arrival(from.get(), to.get(), connection, parcel),
-            Happening::Dialled {
+            Scheduled::Dialled {
                 from,
                 to,
                 incarnations,
             } => self.on_dialled(from.get(), to.get(), incarnations),
-            Happening::DialFailed {
+            Scheduled::DialFailed {
                 from,
                 to,
                 incarnation,
@@ -284,36 +285,36 @@ impl<H: Host> Driver<H> {
                     self.dial_failed(from.get(), to.get());
                 }
             }
-            Happening::Closed {
+            Scheduled::Closed {
                 node,
                 peer,
                 connection,
             } => self.disconnected(node.get(), peer.get(), connection),
-            Happening::Silence {
+            Scheduled::Silence {
                 one,
                 other,
                 connection,
             } => self.on_silence(one, other, connection),
-            Happening::Idle {
+            Scheduled::Idle {
                 one,
                 other,
                 connection,
             } => self.on_idle(one.get(), other.get(), connection),
-            Happening::Redial {
+            Scheduled::Redial {
                 from,
                 to,
                 incarnation,
             } => self.on_redial(from.get(), to.get(), incarnation),
-            Happening::Writable {
+            Scheduled::Writable {
                 from,
                 to,
                 connection,
             } => self.on_writable(from.get(), to.get(), connection),
-            Happening::Resume { node, pause } => self.on_resume(node.get(), pause),
+            Scheduled::Resume { node, pause } => self.on_resume(node.get(), pause),
         }
     }
 
-    fn schedule(&mut self, at: Time, what: Happening) {
+    fn schedule(&mut self, at: Time, what: Scheduled) {
         self.queue.push(at, what);
     }
 
@@ -322,8 +323,7 @@ impl<H: Host> Driver<H> {
         (index < self.nodes.len() && id == id_of(index)).then_some(index)
     }
 
-    // RENAME note trace_event
-    fn note(&mut self, node: usize, kind: Kind, peer: Option<usize>, bytes: &[u8]) {
+    fn trace_event(&mut self, node: usize, kind: Kind, peer: Option<usize>, bytes: &[u8]) {
         let peer = peer.and_then(|peer| u32::try_from(peer).ok());
         self.trace.note(self.now, node, kind, peer, bytes);
     }

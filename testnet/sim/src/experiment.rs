@@ -17,19 +17,19 @@ use thiserror::Error;
 
 mod application;
 mod faults;
-mod homes;
+mod knob;
 mod measure;
+mod nat;
 mod prices;
-mod turns;
 
-use self::{application::Application, prices::Prices};
+use self::{application::Application, prices::ProviderPrices};
 use crate::{
     checks::Broken,
     driver::{Driver, Options, Transport, id_of},
     failure::Failure,
     host::Host,
     outcome::Outcome,
-    programs::{Again, RETRY},
+    programs::{RETRY, Retry},
     scenario::{self, Scenario},
 };
 
@@ -94,8 +94,7 @@ pub enum ExperimentError {
 
 /// A scheduled action. The first field of the application actions is the application index.
 #[derive(Clone, Debug)]
-// RENAME Due Action
-enum Due {
+enum Action {
     Deploy(usize),
     AttachSource(usize),
     AttachSink(usize, usize),
@@ -109,8 +108,7 @@ enum Due {
     /// One random node crashes and restarts later.
     Churn,
     /// The tree should have adapted to a price change by now.
-    // RENAME Followed PriceSettled
-    Followed,
+    PriceSettled,
     Check,
     Watch,
 }
@@ -124,9 +122,9 @@ pub struct Experiment<'a> {
     driver: Driver<OverlayNode>,
     /// At least one.
     apps: Vec<Application>,
-    prices: Option<Prices>,
+    prices: Option<ProviderPrices>,
     /// Scheduled actions, keyed by time and sequence number.
-    agenda: BTreeMap<(Time, u64), Due>,
+    agenda: BTreeMap<(Time, u64), Action>,
     sequence: u64,
     broken: Vec<Failure>,
     broken_total: u64,
@@ -218,7 +216,7 @@ impl<'a> Experiment<'a> {
             apps,
             prices: scenario
                 .prices
-                .map(|prices| Prices::new(prices, nodes, &seed)),
+                .map(|prices| ProviderPrices::new(prices, nodes, &seed)),
             agenda: BTreeMap::new(),
             sequence: 0,
             broken: Vec::new(),
@@ -251,16 +249,16 @@ impl<'a> Experiment<'a> {
             self.begin_programs(app, nodes);
         }
         for (index, fault) in self.scenario.faults.iter().enumerate() {
-            self.plan(at(fault.at_s), Due::Fault(index));
+            self.schedule(at(fault.at_s), Action::Fault(index));
         }
-        self.plan(Time::ZERO + CHECK, Due::Check);
+        self.schedule(Time::ZERO + CHECK, Action::Check);
         self.await_attached(at(self.scenario.app.attach_s.1));
     }
 
     /// Schedules the actions of one application's programs.
     fn begin_programs(&mut self, app: usize, nodes: usize) {
-        self.plan(DEPLOY, Due::Deploy(app));
-        self.plan(ATTACH_SOURCE, Due::AttachSource(app));
+        self.schedule(DEPLOY, Action::Deploy(app));
+        self.schedule(ATTACH_SOURCE, Action::AttachSource(app));
         let settings = &self.scenario.app;
         let root = self.apps[app].programs.root;
         let mut rng = self.seed.derive("attach", app as u64).rng();
@@ -270,11 +268,11 @@ impl<'a> Experiment<'a> {
             let when = at(from + (until - from) * rng.random::<f64>());
             if attaches {
                 self.apps[app].measure.wanted[node] = true;
-                self.plan(when, Due::AttachSink(app, node));
+                self.schedule(when, Action::AttachSink(app, node));
             }
         }
         if settings.rate > 0.0 {
-            self.plan(at(settings.publish_s.0), Due::Publish(app));
+            self.schedule(at(settings.publish_s.0), Action::Publish(app));
         }
     }
 
@@ -298,7 +296,7 @@ impl<'a> Experiment<'a> {
             self.run_until(when);
             if let Some((_, due)) = self.agenda.pop_first() {
                 self.on_due(due)?;
-                self.hear();
+                self.dispatch_events();
             }
         }
         self.run_until(end);
@@ -308,79 +306,77 @@ impl<'a> Experiment<'a> {
 
     fn run_until(&mut self, until: Time) {
         while self.driver.step(until) {
-            self.hear();
+            self.dispatch_events();
         }
     }
 
     /// Passes the nodes' events to their programs.
-    // RENAME hear dispatch_events
-    fn hear(&mut self) {
+    fn dispatch_events(&mut self) {
         let mut broken = Vec::new();
         while let Some((node, event)) = self.driver.poll_event() {
-            let Some(app) = self.apps.iter().position(|app| app.programs.mean(&event)) else {
+            let Some(app) = self.apps.iter().position(|app| app.programs.owns(&event)) else {
                 continue;
             };
             let programs = &mut self.apps[app].programs;
             let again = programs.on_event(&mut self.driver, node, event, &mut broken);
             let when = self.driver.now() + RETRY;
             match again {
-                Some(Again::Source) => self.plan(when, Due::AttachSource(app)),
-                Some(Again::Sink(node)) => self.plan(when, Due::AttachSink(app, node)),
+                Some(Retry::Source) => self.schedule(when, Action::AttachSource(app)),
+                Some(Retry::Sink(node)) => self.schedule(when, Action::AttachSink(app, node)),
                 None => {}
             }
         }
-        self.tell_broken(broken);
+        self.report_violations(broken);
     }
 
-    // RENAME plan schedule
-    fn plan(&mut self, when: Time, due: Due) {
+    fn schedule(&mut self, when: Time, due: Action) {
         self.sequence += 1;
         self.agenda.insert((when, self.sequence), due);
     }
 
-    fn on_due(&mut self, due: Due) -> Result<(), ExperimentError> {
+    fn on_due(&mut self, due: Action) -> Result<(), ExperimentError> {
         match due {
-            Due::Deploy(app) => self.apps[app].programs.deploy(&mut self.driver),
-            Due::AttachSource(app) => self.apps[app].programs.attach_source(&mut self.driver),
-            Due::AttachSink(app, node) => {
+            Action::Deploy(app) => self.apps[app].programs.deploy(&mut self.driver),
+            Action::AttachSource(app) => self.apps[app].programs.attach_source(&mut self.driver),
+            Action::AttachSink(app, node) => {
                 let Application { programs, measure } = &mut self.apps[app];
                 if measure.wanted[node] {
                     programs.attach_sink(&mut self.driver, node);
                 }
             }
-            Due::Publish(app) => {
+            Action::Publish(app) => {
                 let settings = &self.scenario.app;
                 if let Some(when) = self.apps[app].publish(&mut self.driver, settings) {
-                    self.plan(when, Due::Publish(app));
+                    self.schedule(when, Action::Publish(app));
                 }
             }
-            Due::Fault(index) => self.on_fault(index)?,
-            Due::Restart(nodes) => self.restart(&nodes),
-            Due::Repair(cuts) => {
+            Action::Fault(index) => self.on_fault(index)?,
+            Action::Restart(nodes) => self.restart(&nodes),
+            Action::Repair(cuts) => {
                 for cut in cuts {
                     self.driver.repair(cut);
                 }
                 self.await_attached(self.driver.now());
             }
-            Due::Churn => self.churn(),
-            Due::Followed => {
+            Action::Churn => self.churn(),
+            Action::PriceSettled => {
                 for Application { programs, measure } in &mut self.apps {
                     measure.after_price(&self.driver, programs.overlay);
                 }
             }
-            Due::Check => self.on_check(),
-            Due::Watch => self.on_watch(),
+            Action::Check => self.on_check(),
+            Action::Watch => self.on_watch(),
         }
         Ok(())
     }
 
     fn on_check(&mut self) {
         let now = self.driver.now();
-        let overloads = self.overburdened();
+        let overloads = self.overloaded_helpers();
         let checks = self.apps.iter_mut().map(|app| app.observe(&self.driver));
         let broken = checks.flatten().chain(overloads).collect();
-        self.tell_broken(broken);
-        self.plan(now + CHECK, Due::Check);
+        self.report_violations(broken);
+        self.schedule(now + CHECK, Action::Check);
     }
 
     /// Starts timing, from `since`, how long all members take to attach.
@@ -394,7 +390,7 @@ impl<'a> Experiment<'a> {
     fn begin_watch(&mut self, since: Time) {
         if !self.watching {
             self.watching = true;
-            self.plan(since, Due::Watch);
+            self.schedule(since, Action::Watch);
         }
     }
 
@@ -403,7 +399,7 @@ impl<'a> Experiment<'a> {
         // Avoid `any`, which would short-circuit: every application must be polled.
         self.watching = watching.fold(false, |any, one| any | one);
         if self.watching {
-            self.plan(self.driver.now() + WATCH, Due::Watch);
+            self.schedule(self.driver.now() + WATCH, Action::Watch);
         }
     }
 
@@ -420,11 +416,10 @@ impl<'a> Experiment<'a> {
                 got: defect.got.clone(),
             })
             .collect();
-        self.tell_broken(defects);
+        self.report_violations(defects);
     }
 
-    // RENAME tell_broken report_violations
-    fn tell_broken(&mut self, broken: Vec<Broken>) {
+    fn report_violations(&mut self, broken: Vec<Broken>) {
         for broken in broken {
             self.broken_total += 1;
             if self.broken.len() >= BROKEN_MAX {

@@ -14,8 +14,7 @@ use crate::driver::Driver;
 /// A snapshot of the agent roles of all running hosts.
 #[derive(Debug)]
 pub struct Hierarchy<'a> {
-    // RENAME posts roles
-    posts: BTreeMap<ClusterRef, Post<'a>>,
+    roles: BTreeMap<ClusterRef, AgentRole<'a>>,
     /// Agent roles held by two hosts at once, which is always a violation.
     pub doubles: Vec<ClusterRef>,
     /// Clusters with a path to the largest tree's root.
@@ -27,8 +26,7 @@ pub struct Hierarchy<'a> {
 }
 
 #[derive(Debug)]
-// RENAME Post AgentRole
-struct Post<'a> {
+struct AgentRole<'a> {
     agent: usize,
     view: &'a View,
     /// The agent's view of the parent cluster, and its slot there.
@@ -50,8 +48,7 @@ pub struct Census {
     /// Clusters of level 1.
     pub clusters: usize,
     /// Clusters of the tree outside the size limits: d to 3d - 1, or 2 to 3d - 1 for the root.
-    // RENAME misfits wrong_size
-    pub misfits: usize,
+    pub wrong_size: usize,
 }
 
 impl<'a> Hierarchy<'a> {
@@ -63,14 +60,14 @@ impl<'a> Hierarchy<'a> {
             let dicast = host.dicast();
             for view in dicast.posts() {
                 let above = dicast.seat_above(view.level);
-                let role = Post { agent, view, above };
+                let role = AgentRole { agent, view, above };
                 if posts.insert(view.cluster, role).is_some() {
                     doubles.push(view.cluster);
                 }
             }
         }
         let mut hierarchy = Self {
-            posts,
+            roles: posts,
             doubles,
             linked: BTreeSet::new(),
             root: None,
@@ -83,20 +80,20 @@ impl<'a> Hierarchy<'a> {
     /// Finds the root with the most nodes and the clusters below it.
     fn link(&mut self, driver: &Driver<DicastNode>) {
         let tops: BTreeMap<ClusterRef, ClusterRef> = self
-            .posts
+            .roles
             .keys()
             .filter_map(|&cluster| Some((cluster, self.top_of(cluster)?)))
             .collect();
         let mut sizes: BTreeMap<ClusterRef, usize> = BTreeMap::new();
         for (node, host) in driver.hosts() {
             let leaf = host.dicast().leaf().map(|(view, _)| view.cluster);
-            let is_member = self.is_seated(driver, node);
+            let is_member = self.is_member(driver, node);
             if let Some(top) = leaf.filter(|_| is_member).and_then(|leaf| tops.get(&leaf)) {
                 *sizes.entry(*top).or_default() += 1;
             }
         }
         self.roots = self
-            .posts
+            .roles
             .values()
             .filter(|role| role.above.is_none())
             .count();
@@ -114,11 +111,11 @@ impl<'a> Hierarchy<'a> {
         let mut at = cluster;
         // A path longer than the levels that exist is a loop.
         for _ in 0..=opus_core::LEVELS_MAX {
-            let role = self.posts.get(&at)?;
+            let role = self.roles.get(&at)?;
             let Some((above, slot)) = role.above else {
                 return Some(at);
             };
-            let parent = self.posts.get(&above.cluster)?;
+            let parent = self.roles.get(&above.cluster)?;
             let entry = parent.view.roster.get(slot)?;
             if entry.child() != Some(at) || entry.id() != id(role.agent) {
                 return None;
@@ -129,12 +126,11 @@ impl<'a> Hierarchy<'a> {
     }
 
     /// Whether the node and its level-1 agent agree on its membership.
-    // RENAME is_seated is_member
-    pub fn is_seated(&self, driver: &Driver<DicastNode>, node: usize) -> bool {
+    pub fn is_member(&self, driver: &Driver<DicastNode>, node: usize) -> bool {
         let leaf = driver.host(node).and_then(|host| host.dicast().leaf());
         leaf.is_some_and(|(view, slot)| {
             let entry = self
-                .posts
+                .roles
                 .get(&view.cluster)
                 .and_then(|role| role.view.roster.get(slot));
             entry.is_some_and(|entry| entry.id() == id(node))
@@ -144,7 +140,7 @@ impl<'a> Hierarchy<'a> {
     /// Returns the ids of the tree's clusters that are outside the size limits. `size_min` is d.
     pub fn misfits(&self, size_min: usize) -> BTreeSet<u64> {
         let of_tree = self
-            .posts
+            .roles
             .values()
             .filter(|role| self.linked.contains(&role.view.cluster));
         let misfits = of_tree.filter(|role| !self.fits(role.view, size_min));
@@ -181,9 +177,9 @@ impl<'a> Hierarchy<'a> {
             if nodes < size_min {
                 return clusters.len() == 1;
             }
-            let of = |cluster: &ClusterRef| self.posts.get(cluster);
+            let of = |cluster: &ClusterRef| self.roles.get(cluster);
             let own = |(cluster, count): (&ClusterRef, &usize)| {
-                let live = |role: &Post<'_>| {
+                let live = |role: &AgentRole<'_>| {
                     let seats = role.view.roster.iter();
                     let live = seats.filter(|(_, entry)| driver.is_running(index(entry.id())));
                     live.count()
@@ -205,7 +201,7 @@ impl<'a> Hierarchy<'a> {
     pub fn is_put_out(&self, driver: &Driver<DicastNode>, node: usize) -> bool {
         let leaf = driver.host(node).and_then(|host| host.dicast().leaf());
         leaf.is_some_and(|(view, _)| {
-            let role = self.posts.get(&view.cluster);
+            let role = self.roles.get(&view.cluster);
             role.is_some_and(|role| role.view.roster.find(id(node)).is_none())
         })
     }
@@ -214,12 +210,12 @@ impl<'a> Hierarchy<'a> {
     pub fn covers(&self, driver: &Driver<DicastNode>, node: usize) -> bool {
         let leaf = driver.host(node).and_then(|host| host.dicast().leaf());
         leaf.is_some_and(|(view, _)| self.linked.contains(&view.cluster))
-            && self.is_seated(driver, node)
+            && self.is_member(driver, node)
     }
 
     /// Returns each cluster with its agent.
     pub fn agents(&self) -> impl Iterator<Item = (ClusterRef, usize)> {
-        self.posts
+        self.roles
             .iter()
             .map(|(cluster, role)| (*cluster, role.agent))
     }
@@ -227,7 +223,7 @@ impl<'a> Hierarchy<'a> {
     /// Returns (member, agent) for every entry in a level-1 roster, grouped by cluster.
     // RENAME-PUB seats memberships
     pub fn seats(&self) -> impl Iterator<Item = (usize, usize)> {
-        let leaves = self.posts.values().filter(|role| role.view.level == 1);
+        let leaves = self.roles.values().filter(|role| role.view.level == 1);
         leaves.flat_map(|role| {
             let seats = role.view.roster.iter();
             seats.map(|(_, entry)| (index(entry.id()), role.agent))
@@ -237,8 +233,8 @@ impl<'a> Hierarchy<'a> {
     /// Returns the node's level-1 agent, if both agree on the membership.
     pub fn agent_of(&self, driver: &Driver<DicastNode>, node: usize) -> Option<usize> {
         let (view, _) = driver.host(node)?.dicast().leaf()?;
-        let role = self.posts.get(&view.cluster)?;
-        self.is_seated(driver, node).then_some(role.agent)
+        let role = self.roles.get(&view.cluster)?;
+        self.is_member(driver, node).then_some(role.agent)
     }
 
     /// Computes the summary counts. `size_min` is d.
@@ -248,11 +244,11 @@ impl<'a> Hierarchy<'a> {
             census.alive += 1;
             census.covered += usize::from(self.covers(driver, node));
         }
-        for role in self.posts.values() {
+        for role in self.roles.values() {
             let view = role.view;
             if self.linked.contains(&view.cluster) {
                 census.height = census.height.max(view.level);
-                census.misfits += usize::from(!self.fits(view, size_min));
+                census.wrong_size += usize::from(!self.fits(view, size_min));
             }
             if view.level == 1 {
                 census.clusters += 1;

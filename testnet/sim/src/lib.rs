@@ -36,6 +36,7 @@
 
 pub mod checks;
 pub mod churn;
+mod ci;
 mod consistency;
 mod dicast;
 pub mod driver;
@@ -51,20 +52,20 @@ mod queue;
 mod relay;
 pub mod scenario;
 mod sink;
-mod small;
 pub mod spanner;
 pub mod trace;
 pub mod tree;
 
 pub use crate::{
+    ci::CiOverrides,
     consistency::{
-        ConsistencyOutcome, ConsistencyScenario, ConsistencyScenarioError,
-        Expect as ConsistencyExpect, Row as ConsistencyRow, World as ConsistencyWorld,
-        run_consistency,
+        ConsistencyOutcome, ConsistencyRow, ConsistencyScenario, ConsistencyScenarioError,
+        ConsistencyWorld, Expect as ConsistencyExpect, run_consistency,
     },
     dicast::{
-        Comings, Crash, Crashed, Cut, CutKind, DicastExpect, DicastOutcome, DicastScenario,
-        DicastScenarioError, LyingAgents, Moment, Parted, Pauses, Sites, Weigh, run_dicast,
+        ChurnSettings, Crash, CrashRecovery, Cut, CutKind, DicastExpect, DicastOutcome,
+        DicastScenario, DicastScenarioError, MisreportingAgents, Moment, PartitionRecovery, Pauses,
+        Sites, Weigh, run_dicast,
     },
     driver::{Driver, Options, Transport},
     expect::Expect,
@@ -78,5 +79,4 @@ pub use crate::{
         SharedRow, SinkRow, TargetExpect, TargetRow, Trial, run_relay,
     },
     scenario::{Scenario, ScenarioError},
-    small::Small,
 };

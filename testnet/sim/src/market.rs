@@ -8,10 +8,11 @@
 //!
 //! Source: Opus 3.2.
 
-mod best;
+mod baselines;
 mod calm;
 mod crash;
 mod day;
+mod deployment;
 mod drift;
 pub mod exchange;
 mod expect;
@@ -20,21 +21,20 @@ mod figure3;
 mod ledgers;
 mod misreport;
 mod nodes;
-mod others;
+mod optimum;
 mod outcome;
 mod partition;
+mod phase;
 pub mod replay;
 mod scenario;
 mod shock;
-mod phase;
-mod town;
 mod world;
 
 use opus_core::Seed;
 
-use self::phase::{Course, Stage};
+use self::phase::{PhaseResult, TradingPhase};
 pub use self::{
-    best::{Best, Judge, Leased},
+    baselines::Others,
     calm::Calm,
     crash::Crash,
     day::{Crisis, Day},
@@ -43,10 +43,10 @@ pub use self::{
     figure3::{CLIMBERS, Climber, Figure3},
     misreport::Misreport,
     nodes::Nodes,
-    others::Others,
+    optimum::{Best, Judge, Leased},
     outcome::{Other, Outcome, Side},
     partition::Partition,
-    scenario::{Rough, Scenario, ScenarioError, Trial},
+    scenario::{NetworkSettings, Scenario, ScenarioError, Trial},
     shock::Shock,
     world::World,
 };
@@ -57,7 +57,7 @@ pub type Beside<'a> = dyn Fn(Best) -> Box<dyn Judge> + 'a;
 
 /// Runs a scenario with one seed and checks its expectations. Errors: the scenario is invalid.
 pub fn run(scenario: &Scenario, seed: u64) -> Result<Outcome, ScenarioError> {
-    run_beside(scenario, seed, &best::here)
+    run_beside(scenario, seed, &optimum::inline_evaluator)
 }
 
 /// Like [`run`], with a custom evaluator. Solving for the optimum takes much of the time in a large
@@ -91,15 +91,14 @@ pub fn run_beside(
         (Trial::Others(trial), Some(world)) => trial.run(world, seed, weather, out),
         (_, None) => unreachable!("validation requires a world for this trial"),
     };
-    totals.tell(scenario, &mut outcome);
+    totals.write_to(scenario, &mut outcome);
     outcome.expect_failed = scenario.expect.failed(&outcome);
     Ok(outcome)
 }
 
 /// Totals over all phases of a run.
 #[derive(Debug, Default)]
-// RENAME Ran RunTotals
-struct Ran {
+struct RunTotals {
     rounds: u64,
     cells: usize,
     apps: usize,
@@ -110,10 +109,10 @@ struct Ran {
     hasher: blake3::Hasher,
 }
 
-impl Ran {
+impl RunTotals {
     /// Adds a phase together with its replayed trades.
-    fn add(&mut self, phase: &Stage, result: &Course) {
-        for trade in &result.deeds {
+    fn add(&mut self, phase: &TradingPhase, result: &PhaseResult) {
+        for trade in &result.trades {
             self.hasher.update(&trade.round.to_le_bytes());
             self.hasher.update(&trade.gain.to_le_bytes());
             for &(pair, from, to, slots) in &trade.moves {
@@ -129,7 +128,7 @@ impl Ran {
     }
 
     /// Adds the counters and final holdings of a phase.
-    fn count(&mut self, phase: &Stage, rounds: u32) {
+    fn count(&mut self, phase: &TradingPhase, rounds: u32) {
         let counts = phase.network.counts();
         self.rounds += u64::from(rounds);
         self.messages += counts.trades;
@@ -149,8 +148,7 @@ impl Ran {
         self.hasher.update(&counts.trades.to_le_bytes());
     }
 
-    // RENAME tell write_to
-    fn tell(&self, scenario: &Scenario, out: &mut Outcome) {
+    fn write_to(&self, scenario: &Scenario, out: &mut Outcome) {
         let world = scenario.world.as_ref();
         out.nodes = world.map_or(1, |world| world.nodes);
         if let Trial::Nodes(trial) = &scenario.trial {

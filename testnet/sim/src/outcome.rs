@@ -55,7 +55,7 @@ pub struct Outcome {
     /// The true state of the overlay, sampled every five seconds.
     pub history: Vec<Row>,
     /// Knob changes in time order.
-    pub turns: Vec<Turn>,
+    pub turns: Vec<KnobChange>,
     /// Summary.
     pub figures: Figures,
     /// Figures of the remaining applications. All other fields describe the first application.
@@ -100,8 +100,7 @@ pub struct Row {
 
 /// A knob change and the work that followed, for 30 seconds or until the next change.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-// RENAME Turn KnobChange
-pub struct Turn {
+pub struct KnobChange {
     /// Time in virtual seconds.
     pub at_s: f64,
     /// The new knob value.

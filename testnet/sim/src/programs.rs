@@ -16,7 +16,7 @@ use crate::{
     checks::Broken,
     driver::Driver,
     scenario::{App, KNOB_MAX},
-    sink::Sink,
+    sink::SinkTracker,
 };
 
 /// The network of all simulated nodes.
@@ -28,8 +28,7 @@ const LOST_BEFORE: u8 = 2;
 /// Maximum frames per publish call.
 const BATCH_MAX: u64 = 64;
 /// Attachment numbers reserved per application. No run attaches this often.
-// RENAME ATTS ATTACHMENTS_PER_APP
-const ATTS: u32 = 1 << 24;
+const ATTACHMENTS_PER_APP: u32 = 1 << 24;
 
 /// The publisher and the sinks of one application.
 #[derive(Debug)]
@@ -46,7 +45,7 @@ pub(crate) struct Programs {
     atts: u32,
     source: Option<u32>,
     /// The sink of each node, or `None` if the node has none or is down.
-    pub(crate) sinks: Vec<Option<Sink>>,
+    pub(crate) sinks: Vec<Option<SinkTracker>>,
     /// Frames that the source should have sent by now.
     due: u64,
     /// Frames sent.
@@ -58,8 +57,7 @@ pub(crate) struct Programs {
     /// Calls that found the window full.
     pub(crate) blocked: u64,
     /// Frames delivered to sinks that no longer exist.
-    // RENAME given_before delivered_to_former_sinks
-    given_before: u64,
+    delivered_to_former_sinks: u64,
     /// Frames delivered twice, over all sinks.
     pub(crate) duplicates: u64,
     /// Gaps reported, over all sinks.
@@ -68,20 +66,17 @@ pub(crate) struct Programs {
 
 /// A frame delivered to a sink.
 #[derive(Clone, Copy, Debug)]
-// RENAME Given DeliveredFrame
-struct Given<'a> {
+struct DeliveredFrame<'a> {
     att: u32,
     seq: u64,
     /// Whether the delivery reports a gap before this frame.
-    // RENAME told gap_reported
-    told: bool,
+    gap_reported: bool,
     data: &'a [u8],
 }
 
 /// An attachment to retry later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME Again Retry
-pub(crate) enum Again {
+pub(crate) enum Retry {
     /// Attach the source.
     Source,
     /// Attach the sink of this node.
@@ -116,7 +111,7 @@ impl Programs {
             secret,
             complete: app.reliability >= 1.0,
             payload: app.payload,
-            atts: u32::try_from(number).map_or(0, |number| number * ATTS),
+            atts: u32::try_from(number).map_or(0, |number| number * ATTACHMENTS_PER_APP),
             source: None,
             sinks: vec![None; nodes],
             due: 0,
@@ -124,16 +119,15 @@ impl Programs {
             counted_from: app.counted_from(),
             seq_first: None,
             blocked: 0,
-            given_before: 0,
+            delivered_to_former_sinks: 0,
             duplicates: 0,
             gaps_told: 0,
         }
     }
 
     /// Whether an event belongs to this application's programs.
-    // RENAME mean owns
-    pub(crate) fn mean(&self, event: &NodeEvent) -> bool {
-        let ours = |att: u32| att / ATTS == self.atts / ATTS;
+    pub(crate) fn owns(&self, event: &NodeEvent) -> bool {
+        let ours = |att: u32| att / ATTACHMENTS_PER_APP == self.atts / ATTACHMENTS_PER_APP;
         match event {
             NodeEvent::Delivery(delivery) => ours(delivery.att),
             NodeEvent::Site(Event::Attached { att, .. } | Event::Ended { att, .. }) => ours(*att),
@@ -193,7 +187,7 @@ impl Programs {
         }
         let att = self.attach(driver, node, Role::Sink);
         self.forget(node);
-        self.sinks[node] = Some(Sink::new(att, self.complete));
+        self.sinks[node] = Some(SinkTracker::new(att, self.complete));
     }
 
     fn attach(&mut self, driver: &mut Driver<OverlayNode>, node: usize, role: Role) -> u32 {
@@ -220,14 +214,14 @@ impl Programs {
     /// Removes the sink of `node` and keeps its delivery count.
     pub(crate) fn forget(&mut self, node: usize) {
         if let Some(sink) = self.sinks[node].take() {
-            self.given_before += sink.given();
+            self.delivered_to_former_sinks += sink.given();
         }
     }
 
     /// Frames delivered to all sinks so far.
     pub(crate) fn given(&self) -> u64 {
-        let alive: u64 = self.sinks.iter().flatten().map(Sink::given).sum();
-        self.given_before + alive
+        let alive: u64 = self.sinks.iter().flatten().map(SinkTracker::given).sum();
+        self.delivered_to_former_sinks + alive
     }
 
     /// Publishes until `due` frames are sent or the window is full.
@@ -262,15 +256,15 @@ impl Programs {
         node: usize,
         event: NodeEvent,
         broken: &mut Vec<Broken>,
-    ) -> Option<Again> {
+    ) -> Option<Retry> {
         let now = driver.now();
         match event {
             NodeEvent::Delivery(delivery) => {
                 let (att, bytes) = (delivery.att, delivery.data.len());
-                let given = Given {
+                let given = DeliveredFrame {
                     att,
                     seq: delivery.seq,
-                    told: delivery.flags & LOST_BEFORE != 0,
+                    gap_reported: delivery.flags & LOST_BEFORE != 0,
                     data: &delivery.data,
                 };
                 broken.extend(self.on_delivery(now, node, &given));
@@ -312,15 +306,20 @@ impl Programs {
         }
     }
 
-    fn sink_of(&mut self, node: usize, att: u32) -> Option<&mut Sink> {
+    fn sink_of(&mut self, node: usize, att: u32) -> Option<&mut SinkTracker> {
         self.sinks[node].as_mut().filter(|sink| sink.att == att)
     }
 
-    fn on_delivery(&mut self, now: Time, node: usize, given: &Given<'_>) -> Option<Broken> {
-        let &Given {
+    fn on_delivery(
+        &mut self,
+        now: Time,
+        node: usize,
+        given: &DeliveredFrame<'_>,
+    ) -> Option<Broken> {
+        let &DeliveredFrame {
             att,
             seq,
-            told,
+            gap_reported: told,
             data,
         } = given;
         let first = self.seq_first.unwrap_or(seq);
@@ -349,27 +348,27 @@ impl Programs {
         };
         match state {
             MemberState::Joined => sink.joined(next),
-            MemberState::Joining | MemberState::Leaving | MemberState::Gone => sink.parted(next),
+            MemberState::Joining | MemberState::Leaving | MemberState::Gone => sink.left(next),
         }
     }
 
-    fn on_refused(&mut self, node: usize, id: u64) -> Option<Again> {
+    fn on_refused(&mut self, node: usize, id: u64) -> Option<Retry> {
         if node == self.root && self.source.is_some_and(|att| u64::from(att) == id) {
             self.source = None;
-            return Some(Again::Source);
+            return Some(Retry::Source);
         }
         let sink = self.sinks[node].as_ref()?;
-        (u64::from(sink.att) == id).then_some(Again::Sink(node))
+        (u64::from(sink.att) == id).then_some(Retry::Sink(node))
     }
 
-    fn on_ended(&mut self, node: usize, att: u32) -> Option<Again> {
+    fn on_ended(&mut self, node: usize, att: u32) -> Option<Retry> {
         if node == self.root && self.source == Some(att) {
             self.source = None;
-            return Some(Again::Source);
+            return Some(Retry::Source);
         }
         self.sink_of(node, att)?;
         self.forget(node);
-        Some(Again::Sink(node))
+        Some(Retry::Sink(node))
     }
 }
 

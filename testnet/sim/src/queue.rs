@@ -37,15 +37,14 @@ pub(crate) struct Queue<T> {
 
 #[derive(Debug)]
 struct Slot<T> {
-    // RENAME least earliest
-    least: u64,
+    earliest: u64,
     entries: Vec<(u64, T)>,
 }
 
 impl<T> Queue<T> {
     pub(crate) fn new() -> Self {
         let slot = || Slot {
-            least: u64::MAX,
+            earliest: u64::MAX,
             entries: Vec::new(),
         };
         Self {
@@ -75,13 +74,13 @@ impl<T> Queue<T> {
             return Some(Time(self.last));
         }
         let level = self.used.iter().position(|&used| used != 0)?;
-        Some(Time(self.slots[self.first_slot(level)].least))
+        Some(Time(self.slots[self.first_slot(level)].earliest))
     }
 
     /// Takes the first entry, if it is not after `until`.
     pub(crate) fn pop(&mut self, until: Time) -> Option<(Time, T)> {
         if self.ready.is_empty() {
-            self.gather(until)?;
+            self.advance(until)?;
         }
         if self.last > until.0 {
             return None;
@@ -92,19 +91,18 @@ impl<T> Queue<T> {
     }
 
     /// Moves the earliest entries to `ready`, unless they are later than `until`.
-    // RENAME gather advance
-    fn gather(&mut self, until: Time) -> Option<()> {
+    fn advance(&mut self, until: Time) -> Option<()> {
         loop {
             let level = self.used.iter().position(|&used| used != 0)?;
             let index = self.first_slot(level);
-            let least = self.slots[index].least;
+            let least = self.slots[index].earliest;
             if least > until.0 {
                 return None;
             }
             self.last = least;
             self.used[level] &= !(1 << (index % SLOTS));
             let slot = &mut self.slots[index];
-            slot.least = u64::MAX;
+            slot.earliest = u64::MAX;
             let mut entries = mem::take(&mut slot.entries);
             if level == 0 {
                 let entries = entries.drain(..).rev();
@@ -134,7 +132,7 @@ impl<T> Queue<T> {
         let level = level as usize;
         self.used[level] |= 1 << slot;
         let slot = &mut self.slots[level * SLOTS + slot];
-        slot.least = slot.least.min(at);
+        slot.earliest = slot.earliest.min(at);
         slot.entries.push((at, what));
     }
 }

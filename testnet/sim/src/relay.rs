@@ -6,28 +6,28 @@
 //!
 //! Source: design page relay, sections 2, 11 and 12.
 
-mod carry;
-mod copies;
+mod core_network;
+mod dedup;
 mod drift;
 mod expect;
 mod failover;
 mod figure5;
+mod flow_run;
 mod flows;
-mod ledger;
-mod line;
+mod frame_log;
+mod link;
 mod many;
-mod measured;
-mod net;
+mod node_network;
 mod outcome;
 mod scenario;
-mod shared;
-mod whole;
+mod shared_risk;
+mod survey;
 
 use opus_core::Seed;
 
-use self::net::Net;
+use self::core_network::CoreNetwork;
 pub use self::{
-    copies::Copies,
+    dedup::Copies,
     drift::Drift,
     expect::{RelayExpect, RowExpect, TargetExpect},
     failover::Failover,
@@ -38,7 +38,7 @@ pub use self::{
         CopyCounts, CutRow, DriftRow, FlowRow, RelayOutcome, Row, SharedRow, SinkRow, TargetRow,
     },
     scenario::{RelayScenario, RelayScenarioError, Trial},
-    shared::Shared,
+    shared_risk::Shared,
 };
 
 /// Runs a scenario with one seed and checks its expectations. Errors: the scenario is invalid.
@@ -77,10 +77,10 @@ pub fn run_relay(scenario: &RelayScenario, seed: u64) -> Result<RelayOutcome, Re
             outcome.shared = trial.shared.map(|_| results.shared);
             (outcome.flows, outcome.targets) = flows::rows(results.known);
             (outcome.flows_measured, outcome.targets_measured) = flows::rows(results.measured);
-            outcome.targets_apart = flows::rows(results.apart).1;
+            outcome.targets_apart = flows::rows(results.independent).1;
         }
     }
-    totals.tell(&mut outcome);
+    totals.write_to(&mut outcome);
     outcome.expect_failed = scenario.expect.failed(&outcome);
     Ok(outcome)
 }
@@ -96,7 +96,7 @@ struct Totals {
 }
 
 impl Totals {
-    fn add(&mut self, net: &Net) {
+    fn add(&mut self, net: &CoreNetwork) {
         self.micros += net.now.0;
         self.events += net.trace.events();
         self.sends += net.all_sends();
@@ -112,8 +112,7 @@ impl Totals {
         self.hasher.update(other.hasher.finalize().as_bytes());
     }
 
-    // RENAME tell write_to
-    fn tell(&self, outcome: &mut RelayOutcome) {
+    fn write_to(&self, outcome: &mut RelayOutcome) {
         outcome.virtual_s = self.micros / 1_000_000;
         outcome.events = self.events;
         outcome.loss = self.lost as f64 / self.sends.max(1) as f64;

@@ -33,7 +33,7 @@ use opus_net::Conditions;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::{expect::Expect, small::Small};
+use crate::{ci::CiOverrides, expect::Expect};
 
 /// Maximum number of nodes.
 pub const NODES_MAX: usize = 12_000;
@@ -106,7 +106,7 @@ pub struct Scenario {
     pub expect: Expect,
     /// Reduced settings for CI.
     #[serde(default)]
-    pub ci: Option<Small>,
+    pub ci: Option<CiOverrides>,
 }
 
 /// Where the delays come from.

@@ -11,8 +11,7 @@ use crate::checks::Broken;
 
 /// A sink during one incarnation of its node.
 #[derive(Clone, Debug)]
-// RENAME Sink SinkTracker
-pub(crate) struct Sink {
+pub(crate) struct SinkTracker {
     /// Number of the attachment.
     pub(crate) att: u32,
     /// Whether the attachment was accepted.
@@ -33,7 +32,7 @@ pub(crate) struct Sink {
     pub(crate) stall_us: Option<u64>,
 }
 
-impl Sink {
+impl SinkTracker {
     pub(crate) fn new(att: u32, complete: bool) -> Self {
         Self {
             att,
@@ -56,8 +55,7 @@ impl Sink {
     }
 
     /// Records that the root no longer lists the sink. Frames from `next` on are not due.
-    // RENAME parted left
-    pub(crate) fn parted(&mut self, next: u64) {
+    pub(crate) fn left(&mut self, next: u64) {
         if let Some((_, until @ None)) = self.due.last_mut() {
             *until = Some(next);
         }
@@ -168,13 +166,13 @@ fn gap(node: usize, missed: u64, number: u64) -> Broken {
 mod tests {
     use super::*;
 
-    fn sink(complete: bool) -> Sink {
-        let mut sink = Sink::new(1, complete);
+    fn sink(complete: bool) -> SinkTracker {
+        let mut sink = SinkTracker::new(1, complete);
         sink.joined(3);
         sink
     }
 
-    fn take(sink: &mut Sink, numbers: &[u64]) -> Vec<&'static str> {
+    fn take(sink: &mut SinkTracker, numbers: &[u64]) -> Vec<&'static str> {
         let mut broken = Vec::new();
         for &number in numbers {
             broken.extend(sink.take(Time::from_secs(number), 0, number, false));
@@ -215,7 +213,7 @@ mod tests {
     fn frames_sent_while_unlisted_are_not_due() {
         let mut sink = sink(true);
         take(&mut sink, &[3, 4]);
-        sink.parted(5);
+        sink.left(5);
         sink.joined(9);
         assert!(take(&mut sink, &[9, 10]).is_empty());
         assert_eq!(sink.due_and_given(&(0..11)), (4, 4));

@@ -64,7 +64,7 @@ impl Pairs {
         let mut pairs = Self::default();
         let mut reached = 0;
         for (number, &from) in members.iter().step_by(step.max(1)).enumerate() {
-            let distances = graph.ways_ms(from, None, f64::INFINITY);
+            let distances = graph.distances_ms(from, None, f64::INFINITY);
             for &to in members.iter().filter(|&&to| to != from) {
                 let direct = matrix.rtt_ms(from, to);
                 let allowed = (k * direct + DELTA_MS) * (1.0 + TOLERANCE);
@@ -114,8 +114,7 @@ impl Adjacency {
 
     /// Returns the shortest path lengths from `from`. The search stops at `to` and ignores paths
     /// longer than `max`. Unreached nodes are infinite.
-    // RENAME ways_ms distances_ms
-    fn ways_ms(&self, from: usize, to: Option<usize>, max: f64) -> Vec<f64> {
+    fn distances_ms(&self, from: usize, to: Option<usize>, max: f64) -> Vec<f64> {
         let mut distances = vec![f64::INFINITY; self.0.len()];
         let mut heap = BinaryHeap::from([Reverse((0, from))]);
         distances[from] = 0.0;

@@ -33,13 +33,11 @@ pub struct Claim {
 }
 
 /// The reported position of each node, or `None` if it is down or not a member.
-// RENAME Claims ReportedPositions
-pub type Claims = [Option<Claim>];
+pub type ReportedPositions = [Option<Claim>];
 
 /// The true properties of the tree formed by the reported parents.
 #[derive(Clone, Debug, PartialEq)]
-// RENAME Truth TreeMetrics
-pub struct Truth {
+pub struct TreeMetrics {
     /// True round-trip delay over the tree in microseconds, for each attached node.
     pub delay_us: Vec<Option<u64>>,
     /// Total edge cost of the attached nodes in milliseconds.
@@ -60,13 +58,13 @@ pub struct Truth {
 // RENAME-PUB truth evaluate
 pub fn truth(
     topology: &Topology,
-    claims: &Claims,
+    claims: &ReportedPositions,
     wanted: &[bool],
     root: usize,
     alpha: f64,
-) -> Truth {
+) -> TreeMetrics {
     let mut delay_us: Vec<Option<u64>> = vec![None; claims.len()];
-    let mut result = Truth {
+    let mut result = TreeMetrics {
         delay_us: Vec::new(),
         cost_ms: 0.0,
         rdp_max: 0.0,
@@ -104,7 +102,7 @@ pub fn truth(
 }
 
 /// Returns the ancestors of `node` up to the root, or `None` if the chain does not reach the root.
-pub fn chain(claims: &Claims, node: usize, root: usize) -> Option<Vec<usize>> {
+pub fn chain(claims: &ReportedPositions, node: usize, root: usize) -> Option<Vec<usize>> {
     let mut chain = Vec::new();
     let mut at = node;
     while at != root {
@@ -119,7 +117,7 @@ pub fn chain(claims: &Claims, node: usize, root: usize) -> Option<Vec<usize>> {
 }
 
 /// Returns all parent loops, each rotated to start at its lowest node.
-pub fn loops(claims: &Claims) -> BTreeSet<Vec<usize>> {
+pub fn loops(claims: &ReportedPositions) -> BTreeSet<Vec<usize>> {
     // Zero means unvisited. Other values identify the walk that first visited the node.
     let mut walk = vec![0; claims.len()];
     let mut found = BTreeSet::new();
@@ -143,7 +141,7 @@ pub fn loops(claims: &Claims) -> BTreeSet<Vec<usize>> {
 }
 
 /// The loop through `start`, if following parents leads back to it.
-fn loop_from(claims: &Claims, start: usize) -> Option<Vec<usize>> {
+fn loop_from(claims: &ReportedPositions, start: usize) -> Option<Vec<usize>> {
     let mut cycle = vec![start];
     let mut at = claims[start].as_ref()?.parent?;
     while at != start {
@@ -163,7 +161,7 @@ fn loop_from(claims: &Claims, start: usize) -> Option<Vec<usize>> {
 }
 
 /// Returns the number of descendants of each node.
-pub fn below(claims: &Claims, root: usize) -> Vec<usize> {
+pub fn below(claims: &ReportedPositions, root: usize) -> Vec<usize> {
     let mut below = vec![0; claims.len()];
     for node in 0..claims.len() {
         for above in chain(claims, node, root).unwrap_or_default() {

@@ -123,11 +123,16 @@ fn removes_misreporting_agents_and_keeps_honest_ones() {
     let mut scenario = scenario("dicast-liars");
     scenario.duration_s = 200;
     scenario.nodes = 200;
-    let lying = scenario.lying_agents.as_mut().expect("the scenario has misreporting agents");
+    let lying = scenario
+        .lying_agents
+        .as_mut()
+        .expect("the scenario has misreporting agents");
     (lying.at_s, lying.share) = (70, 0.5);
     let outcome = run(&scenario);
     assert!(outcome.liar_agents >= Some(2), "{:?}", outcome.liar_agents);
-    let found = outcome.liar_agents_found_s_p99.expect("some agents misreported");
+    let found = outcome
+        .liar_agents_found_s_p99
+        .expect("some agents misreported");
     assert!((1.0..=120.0).contains(&found), "{found}");
     assert_eq!(outcome.honest_deposed, 0);
     assert_eq!((outcome.bound_violations, outcome.count_violations), (0, 0));
@@ -179,9 +184,16 @@ fn rejects_invalid_values_and_names_the_field() {
         "cuts: for_s must be at least 1"
     );
     let pauses = refused(|it| it.pauses.as_mut().expect("it pauses").every_s = 0);
-    assert!(pauses.starts_with("pauses: every_s must be at least 1"), "{pauses}");
+    assert!(
+        pauses.starts_with("pauses: every_s must be at least 1"),
+        "{pauses}"
+    );
     let mut scenario = base.clone();
-    scenario.ci.as_mut().expect("the scenario has a [ci] table").without = vec!["surprise".into()];
+    scenario
+        .ci
+        .as_mut()
+        .expect("the scenario has a [ci] table")
+        .without = vec!["surprise".into()];
     let error = scenario.shrink().expect_err("nothing of this name");
     assert_eq!(error.to_string(), "ci.without: surprise is not expected");
 }

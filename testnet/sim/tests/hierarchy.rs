@@ -15,14 +15,13 @@ use rand::{RngExt, seq::IndexedRandom};
 const SIZE_MIN: usize = 5;
 const NODES: usize = 600;
 
-// RENAME World Testbed
-struct World {
+struct Testbed {
     driver: Driver<DicastNode>,
     rng: Rng,
     seed: u64,
 }
 
-impl World {
+impl Testbed {
     /// All nodes started within 10 s, each with the first as its seed.
     fn start(default_seed: u64) -> Self {
         let seed = test_seed(default_seed);
@@ -126,13 +125,13 @@ impl World {
 
 #[test]
 fn six_hundred_nodes_form_one_tree_within_bounds() {
-    let mut world = World::start(1);
+    let mut world = Testbed::start(1);
     world.settles_within(60);
     // The last joiners make the last splits.
     for _ in 0..60 {
         world.run(1);
         let census = world.census();
-        if census.misfits == 0 && census.covered == NODES {
+        if census.wrong_size == 0 && census.covered == NODES {
             assert_eq!(census.height, 3, "{census:?}");
             return;
         }
@@ -142,7 +141,7 @@ fn six_hundred_nodes_form_one_tree_within_bounds() {
 
 #[test]
 fn recovers_when_thirty_percent_crash_at_once() {
-    let mut world = World::start(2);
+    let mut world = Testbed::start(2);
     world.settles_within(60);
     let mut rng = Seed::new(world.seed).derive("crash", 0).rng();
     for node in 0..NODES {
@@ -155,7 +154,7 @@ fn recovers_when_thirty_percent_crash_at_once() {
 
 #[test]
 fn trees_merge_after_a_one_minute_partition() {
-    let mut world = World::start(3);
+    let mut world = Testbed::start(3);
     world.settles_within(60);
     let side: Vec<usize> = (0..NODES).filter(|node| node % 5 < 2).collect();
     let cut = world.driver.partition(&side).unwrap();
@@ -167,7 +166,7 @@ fn trees_merge_after_a_one_minute_partition() {
 #[test]
 fn equal_seeds_give_equal_traces() {
     let hash = |seed| {
-        let mut world = World::start(seed);
+        let mut world = Testbed::start(seed);
         world.run(20);
         world.driver.trace.hash()
     };

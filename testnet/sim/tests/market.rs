@@ -33,7 +33,10 @@ fn two_applications_converge_to_equal_marginal_utility() {
 fn contention_for_a_free_cell_does_not_oversell_it() {
     let outcome = outcome(&small(HERD), 1);
     assert!(outcome.expect_failed.is_empty(), "{outcome:#?}");
-    assert!(outcome.start < outcome.end, "the free cell must raise utility");
+    assert!(
+        outcome.start < outcome.end,
+        "the free cell must raise utility"
+    );
 }
 
 #[test]
@@ -50,7 +53,11 @@ fn rejects_invalid_market_scenario_with_a_reason() {
     let refused = |text: &str| run(&Scenario::from_toml(text)?, 1);
     for (from, to, why) in [
         ("nodes = 480", "nodes = 4", "world.nodes: must be between"),
-        ("seeds = [1, 2, 3, 4, 5]", "seeds = []", "seeds: must not be empty"),
+        (
+            "seeds = [1, 2, 3, 4, 5]",
+            "seeds = []",
+            "seeds: must not be empty",
+        ),
         ("emptied = 1", "emptied = 20", "emptied: must be less than"),
         ("[8, 8]", "[8, 7]", "weather.staleness: must be"),
         ("trial.shock", "trial.shake", "unknown variant"),
@@ -58,11 +65,16 @@ fn rejects_invalid_market_scenario_with_a_reason() {
     ] {
         let text = HERD.replacen(from, to, 1);
         assert_ne!(text, HERD);
-        let error = refused(&text).expect_err("the scenario is invalid").to_string();
+        let error = refused(&text)
+            .expect_err("the scenario is invalid")
+            .to_string();
         assert!(error.contains(why), "{error}");
     }
     let world = "[world]\nnodes = 480\napps = 2\n[trial.figure3]";
     let error = refused(&FIGURE3.replace("[trial.figure3]", world)).expect_err("it has its own");
-    assert_eq!(error.to_string(), "world: must be absent; this trial builds its own market");
+    assert_eq!(
+        error.to_string(),
+        "world: must be absent; this trial builds its own market"
+    );
     assert!(Scenario::is_meant(HERD) && !Scenario::is_meant("kind = \"relay\""));
 }

@@ -65,7 +65,10 @@ fn accepts_each_reordered_frame_once() {
 fn every_node_receives_from_all_senders() {
     let outcome = run(&small(MANY), 1);
     assert!(outcome.expect_failed.is_empty(), "{outcome:#?}");
-    assert_eq!(outcome.sinks.expect("the trial reports this result").len(), 24);
+    assert_eq!(
+        outcome.sinks.expect("the trial reports this result").len(),
+        24
+    );
 }
 
 /// Skipped if the scenarios run after the tests, since it checks nothing beyond the scenario.
@@ -107,7 +110,9 @@ fn rejects_invalid_relay_scenario_with_a_reason() {
         ("trial.figure5", "trial.figure6", "unknown variant"),
     ] {
         let text = FIGURE5.replace(from, to);
-        let error = refused(&text).expect_err("the scenario is invalid").to_string();
+        let error = refused(&text)
+            .expect_err("the scenario is invalid")
+            .to_string();
         assert!(error.contains(why), "{error}");
     }
     assert!(RelayScenario::is_meant(FIGURE5));

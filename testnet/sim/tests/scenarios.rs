@@ -15,7 +15,8 @@ fn run(name: &str) -> Outcome {
 /// Runs a scenario, with its `[ci]` settings if `small` is true.
 fn run_as(name: &str, small: bool) -> Outcome {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scenarios");
-    let text = fs::read_to_string(folder.join(format!("{name}.toml"))).expect("the scenario file exists");
+    let text =
+        fs::read_to_string(folder.join(format!("{name}.toml"))).expect("the scenario file exists");
     let mut scenario = Scenario::from_toml(&text).expect("the scenario is valid");
     if small {
         scenario.shrink().expect("the [ci] table is valid");

@@ -89,7 +89,11 @@ fn packed<T: Pack + Debug>(bytes: &[u8], exact: bool) {
         let once = pack::to_bytes(&value);
         assert!(!exact || once == bytes, "{value:?} has two encodings");
         let read: T = pack::from_bytes(&once).expect("an encoded value must decode");
-        assert_eq!(pack::to_bytes(&read), once, "{value:?} changes on the second round trip");
+        assert_eq!(
+            pack::to_bytes(&read),
+            once,
+            "{value:?} changes on the second round trip"
+        );
     }
 }
 
@@ -155,7 +159,7 @@ pub fn site_spec(bytes: &[u8]) {
     }
     if let Ok(text) = std::str::from_utf8(bytes) {
         if let Ok(spec) = Spec::from_toml(text) {
-            comes_back(&spec);
+            assert_round_trip(&spec);
         }
         if let Ok(name) = text.parse::<AppRef>() {
             assert_eq!(name.to_string().parse(), Ok(name));
@@ -165,12 +169,11 @@ pub fn site_spec(bytes: &[u8]) {
 
 fn spec(cbor: &[u8]) {
     if let Ok(spec) = Spec::from_cbor(cbor) {
-        comes_back(&spec);
+        assert_round_trip(&spec);
     }
 }
 
-// RENAME comes_back assert_round_trip
-fn comes_back(spec: &Spec) {
+fn assert_round_trip(spec: &Spec) {
     // A spec of nearly 8 KiB may grow beyond it when its defaults are written out.
     if let Ok(cbor) = spec.to_cbor() {
         assert_eq!(Spec::from_cbor(&cbor).as_ref(), Ok(spec));

@@ -51,18 +51,21 @@ fn script(bytes: &[u8]) -> u64 {
                 drive.receive(from, &message);
             }
         }
-        bounded(&drive.machine);
+        assert_invariants(&drive.machine);
     }
     drive.output_hash()
 }
 
 /// Checks that peer-controlled state stays bounded and that the machine's views are consistent.
-// RENAME bounded assert_invariants
-fn bounded(dicast: &Dicast) {
+fn assert_invariants(dicast: &Dicast) {
     assert!(dicast.posts().count() <= usize::from(LEVELS_MAX) + 2);
     for view in dicast.posts() {
         assert!(view.roster.len() <= SEATS_MAX);
-        assert_eq!(view.agent.id, dicast.id(), "holds an agent role of another node");
+        assert_eq!(
+            view.agent.id,
+            dicast.id(),
+            "holds an agent role of another node"
+        );
     }
     assert!(dicast.path().len() <= usize::from(LEVELS_MAX));
 }

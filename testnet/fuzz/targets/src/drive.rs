@@ -15,8 +15,7 @@ use opus_core::{
 use crate::INPUT_MAX;
 
 /// Maximum timeouts per second without input. More indicates a busy loop.
-// RENAME FIRINGS_A_SECOND TIMEOUTS_PER_S_MAX
-const FIRINGS_A_SECOND: u64 = 5_000;
+const TIMEOUTS_PER_S_MAX: u64 = 5_000;
 
 /// Maximum clock jump: three days, as for a machine suspended over a weekend.
 const JUMP_MAX: Duration = Duration::from_secs(3 * 86_400);
@@ -86,7 +85,7 @@ where
     /// effect.
     pub(crate) fn pass(&mut self, duration: Duration) {
         let end = self.now + duration;
-        let firings_max = FIRINGS_A_SECOND * (duration.as_secs() + 1);
+        let firings_max = TIMEOUTS_PER_S_MAX * (duration.as_secs() + 1);
         let mut firings = 0;
         while let Some(next) = self.machine.poll_timeout().filter(|next| next.at <= end) {
             firings += 1;
@@ -126,7 +125,7 @@ where
                 "over {count} outputs: {output:?}"
             );
             if let Output::Send { message, .. } = &output {
-                passes_its_own_codec(message, self.exact);
+                assert_decodes(message, self.exact);
             }
             format!("{:?} {output:?}", self.now).hash(&mut self.output_hash);
         }
@@ -134,8 +133,7 @@ where
 }
 
 /// Checks that a sent message decodes, and with `exact` that it decodes to the same value.
-// RENAME passes_its_own_codec assert_decodes
-fn passes_its_own_codec<M: Wire>(message: &M, exact: bool) {
+fn assert_decodes<M: Wire>(message: &M, exact: bool) {
     let bytes = encode(message);
     match decode_wire::<M>(&bytes) {
         Ok(read) => {
@@ -151,6 +149,10 @@ pub(crate) fn run(bytes: &[u8], script: fn(&[u8]) -> u64) {
     let bytes = &bytes[..bytes.len().min(INPUT_MAX)];
     let output_hash = script(bytes);
     if bytes.len().is_multiple_of(4) {
-        assert_eq!(output_hash, script(bytes), "equal inputs must give equal outputs");
+        assert_eq!(
+            output_hash,
+            script(bytes),
+            "equal inputs must give equal outputs"
+        );
     }
 }

@@ -25,15 +25,15 @@ pub fn frames(bytes: &[u8]) {
             let again = FromClient::read(&written(|out| frame.write(out)));
             assert_eq!(again.as_ref(), Ok(&frame));
             if let FromClient::Req { method, params, .. } = &frame {
-                asked(Method::parse(method.name()), params);
+                check_params(Method::parse(method.name()), params);
             }
         }
         if let Ok(frame) = FromNode::read(&item) {
             let again = FromNode::read(&written(|out| frame.write(out)));
             assert_eq!(again.as_ref(), Ok(&frame));
             match &frame {
-                FromNode::Res { call, result } => told(*call, result),
-                FromNode::Item { call, item } => told(*call, item),
+                FromNode::Res { call, result } => check_result(*call, result),
+                FromNode::Item { call, item } => check_result(*call, item),
                 FromNode::Welcome(_)
                 | FromNode::Err { .. }
                 | FromNode::End { .. }
@@ -48,13 +48,13 @@ pub fn frames(bytes: &[u8]) {
 fn written(write: impl FnOnce(&mut BytesMut)) -> Bytes {
     let mut out = BytesMut::new();
     write(&mut out);
-    let item = wire::split(&mut out, wire::FRAME_MAX).expect("a written frame must be within the limits");
+    let item =
+        wire::split(&mut out, wire::FRAME_MAX).expect("a written frame must be within the limits");
     item.expect("a frame is written whole")
 }
 
 /// The parameters of a method.
-// RENAME asked check_params
-fn asked(method: Option<Method>, params: &Raw) {
+fn check_params(method: Option<Method>, params: &Raw) {
     match method {
         Some(Method::NodeStatus) => body::<NodeStatus>(params),
         Some(Method::NodePeers) => body::<NodePeers>(params),
@@ -104,8 +104,7 @@ fn asked(method: Option<Method>, params: &Raw) {
 
 /// Checks a result or stream item. A real client knows the method; here the call number selects the
 /// type.
-// RENAME told check_result
-fn told(call: u32, raw: &Raw) {
+fn check_result(call: u32, raw: &Raw) {
     match call % 22 {
         0 => body::<Status>(raw),
         1 => {

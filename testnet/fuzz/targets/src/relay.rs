@@ -31,8 +31,7 @@ pub fn core(bytes: &[u8]) {
     drive::run(bytes, script);
 }
 
-// RENAME Node CoreUnderTest
-struct Node {
+struct CoreUnderTest {
     forward: Forward,
     now: Time,
     output_hash: DefaultHasher,
@@ -50,7 +49,7 @@ fn script(bytes: &[u8]) -> u64 {
     };
     let (queue_frames, queue_bytes) = (config.queue_frames, config.queue_bytes);
     let rings_max = config.ring_bytes + config.window_bytes;
-    let mut node = Node {
+    let mut node = CoreUnderTest {
         forward: Forward::new(config, NodeId::from_index(0)),
         now: Time(1),
         output_hash: DefaultHasher::new(),
@@ -71,7 +70,7 @@ fn script(bytes: &[u8]) -> u64 {
     node.output_hash.finish()
 }
 
-impl Node {
+impl CoreUnderTest {
     /// An overlay with a parent, a child, both, or neither.
     fn begin(&mut self, draw: &mut Draw<'_>) {
         let class = class(draw);
@@ -165,7 +164,7 @@ impl Node {
                 self.forward
                     .poll_stripes(self.now, peer, &mut outs, 4 << 10);
                 for out in &outs {
-                    lawful(out);
+                    assert_whole_frames(out);
                     out.hash(&mut self.output_hash);
                 }
             }
@@ -175,7 +174,7 @@ impl Node {
                 count += 1;
                 assert!(count < FRAMES_MAX, "the core sends frames without end");
             }
-            lawful(&out);
+            assert_whole_frames(&out);
             out.hash(&mut self.output_hash);
         }
         while let Some(delivery) = self.forward.poll_deliver() {
@@ -188,8 +187,7 @@ impl Node {
 }
 
 /// Checks that the output consists of whole frames with valid headers.
-// RENAME lawful assert_whole_frames
-fn lawful(mut out: &[u8]) {
+fn assert_whole_frames(mut out: &[u8]) {
     while let Some((length, rest)) = out.split_first_chunk::<4>() {
         let (frame, rest) = rest.split_at(u32::from_le_bytes(*length) as usize);
         Header::read(frame).expect("a sent frame must have a valid header");

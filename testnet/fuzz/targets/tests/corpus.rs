@@ -48,8 +48,7 @@ fn text(panic: &(dyn Any + Send)) -> &str {
 }
 
 /// Mutates an input as a fuzzer would, but without coverage feedback.
-// RENAME change mutate
-fn change(rng: &mut Rng, bytes: &[u8], other: &[u8]) -> Vec<u8> {
+fn mutate(rng: &mut Rng, bytes: &[u8], other: &[u8]) -> Vec<u8> {
     let mut changed = bytes.to_vec();
     for _ in 0..rng.random_range(1..6) {
         let len = changed.len();
@@ -104,7 +103,7 @@ fn all_targets_pass_on_mutated_inputs() {
         let mut rng = Seed::new(number).derive(target.name, 0).rng();
         for round in 0..MUTATIONS * times {
             let (one, other) = (inputs.choose(&mut rng), inputs.choose(&mut rng));
-            let changed = change(&mut rng, one.unwrap(), other.unwrap());
+            let changed = mutate(&mut rng, one.unwrap(), other.unwrap());
             run(
                 target,
                 &changed,

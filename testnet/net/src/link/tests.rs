@@ -6,8 +6,8 @@ use super::*;
 
 const DELAY: Duration = Duration::from_millis(40);
 
-fn link(conditions: Conditions) -> Link {
-    Link::new(DELAY, conditions, Seed::new(opus_seed()).derive("link", 0)).unwrap()
+fn link(conditions: Conditions) -> EmulatedLink {
+    EmulatedLink::new(DELAY, conditions, Seed::new(opus_seed()).derive("link", 0)).unwrap()
 }
 
 /// The statistical bounds fail for about one seed in several thousand, so the seed is fixed.
@@ -227,7 +227,7 @@ fn equal_seeds_give_equal_fates_and_others_do_not() {
         ..Conditions::default()
     };
     let of = |seed| {
-        let mut link = Link::new(DELAY, rough, Seed::new(seed)).unwrap();
+        let mut link = EmulatedLink::new(DELAY, rough, Seed::new(seed)).unwrap();
         (0..500)
             .map(|frame| link.send(Time::from_millis(frame), 9))
             .collect::<Vec<_>>()

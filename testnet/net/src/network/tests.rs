@@ -27,10 +27,10 @@ fn a_frame_takes_half_the_round_trip() {
     );
     assert_eq!(
         network.counts(),
-        Counts {
+        NetworkCounts {
             sent: 1,
             bytes: 500,
-            ..Counts::default()
+            ..NetworkCounts::default()
         }
     );
 }

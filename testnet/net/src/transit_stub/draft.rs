@@ -7,8 +7,7 @@ use super::{LINK_MS_MIN, Parameters};
 
 /// Attempts to sample a connected domain before its components are joined directly. At the default
 /// probabilities, each attempt succeeds at least half of the time.
-// RENAME DRAWINGS_MAX ATTEMPTS_MAX
-const DRAWINGS_MAX: usize = 100;
+const ATTEMPTS_MAX: usize = 100;
 
 /// Links between routers: both ends and the length, whole microseconds of round trip.
 pub(super) type Links = Vec<(usize, usize, f64)>;
@@ -135,17 +134,17 @@ fn places(rng: &mut Rng, count: usize, corner: Point, side: f64) -> Vec<Point> {
 /// Samples a connected graph on `0..count` with the given edge probability.
 fn connected(rng: &mut Rng, count: usize, probability: f64) -> Vec<(usize, usize)> {
     let mut pairs = Vec::new();
-    for _ in 0..DRAWINGS_MAX {
+    for _ in 0..ATTEMPTS_MAX {
         pairs = (0..count)
             .flat_map(|a| (0..a).map(move |b| (a, b)))
             .collect();
         pairs.retain(|_| rng.random_bool(probability));
-        if pieces(count, &pairs).iter().all(|&piece| piece == 0) {
+        if components(count, &pairs).iter().all(|&piece| piece == 0) {
             return pairs;
         }
     }
     // The graph is too sparse, so join each component to the first by a random link.
-    let piece_of = pieces(count, &pairs);
+    let piece_of = components(count, &pairs);
     let reached: Vec<usize> = (0..count).filter(|&node| piece_of[node] == 0).collect();
     for node in (0..count).filter(|&node| piece_of[node] == node && node != 0) {
         pairs.push((node, reached[rng.random_range(0..reached.len())]));
@@ -154,8 +153,7 @@ fn connected(rng: &mut Rng, count: usize, probability: f64) -> Vec<(usize, usize
 }
 
 /// Labels each node with the lowest node of its component.
-// RENAME pieces components
-fn pieces(count: usize, pairs: &[(usize, usize)]) -> Vec<usize> {
+fn components(count: usize, pairs: &[(usize, usize)]) -> Vec<usize> {
     let mut piece: Vec<usize> = (0..count).collect();
     for &(a, b) in pairs {
         let (keep, give_up) = (piece[a].min(piece[b]), piece[a].max(piece[b]));
@@ -196,7 +194,7 @@ mod tests {
     fn sparse_domain_is_still_connected() {
         let mut rng = Seed::new(2).rng();
         let pairs = connected(&mut rng, 60, 0.001);
-        assert!(pieces(60, &pairs).iter().all(|&piece| piece == 0));
+        assert!(components(60, &pairs).iter().all(|&piece| piece == 0));
         assert!(pairs.len() < 70, "{}", pairs.len());
         assert!(connected(&mut rng, 1, 0.5).is_empty());
     }

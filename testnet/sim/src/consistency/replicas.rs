@@ -15,7 +15,7 @@ use opus_model::{
 use opus_net::{Conditions, Fate, Network, Risk, Topology};
 use rand::RngExt;
 
-use super::{World, delay_ms};
+use super::{ConsistencyWorld, delay_ms};
 
 /// Size of a request or reply.
 const BYTES: usize = 200;
@@ -50,18 +50,16 @@ struct Service<'a> {
 }
 
 /// The network at the time of one request. Nodes `0..cells` are replicas; the rest are users.
-// RENAME Moment NetworkSnapshot
-struct Moment<'a> {
+struct NetworkSnapshot<'a> {
     network: &'a mut Network,
     now: Time,
     /// Cached round-trip results, indexed by sender and receiver.
     known: Vec<Option<bool>>,
 }
 
-impl Moment<'_> {
+impl NetworkSnapshot<'_> {
     /// Whether both a request and its reply arrive.
-    // RENAME answers round_trip_succeeds
-    fn answers(&mut self, from: usize, to: usize) -> bool {
+    fn round_trip_succeeds(&mut self, from: usize, to: usize) -> bool {
         let at = from * self.network.len() + to;
         if let Some(known) = self.known[at] {
             return known;
@@ -82,23 +80,23 @@ impl Service<'_> {
     /// Returns whether the request is served. `near` lists the replicas by distance from the user.
     fn serve(
         &mut self,
-        snapshot: &mut Moment<'_>,
+        snapshot: &mut NetworkSnapshot<'_>,
         user: usize,
         near: &[usize],
         writes: bool,
     ) -> bool {
         let mut near = near.iter().filter(|cell| self.replicas.contains(cell));
-        let server = near.find(|&&cell| snapshot.answers(user, cell));
+        let server = near.find(|&&cell| snapshot.round_trip_succeeds(user, cell));
         let Some(&server) = server else { return false };
         !writes || self.write(snapshot, server)
     }
 
-    fn write(&mut self, snapshot: &mut Moment<'_>, server: usize) -> bool {
+    fn write(&mut self, snapshot: &mut NetworkSnapshot<'_>, server: usize) -> bool {
         let count = self.replicas.len();
         let position = self.replicas.iter().position(|&cell| cell == server);
         let row = position.unwrap_or_default() * count;
         let missing = &mut self.missing[row..row + count];
-        let has = |&cell: &usize| cell == server || snapshot.answers(server, cell);
+        let has = |&cell: &usize| cell == server || snapshot.round_trip_succeeds(server, cell);
         let has: Vec<bool> = self.replicas.iter().map(has).collect();
         let seen = has.iter().filter(|has| **has).count();
         match self.need.consistency {
@@ -125,7 +123,7 @@ impl Service<'_> {
 
 /// Sends the same requests to all replica sets. Each set lists the indices of its cells.
 pub(super) fn measure(
-    world: &World,
+    world: &ConsistencyWorld,
     sites: &Sites,
     sets: &[(Need, &[usize])],
     requests: Requests,
@@ -149,7 +147,7 @@ pub(super) fn measure(
         let user = rng.random_range(0..world.cells);
         let writes = rng.random_bool(requests.writes);
         let nodes = network.len();
-        let mut snapshot = Moment {
+        let mut snapshot = NetworkSnapshot {
             network: &mut network,
             now,
             known: vec![None; nodes * nodes],
@@ -169,7 +167,7 @@ pub(super) fn measure(
 
 /// Builds a network with outages of each cell's replicas, of the links between each pair of cells,
 /// and of all links that leave a region.
-fn network(world: &World, seed: Seed) -> Network {
+fn network(world: &ConsistencyWorld, seed: Seed) -> Network {
     let cells = world.cells;
     let matrix = Matrix::from_fn(2 * cells, |u, v| {
         let (u, v) = (u % cells, v % cells);

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use opus_model::availability::Consistency;
 use serde::{Deserialize, Serialize};
 
-use super::{ConsistencyOutcome, Row};
-use crate::small::Small;
+use super::{ConsistencyOutcome, ConsistencyRow};
+use crate::ci::CiOverrides;
 
 /// Maximum number of cells. It is small because every request is sent to every replica set.
 const CELLS_MAX: usize = 16;
@@ -27,20 +27,19 @@ pub struct ConsistencyScenario {
     /// Seeds to run.
     pub seeds: Vec<u64>,
     /// Cells, outages and requests.
-    pub world: World,
+    pub world: ConsistencyWorld,
     /// Bounds on the results.
     #[serde(default)]
     pub expect: Expect,
     /// Reduced settings for CI.
     #[serde(default)]
-    pub ci: Option<Small>,
+    pub ci: Option<CiOverrides>,
 }
 
 /// Cells, outages and requests.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-// RENAME World ConsistencyWorld
-pub struct World {
+pub struct ConsistencyWorld {
     /// Cells that have users and may have a replica, 2 to 16.
     pub cells: usize,
     /// Number of regions. Cells are assigned to them round-robin.
@@ -65,7 +64,7 @@ pub struct World {
     pub levels: Vec<Consistency>,
 }
 
-impl Default for World {
+impl Default for ConsistencyWorld {
     /// Typical wide-area figures: a link between two sites is down 1 to 2 % of the time.
     fn default() -> Self {
         Self {
@@ -126,7 +125,7 @@ impl Expect {
         if let Some(max) = self.off_max {
             hold("off_max".to_owned(), out.off <= max);
         }
-        let worth = |row: &Row| row.measured - replica_cost * row.replicas as f64;
+        let worth = |row: &ConsistencyRow| row.measured - replica_cost * row.replicas as f64;
         for chosen in out.rows.iter().filter(|row| row.chosen) {
             let level = chosen.consistency.to_string();
             let even = out
@@ -140,9 +139,7 @@ impl Expect {
             let Some(expect) = self.levels.get(&level) else {
                 continue;
             };
-            let min = expect
-                .chosen_min
-                .is_none_or(|min| chosen.replicas >= min);
+            let min = expect.chosen_min.is_none_or(|min| chosen.replicas >= min);
             hold(format!("{level}.chosen_min"), min);
             let max = expect.chosen_max.is_none_or(|max| chosen.replicas <= max);
             hold(format!("{level}.chosen_max"), max);
@@ -210,8 +207,16 @@ impl ConsistencyScenario {
                 (1..=world.cells).contains(&world.regions),
                 "must be between 1 and the number of cells",
             ),
-            ("world.cell_out", share(world.cell_out), "must be between 0 and 0.9"),
-            ("world.link_out", share(world.link_out), "must be between 0 and 0.9"),
+            (
+                "world.cell_out",
+                share(world.cell_out),
+                "must be between 0 and 0.9",
+            ),
+            (
+                "world.link_out",
+                share(world.link_out),
+                "must be between 0 and 0.9",
+            ),
             (
                 "world.region_out",
                 share(world.region_out),
@@ -242,7 +247,11 @@ impl ConsistencyScenario {
                 within(0.0, world.replica_cost, 1.0),
                 "must be between 0 and 1",
             ),
-            ("world.levels", !world.levels.is_empty(), "must not be empty"),
+            (
+                "world.levels",
+                !world.levels.is_empty(),
+                "must not be empty",
+            ),
         ];
         let wrong = checks.into_iter().find(|&(_, valid, _)| !valid);
         wrong.map_or(Ok(()), |(field, _, problem)| {

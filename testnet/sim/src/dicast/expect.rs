@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Crashed, DicastOutcome, Parted};
+use super::{CrashRecovery, DicastOutcome, PartitionRecovery};
 
 /// Bounds on a [`DicastOutcome`]. Absent bounds are not checked. Every scenario also expects that
 /// no machine breaks its contract or refuses a command.
@@ -207,7 +207,7 @@ impl DicastExpect {
     }
 
     fn of_faults(&self, out: &DicastOutcome) -> [(&'static str, bool); 12] {
-        let cut = |of: fn(&Parted) -> Option<u64>| out.after_cut.as_ref().and_then(of);
+        let cut = |of: fn(&PartitionRecovery) -> Option<u64>| out.after_cut.as_ref().and_then(of);
         [
             ("t99_s", after(out, &self.t99_s_max, |it| it.t99_s)),
             (
@@ -230,7 +230,10 @@ impl DicastExpect {
                 "near_tree_s",
                 at_most(self.near_tree_s_max, cut(|it| it.near_tree_s)),
             ),
-            ("recovered_s", at_most(self.recovered_s_max, out.recovered_s)),
+            (
+                "recovered_s",
+                at_most(self.recovered_s_max, out.recovered_s),
+            ),
             (
                 "coverage_end",
                 at_least(self.coverage_end_min, out.coverage_end),
@@ -260,7 +263,10 @@ impl DicastExpect {
                 "honest_deposed",
                 at_most(self.honest_deposed_max, Some(out.honest_deposed)),
             ),
-            ("liar_agents", at_least(self.liar_agents_min, out.liar_agents)),
+            (
+                "liar_agents",
+                at_least(self.liar_agents_min, out.liar_agents),
+            ),
             (
                 "liar_agents_found_s_p99",
                 at_most(self.liar_agents_found_s_max, out.liar_agents_found_s_p99),
@@ -281,7 +287,7 @@ fn at_least<T: PartialOrd>(limit: Option<T>, value: Option<T>) -> bool {
 fn after(
     out: &DicastOutcome,
     limits: &BTreeMap<String, u64>,
-    of: fn(&Crashed) -> Option<u64>,
+    of: fn(&CrashRecovery) -> Option<u64>,
 ) -> bool {
     limits.iter().all(|(share, limit)| {
         let crashed = out.coverage_after_crash.get(share);

@@ -31,8 +31,7 @@ pub struct Moment {
 }
 
 /// Returns the median and the 99th percentile, or `None` for an empty slice.
-// RENAME middle_and_most median_and_p99
-pub(super) fn middle_and_most(values: &mut [f64]) -> Option<(f64, f64)> {
+pub(super) fn median_and_p99(values: &mut [f64]) -> Option<(f64, f64)> {
     Some((percentile(values, 50)?, percentile(values, 99)?))
 }
 
@@ -54,7 +53,7 @@ mod tests {
     #[test]
     fn computes_median_and_p99() {
         let mut values: Vec<f64> = (0..100).rev().map(f64::from).collect();
-        assert_eq!(middle_and_most(&mut values), Some((50.0, 99.0)));
-        assert_eq!(middle_and_most(&mut []), None);
+        assert_eq!(median_and_p99(&mut values), Some((50.0, 99.0)));
+        assert_eq!(median_and_p99(&mut []), None);
     }
 }

@@ -16,18 +16,15 @@ use super::workload::RANGE;
 
 /// The membership of one node at a given second.
 #[derive(Clone, Copy, Debug)]
-// RENAME Part Participation
-pub(super) struct Part {
+pub(super) struct Participation {
     /// Whole seconds of continuous membership, or `None` if the node is down.
-    // RENAME seated_s member_s
-    pub(super) seated_s: Option<u64>,
+    pub(super) member_s: Option<u64>,
     /// How many seconds ago it was last alive.
     pub(super) gone_s: u64,
     /// Whether the node is on the side of the partition being checked. True without a partition.
     pub(super) here: bool,
     /// Whether the node misreports its values.
-    // RENAME lies misreports
-    pub(super) lies: bool,
+    pub(super) misreports: bool,
 }
 
 /// The values that aggregates of one age may contain.
@@ -35,18 +32,15 @@ pub(super) struct Part {
 struct Window {
     /// The nodes' maxima, which give the maximum mean. The next field holds their negated minima,
     /// which give the minimum mean.
-    // RENAME most maxima
-    most: Side,
-    // RENAME least negated_minima
-    least: Side,
+    maxima: Extremes,
+    negated_minima: Extremes,
     /// Misreporting nodes in A. They are not included in `always`.
     liars: usize,
 }
 
 /// One extreme value per node, sorted once.
 #[derive(Default)]
-// RENAME Side Extremes
-struct Side {
+struct Extremes {
     /// Values of the nodes in A, ascending.
     always: Vec<f64>,
     /// Their sum.
@@ -58,13 +52,13 @@ struct Side {
 /// Valid ranges for one second of the run, cached by age.
 pub(super) struct Oracle<'a> {
     past: &'a [VecDeque<f32>],
-    parts: Vec<Part>,
+    parts: Vec<Participation>,
     windows: BTreeMap<u64, Window>,
     means: BTreeMap<(u64, u64, u64), (f64, f64)>,
 }
 
 impl<'a> Oracle<'a> {
-    pub(super) fn new(past: &'a [VecDeque<f32>], parts: Vec<Part>) -> Self {
+    pub(super) fn new(past: &'a [VecDeque<f32>], parts: Vec<Participation>) -> Self {
         Self {
             past,
             parts,
@@ -82,16 +76,16 @@ impl<'a> Oracle<'a> {
                     .iter()
                     .rev()
                     .take(usize::try_from(seconds).unwrap_or(usize::MAX));
-                let range = if part.lies {
+                let range = if part.misreports {
                     RANGE
                 } else {
                     mine.fold((f64::MAX, f64::MIN), |(lo, hi), x| {
                         (lo.min(f64::from(*x)), hi.max(f64::from(*x)))
                     })
                 };
-                match part.seated_s {
+                match part.member_s {
                     Some(seated) if seated >= seconds && part.here => {
-                        if part.lies {
+                        if part.misreports {
                             window.liars += 1;
                             window.put(range, false);
                         } else {
@@ -103,8 +97,8 @@ impl<'a> Oracle<'a> {
                     None => {}
                 }
             }
-            window.most.sort();
-            window.least.sort();
+            window.maxima.sort();
+            window.negated_minima.sort();
             window
         })
     }
@@ -112,7 +106,7 @@ impl<'a> Oracle<'a> {
     /// Returns the range of valid member counts.
     pub(super) fn count(&mut self, seconds: u64, missing: u64, double: u64) -> (f64, f64) {
         let window = self.window(seconds);
-        let side = &window.most;
+        let side = &window.maxima;
         let always = (side.always.len() + window.liars) as f64;
         let ever = (side.always.len() + side.sometimes.len()) as f64;
         (always - missing as f64, ever + double as f64)
@@ -126,8 +120,8 @@ impl<'a> Oracle<'a> {
         }
         let window = self.window(seconds);
         let range = (
-            -window.least.greatest_mean(missing, double),
-            window.most.greatest_mean(missing, double),
+            -window.negated_minima.max_mean(missing, double),
+            window.maxima.max_mean(missing, double),
         );
         self.means.insert(key, range);
         range
@@ -136,7 +130,7 @@ impl<'a> Oracle<'a> {
 
 impl Window {
     fn put(&mut self, (least, most): (f64, f64), always: bool) {
-        for (side, x) in [(&mut self.most, most), (&mut self.least, -least)] {
+        for (side, x) in [(&mut self.maxima, most), (&mut self.negated_minima, -least)] {
             if always {
                 side.always.push(x);
             } else {
@@ -146,7 +140,7 @@ impl Window {
     }
 }
 
-impl Side {
+impl Extremes {
     fn sort(&mut self) {
         self.always.sort_unstable_by(f64::total_cmp);
         self.sometimes.sort_unstable_by(|a, b| b.total_cmp(a));
@@ -155,8 +149,7 @@ impl Side {
 
     /// Returns the maximum mean over all valid sets. A valid set omits up to `missing` values of
     /// `always`, includes any of `sometimes`, and repeats the largest value `double` times.
-    // RENAME greatest_mean max_mean
-    fn greatest_mean(&self, missing: u64, double: u64) -> f64 {
+    fn max_mean(&self, missing: u64, double: u64) -> f64 {
         let mut mean = f64::NEG_INFINITY;
         // Iterate to a fixed point: the best set for one threshold raises the mean until it is
         // maximal.
@@ -204,24 +197,24 @@ mod tests {
 
     #[test]
     fn max_mean_omits_small_values_and_includes_large_ones() {
-        let mut side = Side {
+        let mut side = Extremes {
             always: vec![3.0, 1.0, 2.0],
             sometimes: vec![0.0, 4.0],
             sum: 0.0,
         };
         side.sort();
-        let mean = |missing, double| side.greatest_mean(missing, double);
+        let mean = |missing, double| side.max_mean(missing, double);
         assert!((mean(0, 0) - 2.5).abs() < 1e-12, "1 2 3 4");
         assert!((mean(1, 0) - 3.0).abs() < 1e-12, "2 3 4");
         assert!((mean(0, 1) - 2.8).abs() < 1e-12, "1 2 3 4 4");
         // Values that raise the mean at first lower it once the smallest values are omitted.
-        let mut side = Side {
+        let mut side = Extremes {
             always: vec![0.0, 0.0, 0.0, 5.0],
             sometimes: vec![2.0, 2.0, 2.0],
             sum: 0.0,
         };
         side.sort();
-        assert!((side.greatest_mean(3, 0) - 5.0).abs() < 1e-12, "5");
+        assert!((side.max_mean(3, 0) - 5.0).abs() < 1e-12, "5");
     }
 
     #[test]
@@ -231,11 +224,11 @@ mod tests {
             VecDeque::from([3.0, 3.0]),
             VecDeque::from([9.0]),
         ];
-        let of = |seated_s, gone_s| Part {
-            seated_s,
+        let of = |seated_s, gone_s| Participation {
+            member_s: seated_s,
             gone_s,
             here: true,
-            lies: false,
+            misreports: false,
         };
         let parts = vec![of(Some(9), 0), of(Some(1), 0), of(None, 7)];
         let mut oracle = Oracle::new(&past, parts);
@@ -249,11 +242,11 @@ mod tests {
     #[test]
     fn allows_partitioned_nodes_missing_and_misreports_within_range() {
         let past = [[2.0], [2.0], [2.0]].map(VecDeque::from);
-        let of = |here, lies| Part {
-            seated_s: Some(9),
+        let of = |here, lies| Participation {
+            member_s: Some(9),
             gone_s: 0,
             here,
-            lies,
+            misreports: lies,
         };
         let sides = vec![of(true, false), of(true, false), of(false, false)];
         assert_eq!(Oracle::new(&past, sides).count(1, 0, 0), (2.0, 3.0));

@@ -67,7 +67,7 @@ pub struct DicastOutcome {
     /// Propagation time of lazy marks.
     pub staleness_lazy_s_p99: Option<f64>,
     /// Recovery times, keyed by the percentage of nodes that crashed.
-    pub coverage_after_crash: BTreeMap<String, Crashed>,
+    pub coverage_after_crash: BTreeMap<String, CrashRecovery>,
     /// Fraction of live nodes covered at the end.
     pub coverage_end: Option<f64>,
     /// Evictions of live nodes from their cluster.
@@ -84,7 +84,7 @@ pub struct DicastOutcome {
     /// Mean of that fraction over the same period.
     pub coverage_mean: Option<f64>,
     /// Convergence times around a partition.
-    pub after_cut: Option<Parted>,
+    pub after_cut: Option<PartitionRecovery>,
     /// Whole seconds from the last restart of a public node until every node counted all members
     /// and kept doing so for 15 s. Null without restarts or without recovery.
     pub recovered_s: Option<u64>,
@@ -116,8 +116,7 @@ pub struct DicastOutcome {
 
 /// Convergence times around a partition, in whole seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-// RENAME Parted PartitionRecovery
-pub struct Parted {
+pub struct PartitionRecovery {
     /// From the partition until every live node had the exact size of its side.
     pub counts_right_s: Option<u64>,
     /// From the partition until 99 % of live nodes had that size to within 1 %.
@@ -130,8 +129,7 @@ pub struct Parted {
 
 /// Recovery times after a crash, in whole seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-// RENAME Crashed CrashRecovery
-pub struct Crashed {
+pub struct CrashRecovery {
     /// Until 99 % of live nodes were covered.
     pub t99_s: Option<u64>,
     /// Until all live nodes were covered.

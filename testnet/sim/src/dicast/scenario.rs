@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::DicastExpect;
-use crate::small::Small;
+use crate::ci::CiOverrides;
 
 /// Maximum number of nodes.
 const NODES_MAX: usize = 100_000;
@@ -53,7 +53,7 @@ pub struct DicastScenario {
     pub liars: f64,
     /// Agents that misreport.
     #[serde(default)]
-    pub lying_agents: Option<LyingAgents>,
+    pub lying_agents: Option<MisreportingAgents>,
     /// Whether deputies audit their agents, as they do in real nodes.
     #[serde(default)]
     pub audits: bool,
@@ -89,7 +89,7 @@ pub struct DicastScenario {
     pub pauses: Option<Pauses>,
     /// Nodes that leave and rejoin.
     #[serde(default)]
-    pub churn: Option<Comings>,
+    pub churn: Option<ChurnSettings>,
     /// Public nodes that restart.
     #[serde(default)]
     pub restarts: Option<Restarts>,
@@ -101,7 +101,7 @@ pub struct DicastScenario {
     pub expect: DicastExpect,
     /// Reduced settings for CI.
     #[serde(default)]
-    pub ci: Option<Small>,
+    pub ci: Option<CiOverrides>,
 }
 
 const fn one() -> usize {
@@ -176,8 +176,7 @@ pub struct Pauses {
 /// Nodes that leave or crash, and come back as a new incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-// RENAME Comings ChurnSettings
-pub struct Comings {
+pub struct ChurnSettings {
     /// Start of the departure window.
     pub from_s: u64,
     /// End of the departure window, exclusive.
@@ -222,8 +221,7 @@ pub struct Sites {
 /// Level-1 agents that overstate the load of their cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-// RENAME LyingAgents MisreportingAgents
-pub struct LyingAgents {
+pub struct MisreportingAgents {
     /// Time at which they start misreporting.
     pub at_s: u64,
     /// Fraction of the agents whose parent is another node, 0 to 1. At least one agent is chosen.
@@ -288,7 +286,8 @@ impl DicastScenario {
 
     /// Validates the scenario. Errors: a value is out of range.
     pub fn check(&self) -> Result<(), DicastScenarioError> {
-        let invalid = |field, problem: &str| Err(DicastScenarioError::new(field, problem.to_owned()));
+        let invalid =
+            |field, problem: &str| Err(DicastScenarioError::new(field, problem.to_owned()));
         let fits = |nodes: &usize| (2..=NODES_MAX).contains(nodes);
         if !fits(&self.nodes) {
             return invalid("nodes", "must be between 2 and 100,000");
@@ -322,7 +321,8 @@ impl DicastScenario {
     }
 
     fn check_shares(&self) -> Result<(), DicastScenarioError> {
-        let invalid = |field, problem: &str| Err(DicastScenarioError::new(field, problem.to_owned()));
+        let invalid =
+            |field, problem: &str| Err(DicastScenarioError::new(field, problem.to_owned()));
         let alone = [
             ("duplicate", self.duplicate),
             ("reorder", self.reorder),
@@ -346,7 +346,8 @@ impl DicastScenario {
     }
 
     fn check_faults(&self) -> Result<(), DicastScenarioError> {
-        let invalid = |field, problem: &str| Err(DicastScenarioError::new(field, problem.to_owned()));
+        let invalid =
+            |field, problem: &str| Err(DicastScenarioError::new(field, problem.to_owned()));
         if self.cuts.iter().any(|it| it.for_s == 0) {
             return invalid("cuts", "for_s must be at least 1");
         }

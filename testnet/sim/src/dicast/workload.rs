@@ -10,7 +10,7 @@ use opus_dicast::{
 use opus_net::Regions;
 use rand::RngExt;
 
-use super::{DicastScenario, LOAD, MARKS, MORE};
+use super::{DicastScenario, FIRST_EXTRA_KEY, LOAD, MARKS};
 
 /// Minimum and maximum load.
 pub(super) const RANGE: (f64, f64) = (0.0, 100.0);
@@ -118,7 +118,7 @@ impl Workload {
     /// Returns the commands that set a node's values, except for the marks.
     pub(super) fn values_of(&self, node: usize) -> impl Iterator<Item = Command> {
         let first = std::iter::once((LOAD, self.load[node]));
-        let more = (MORE..)
+        let more = (FIRST_EXTRA_KEY..)
             .map(KeyId)
             .zip(self.more.iter().map(move |of| of[node]));
         first.chain(more).map(|(key, x)| Command::Set {
@@ -136,7 +136,7 @@ impl Workload {
             keys.push((MARKS[0], mark.eager()));
             keys.push((MARKS[1], mark));
         }
-        let more = (MORE..).map(KeyId).zip(&self.more);
+        let more = (FIRST_EXTRA_KEY..).map(KeyId).zip(&self.more);
         // These keys are filtered even within a node's own cluster, so not every change is sent.
         let filtered = KeySpec {
             exact_in_cluster: false,

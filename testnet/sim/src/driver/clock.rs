@@ -29,8 +29,7 @@ impl Clock {
     }
 
     /// Returns the first virtual time at which the clock shows at least `reading`.
-    // RENAME moment_of virtual_time_of
-    pub(super) fn moment_of(&self, reading: Time) -> Time {
+    pub(super) fn virtual_time_of(&self, reading: Time) -> Time {
         let ahead = reading.0.saturating_sub(self.reads.0);
         let ahead = if self.ppm == 0 {
             ahead
@@ -95,7 +94,7 @@ mod tests {
                 prop_assert!(clock.read(at) >= before);
                 before = clock.read(at);
                 let deadline = before + Duration::from_micros(wait);
-                let due = clock.moment_of(deadline);
+                let due = clock.virtual_time_of(deadline);
                 prop_assert!(due > at && clock.read(due) >= deadline);
                 prop_assert!(clock.read(Time(due.0 - 1)) < deadline);
             }

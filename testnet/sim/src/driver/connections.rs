@@ -12,8 +12,8 @@ use opus_net::Fate;
 use super::{
     Driver, Host,
     account::DIAL_BYTES,
-    happening::{Happening, Index},
-    links::Link,
+    connection_table::ConnectionEnd,
+    state::{Index, Scheduled},
 };
 use crate::{driver::id_of, trace::Kind};
 
@@ -50,12 +50,11 @@ impl<H: Host> Driver<H> {
             return;
         };
         self.nodes[node].wanted.remove(&peer);
-        self.rest(node, peer);
+        self.start_idle_timer(node, peer);
     }
 
     /// Starts the idle timer at one end, unless that end still needs the connection.
-    // RENAME rest start_idle_timer
-    fn rest(&mut self, node: usize, peer: usize) {
+    fn start_idle_timer(&mut self, node: usize, peer: usize) {
         if self.wants(node, peer) {
             return;
         }
@@ -68,7 +67,7 @@ impl<H: Host> Driver<H> {
             let at = now + self.options.idle;
             self.schedule(
                 at,
-                Happening::Idle {
+                Scheduled::Idle {
                     one: Index::of(node),
                     other: Index::of(peer),
                     connection,
@@ -102,7 +101,7 @@ impl<H: Host> Driver<H> {
                     } else {
                         Duration::ZERO
                     },
-                Happening::Dialled {
+                Scheduled::Dialled {
                     from: Index::of(from),
                     to: Index::of(to),
                     incarnations,
@@ -117,7 +116,7 @@ impl<H: Host> Driver<H> {
             let incarnation = self.network.incarnation(from);
             self.schedule(
                 self.now + wait.max(round_trip),
-                Happening::DialFailed {
+                Scheduled::DialFailed {
                     from: Index::of(from),
                     to: Index::of(to),
                     incarnation,
@@ -158,7 +157,10 @@ impl<H: Host> Driver<H> {
 
     fn connect(&mut self, one: usize, other: usize) {
         let relayed = self.nodes[one].hidden && self.nodes[other].hidden;
-        self.connections = self.connections.checked_add(1).expect("a run makes fewer than 2^32 connections");
+        self.connections = self
+            .connections
+            .checked_add(1)
+            .expect("a run makes fewer than 2^32 connections");
         self.counts.connections += 1;
         let connection = self.connections;
         for (node, peer) in [(one, other), (other, one)] {
@@ -168,7 +170,7 @@ impl<H: Host> Driver<H> {
             }
         }
         for (node, peer) in [(one, other), (other, one)] {
-            let link = Link {
+            let link = ConnectionEnd {
                 blocked: false,
                 idle_since: None,
                 relayed,
@@ -176,13 +178,13 @@ impl<H: Host> Driver<H> {
             self.nodes[node].links.insert(peer, connection, link);
         }
         for (node, peer) in [(one, other), (other, one)] {
-            self.note(node, Kind::Connected, Some(peer), &[]);
+            self.trace_event(node, Kind::Connected, Some(peer), &[]);
             if relayed {
                 self.circuit(node, peer, true);
             } else {
                 self.input(node, Input::Connected(id_of(peer)));
             }
-            self.rest(node, peer);
+            self.start_idle_timer(node, peer);
         }
     }
 
@@ -198,7 +200,7 @@ impl<H: Host> Driver<H> {
         self.counts.dials_failed += 1;
         self.redial_later(from, to);
         if self.nodes[from].wanted.contains(&to) {
-            self.note(from, Kind::DialFailed, Some(to), &[]);
+            self.trace_event(from, Kind::DialFailed, Some(to), &[]);
             self.input(from, Input::DialFailed(id_of(to)));
         }
     }
@@ -216,7 +218,7 @@ impl<H: Host> Driver<H> {
             let at = self.now + self.options.redial;
             self.schedule(
                 at,
-                Happening::Redial {
+                Scheduled::Redial {
                     from: Index::of(from),
                     to: Index::of(to),
                     incarnation,
@@ -234,7 +236,7 @@ impl<H: Host> Driver<H> {
         let relayed = link.is_some_and(|link| link.relayed);
         self.nodes[node].links.remove(peer);
         self.drop_held(node, peer);
-        self.note(node, Kind::Disconnected, Some(peer), &[]);
+        self.trace_event(node, Kind::Disconnected, Some(peer), &[]);
         self.redial_later(node, peer);
         if relayed {
             self.circuit(node, peer, false);
@@ -263,7 +265,7 @@ impl<H: Host> Driver<H> {
         }
         self.silent_since.remove(&pair);
         for (node, peer) in [(one, other), (other, one)] {
-            self.happen(Happening::Closed {
+            self.dispatch(Scheduled::Closed {
                 node,
                 peer,
                 connection,
@@ -291,7 +293,7 @@ impl<H: Host> Driver<H> {
         self.disconnected(one, other, connection);
         self.schedule(
             at,
-            Happening::Closed {
+            Scheduled::Closed {
                 node: Index::of(other),
                 peer: Index::of(one),
                 connection,
@@ -299,7 +301,12 @@ impl<H: Host> Driver<H> {
         );
     }
 
-    pub(super) fn link_mut(&mut self, node: usize, peer: usize, n: u32) -> Option<&mut Link> {
+    pub(super) fn link_mut(
+        &mut self,
+        node: usize,
+        peer: usize,
+        n: u32,
+    ) -> Option<&mut ConnectionEnd> {
         let known = self.connection(node, peer) == Some(n);
         let links = &mut self.nodes[node].links;
         known.then(|| links.get_mut(peer)).flatten()

@@ -11,21 +11,18 @@ use opus_core::datagram;
 use super::{
     Driver, Host,
     account::wire_bytes,
-    parcels::{Content, Parcel},
+    packets::{Content, Packet},
 };
 
 /// Connection number of a datagram. Real connection numbers start at 1.
-// RENAME ALONE NO_CONNECTION
-pub(super) const ALONE: u32 = 0;
+pub(super) const NO_CONNECTION: u32 = 0;
 
 /// Lifetime of a NAT mapping after an outgoing datagram. This is the minimum among common routers.
-// RENAME LET_IN NAT_MAPPING_LIFETIME
-const LET_IN: Duration = Duration::from_secs(30);
+const NAT_MAPPING_LIFETIME: Duration = Duration::from_secs(30);
 
 impl<H: Host> Driver<H> {
     /// Sends a message without a connection.
-    // RENAME throw send_datagram
-    pub(super) fn throw(&mut self, from: usize, to: usize, mut message: H::Message) {
+    pub(super) fn send_datagram(&mut self, from: usize, to: usize, mut message: H::Message) {
         self.tampered(from, &mut message);
         let mut bytes = self.parcels.scratch();
         H::encode_into(&message, &mut bytes);
@@ -37,8 +34,8 @@ impl<H: Host> Driver<H> {
         self.tally(from, to, H::tally(&message), on_wire);
         if self.nodes[from].hidden {
             let now = self.now;
-            let thrown = &mut self.nodes[from].thrown;
-            thrown.retain(|_, at| now.since(*at) < LET_IN);
+            let thrown = &mut self.nodes[from].nat_mappings;
+            thrown.retain(|_, at| now.since(*at) < NAT_MAPPING_LIFETIME);
             thrown.insert(to, now);
         }
         let content = if self.options.encode {
@@ -46,16 +43,16 @@ impl<H: Host> Driver<H> {
         } else {
             Content::Message(message)
         };
-        let parcel = self.parcels.put(Parcel { bytes, content });
-        self.carry(from, to, ALONE, parcel);
+        let parcel = self.parcels.put(Packet { bytes, content });
+        self.transmit(from, to, NO_CONNECTION, parcel);
     }
 
     /// Whether a datagram from `from` passes the NAT of `to` and finds a running host.
-    // RENAME lets_in accepts_datagram
-    pub(super) fn lets_in(&self, from: usize, to: usize) -> bool {
+    pub(super) fn accepts_datagram(&self, from: usize, to: usize) -> bool {
         let node = &self.nodes[to];
-        let asked = node.thrown.get(&from);
-        let open = !node.hidden || asked.is_some_and(|at| self.now.since(*at) < LET_IN);
+        let asked = node.nat_mappings.get(&from);
+        let open =
+            !node.hidden || asked.is_some_and(|at| self.now.since(*at) < NAT_MAPPING_LIFETIME);
         open && node.host.is_some()
     }
 }

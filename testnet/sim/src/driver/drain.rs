@@ -6,7 +6,7 @@ use opus_core::{Input, Lane, Output, Time};
 
 use super::{
     Driver, Host,
-    happening::{Happening, Index},
+    state::{Index, Scheduled},
 };
 use crate::trace::Kind;
 
@@ -32,7 +32,7 @@ impl<H: Host> Driver<H> {
             self.arm(node);
             return;
         };
-        self.note(node, Kind::Timeout, None, reason.as_bytes());
+        self.trace_event(node, Kind::Timeout, None, reason.as_bytes());
         if let Some(host) = &mut self.nodes[node].host {
             host.handle_timeout(now);
             if host.poll_timeout().is_some_and(|next| next.at <= now) {
@@ -40,7 +40,7 @@ impl<H: Host> Driver<H> {
                 self.defect(node, sentence, format!("{reason} is due again"));
             }
         }
-        self.settle(node);
+        self.drain(node);
     }
 
     pub(super) fn input(&mut self, node: usize, input: Input<H::Command, H::Message>) {
@@ -48,20 +48,19 @@ impl<H: Host> Driver<H> {
         if let Some(host) = &mut self.nodes[node].host {
             host.handle(now, input);
         }
-        self.settle(node);
+        self.drain(node);
     }
 
     /// Drains a host after a mutation and arms its timer. A stalled host keeps its outputs.
-    // RENAME settle drain
-    pub(super) fn settle(&mut self, node: usize) {
+    pub(super) fn drain(&mut self, node: usize) {
         if self.nodes[node].stalled {
             return;
         }
         while let Some(output) = self.host_mut(node).and_then(Host::poll_output) {
             match output {
                 Output::Send { to, message, lane } => match (self.index_of(to), lane) {
-                    (Some(to), Lane::Datagram) => self.throw(node, to, message),
-                    (Some(to), Lane::Control | Lane::Bulk) => self.post(node, to, message),
+                    (Some(to), Lane::Datagram) => self.send_datagram(node, to, message),
+                    (Some(to), Lane::Control | Lane::Bulk) => self.send_message(node, to, message),
                     (None, _) => {}
                 },
                 Output::Dial(peer) => self.on_dial(node, peer),
@@ -100,11 +99,11 @@ impl<H: Host> Driver<H> {
         };
         // A deadline in the past fires at the next microsecond, so that a defect cannot spin.
         let soonest = self.now + Duration::from_micros(1);
-        let at = state.clock.moment_of(deadline.at).max(soonest);
+        let at = state.clock.virtual_time_of(deadline.at).max(soonest);
         if state.armed.is_none_or(|armed| armed > at) {
             state.armed = Some(at);
             let node = Index::of(node);
-            self.schedule(at, Happening::Timeout { node });
+            self.schedule(at, Scheduled::Timeout { node });
         }
     }
 

@@ -10,7 +10,7 @@ use opus_net::{
 use super::{
     Driver, Host,
     connections::CLOSE_BYTES,
-    happening::{Happening, Index},
+    state::{Index, Scheduled},
 };
 use crate::trace::Kind;
 
@@ -22,7 +22,7 @@ impl<H: Host> Driver<H> {
         if self.nodes[node].host.take().is_none() {
             return false;
         }
-        self.note(node, Kind::Crashed, None, &[]);
+        self.trace_event(node, Kind::Crashed, None, &[]);
         self.end_stall(node);
         self.nodes[node].armed = None;
         self.nodes[node].wanted.clear();
@@ -33,7 +33,7 @@ impl<H: Host> Driver<H> {
             let at = self.noticed_at(node, peer, silent);
             self.schedule(
                 at,
-                Happening::Closed {
+                Scheduled::Closed {
                     node: Index::of(peer),
                     peer: Index::of(node),
                     connection,
@@ -194,7 +194,7 @@ impl<H: Host> Driver<H> {
             self.silent_since.entry((one, other)).or_insert(now);
             self.schedule(
                 at,
-                Happening::Silence {
+                Scheduled::Silence {
                     one: Index::of(one),
                     other: Index::of(other),
                     connection,

@@ -89,8 +89,7 @@ pub struct Counts {
 
 /// Send counters of one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-// RENAME Tallies SendCounters
-pub struct Tallies {
+pub struct SendCounters {
     /// Control messages of all protocols.
     pub messages: u64,
     /// Overlay messages.
@@ -99,8 +98,7 @@ pub struct Tallies {
     pub probes: u64,
     /// Measurements of a pair that either end had measured in the last ten minutes, so that a fresh
     /// result existed.
-    // RENAME again repeated_probes
-    pub again: u64,
+    pub repeated_probes: u64,
     /// Bytes sent for delay measurements: pings, replies and dials made only to measure. See
     /// [`super::account`] for the cost model.
     pub probe_bytes: u64,

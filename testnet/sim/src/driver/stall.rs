@@ -13,7 +13,7 @@ use opus_core::Time;
 
 use super::{
     Driver, Host,
-    happening::{Happening, Index},
+    state::{Index, Scheduled},
 };
 
 /// Maximum commands and messages buffered at a stalled node. Overflow: the newest is dropped and
@@ -44,16 +44,15 @@ struct Stall<C> {
     until: Time,
     wake: Wake,
     /// In order. See [`STALLED_MAX`].
-    waiting: VecDeque<Waiting<C>>,
+    waiting: VecDeque<Deferred<C>>,
     /// Number of commands and messages in `waiting`.
     bounded: usize,
 }
 
 #[derive(Debug)]
-// RENAME Waiting Deferred
-enum Waiting<C> {
+enum Deferred<C> {
     Command(C),
-    Happening(Happening),
+    Happening(Scheduled),
 }
 
 impl<C> Default for Stalls<C> {
@@ -85,7 +84,7 @@ impl<H: Host> Driver<H> {
         self.stalls.nodes.insert(node, stall);
         self.schedule(
             until,
-            Happening::Resume {
+            Scheduled::Resume {
                 node: Index::of(node),
                 pause,
             },
@@ -108,30 +107,29 @@ impl<H: Host> Driver<H> {
     }
 
     /// Returns the stalled node that blocks this event, if any.
-    pub(super) fn stalled_for(&self, what: &Happening) -> Option<usize> {
+    pub(super) fn stalled_for(&self, what: &Scheduled) -> Option<usize> {
         if self.stalls.nodes.is_empty() {
             return None;
         }
         let stalled = |node: Index| self.nodes[node.get()].stalled.then(|| node.get());
         match *what {
-            Happening::Arrival { to: node, .. }
-            | Happening::DialFailed { from: node, .. }
-            | Happening::Closed { node, .. }
-            | Happening::Idle { one: node, .. }
-            | Happening::Redial { from: node, .. }
-            | Happening::Writable { from: node, .. } => stalled(node),
-            Happening::Dialled { from, to, .. } => stalled(from).or_else(|| stalled(to)),
+            Scheduled::Arrival { to: node, .. }
+            | Scheduled::DialFailed { from: node, .. }
+            | Scheduled::Closed { node, .. }
+            | Scheduled::Idle { one: node, .. }
+            | Scheduled::Redial { from: node, .. }
+            | Scheduled::Writable { from: node, .. } => stalled(node),
+            Scheduled::Dialled { from, to, .. } => stalled(from).or_else(|| stalled(to)),
             // Timers are checked on resume, and a silence timeout also concerns the peer.
-            Happening::Timeout { .. } | Happening::Silence { .. } | Happening::Resume { .. } => {
+            Scheduled::Timeout { .. } | Scheduled::Silence { .. } | Scheduled::Resume { .. } => {
                 None
             }
         }
     }
 
     /// Defers an event until `node` resumes.
-    // RENAME put_off defer
-    pub(super) fn put_off(&mut self, node: usize, what: Happening) {
-        if let Happening::Dialled {
+    pub(super) fn defer(&mut self, node: usize, what: Scheduled) {
+        if let Scheduled::Dialled {
             from,
             to,
             incarnations,
@@ -142,7 +140,7 @@ impl<H: Host> Driver<H> {
             let gives_up = Time(begun) + self.options.dial_timeout;
             if gives_up < self.stalls.nodes.get(&node).map_or(Time::ZERO, |s| s.until) {
                 let incarnation = incarnations.0;
-                let failed = Happening::DialFailed {
+                let failed = Scheduled::DialFailed {
                     from,
                     to,
                     incarnation,
@@ -151,13 +149,13 @@ impl<H: Host> Driver<H> {
                 return;
             }
         }
-        let arrival = if let Happening::Arrival { parcel, .. } = what {
+        let arrival = if let Scheduled::Arrival { parcel, .. } = what {
             Some(parcel)
         } else {
             None
         };
         if let Some(parcel) = arrival
-            && !self.has_room(node)
+            && !self.has_capacity(node)
         {
             self.counts.overflowed += 1;
             self.parcels.discard(parcel);
@@ -165,20 +163,19 @@ impl<H: Host> Driver<H> {
         }
         if let Some(stall) = self.stalls.nodes.get_mut(&node) {
             stall.bounded += usize::from(arrival.is_some());
-            stall.waiting.push_back(Waiting::Happening(what));
+            stall.waiting.push_back(Deferred::Happening(what));
         }
     }
 
     /// Defers a command. Returns false if it was dropped.
-    // RENAME put_off_command defer_command
-    pub(super) fn put_off_command(&mut self, node: usize, command: H::Command) -> bool {
-        if !self.has_room(node) {
+    pub(super) fn defer_command(&mut self, node: usize, command: H::Command) -> bool {
+        if !self.has_capacity(node) {
             self.counts.overflowed += 1;
             return false;
         }
         if let Some(stall) = self.stalls.nodes.get_mut(&node) {
             stall.bounded += 1;
-            stall.waiting.push_back(Waiting::Command(command));
+            stall.waiting.push_back(Deferred::Command(command));
         }
         true
     }
@@ -199,14 +196,14 @@ impl<H: Host> Driver<H> {
         }
         for waiting in stall.waiting {
             match waiting {
-                Waiting::Command(command) => {
+                Deferred::Command(command) => {
                     self.command(node, command);
                 }
-                Waiting::Happening(what) => self.happen(what),
+                Deferred::Happening(what) => self.dispatch(what),
             }
         }
         self.unblock(node);
-        self.settle(node);
+        self.drain(node);
     }
 
     /// Drops the buffered inputs of a stalled node that crashed.
@@ -217,20 +214,19 @@ impl<H: Host> Driver<H> {
         };
         for waiting in stall.waiting {
             match waiting {
-                Waiting::Happening(Happening::Arrival { parcel, .. }) => {
+                Deferred::Happening(Scheduled::Arrival { parcel, .. }) => {
                     self.parcels.discard(parcel);
                 }
                 // The other end of this dial is still waiting, so let the dial run and fail.
-                Waiting::Happening(what @ Happening::Dialled { .. }) => {
+                Deferred::Happening(what @ Scheduled::Dialled { .. }) => {
                     self.schedule(self.now, what);
                 }
-                Waiting::Happening(_) | Waiting::Command(_) => {}
+                Deferred::Happening(_) | Deferred::Command(_) => {}
             }
         }
     }
 
-    // RENAME has_room has_capacity
-    fn has_room(&self, node: usize) -> bool {
+    fn has_capacity(&self, node: usize) -> bool {
         self.waiting_at(node) < STALLED_MAX
     }
 

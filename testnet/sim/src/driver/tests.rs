@@ -209,7 +209,10 @@ fn crash_closes_connection_and_power_failure_times_out() {
     for (silent, at) in [(false, 110), (true, 10_100)] {
         let mut driver = connected(Conditions::default());
         driver.crash(1, silent);
-        assert_eq!(events_until(&mut driver, 20_000), [(at, 0, Observed::Down(1))]);
+        assert_eq!(
+            events_until(&mut driver, 20_000),
+            [(at, 0, Observed::Down(1))]
+        );
     }
 }
 
@@ -219,7 +222,10 @@ fn dial_to_crashed_node_is_refused_or_times_out() {
         let mut driver = driver();
         driver.crash(1, silent);
         driver.command(0, Script::Dial(1));
-        assert_eq!(events_until(&mut driver, 20_000), [(at, 0, Observed::Failed(1))]);
+        assert_eq!(
+            events_until(&mut driver, 20_000),
+            [(at, 0, Observed::Failed(1))]
+        );
     }
 }
 
@@ -237,7 +243,11 @@ fn messages_in_flight_do_not_reach_next_incarnation() {
             .any(|(_, _, what)| matches!(what, Observed::Message(..))),
         "{events:?}"
     );
-    assert_eq!(events.last(), Some(&(120, 0, Observed::Up(1))), "{events:?}");
+    assert_eq!(
+        events.last(),
+        Some(&(120, 0, Observed::Up(1))),
+        "{events:?}"
+    );
 }
 
 #[test]
@@ -264,7 +274,10 @@ fn short_cut_delays_messages_and_long_cut_disconnects() {
     assert_eq!(late, order);
     driver.partition(&[1]).unwrap();
     driver.command(0, Script::Send(1, 9));
-    let broken = [(16_000, 0, Observed::Down(1)), (16_000, 1, Observed::Down(0))];
+    let broken = [
+        (16_000, 0, Observed::Down(1)),
+        (16_000, 1, Observed::Down(0)),
+    ];
     assert_eq!(events_until(&mut driver, 60_000), broken);
     driver.repair_all();
     assert!(
@@ -281,15 +294,24 @@ fn redials_bootstrap_contact_until_connected() {
     events_until(&mut driver, 7_000);
     driver.restart(1, ScriptedHost::default());
     let up = events_until(&mut driver, 20_000);
-    assert_eq!(up, [(10_060, 0, Observed::Up(1)), (10_060, 1, Observed::Up(0))]);
+    assert_eq!(
+        up,
+        [(10_060, 0, Observed::Up(1)), (10_060, 1, Observed::Up(0))]
+    );
 }
 
 #[test]
 fn idle_connection_closes_after_a_minute() {
     let mut driver = connected(Conditions::default());
-    assert!(events_until(&mut driver, 120_000).is_empty(), "the connection is still needed");
+    assert!(
+        events_until(&mut driver, 120_000).is_empty(),
+        "the connection is still needed"
+    );
     driver.command(0, Script::Release(1));
-    let closed = [(180_000, 0, Observed::Down(1)), (180_010, 1, Observed::Down(0))];
+    let closed = [
+        (180_000, 0, Observed::Down(1)),
+        (180_010, 1, Observed::Down(0)),
+    ];
     assert_eq!(events_until(&mut driver, 300_000), closed);
 }
 
@@ -320,9 +342,11 @@ fn loss_delays_streams_and_drops_datagrams() {
         .iter()
         .filter_map(|(.., what)| match what {
             Observed::Message(_, number) => Some(*number),
-            Observed::Up(_) | Observed::Down(_) | Observed::Failed(_) | Observed::Frame(..) | Observed::Alarm => {
-                None
-            }
+            Observed::Up(_)
+            | Observed::Down(_)
+            | Observed::Failed(_)
+            | Observed::Frame(..)
+            | Observed::Alarm => None,
         })
         .collect();
     assert_eq!(numbers, (0..200).collect::<Vec<_>>());

@@ -13,9 +13,9 @@ use opus_net::Fate;
 use super::{
     Driver, Host, Transport,
     account::wire_bytes,
-    datagrams::ALONE,
-    happening::{Happening, Index},
-    parcels::{Content, Parcel, Ticket},
+    datagrams::NO_CONNECTION,
+    packets::{Content, Packet, PacketKey},
+    state::{Index, Scheduled},
 };
 use crate::{driver::id_of, host::Tally, trace::Kind};
 
@@ -35,14 +35,12 @@ const PINGS_APART: Duration = Duration::from_secs(10);
 const FRESH: Duration = Duration::from_secs(600);
 
 /// Packets held by a cut, in order, with their connection numbers.
-// RENAME Held HeldPackets
-pub(super) type Held = VecDeque<(u32, Ticket)>;
+pub(super) type HeldPackets = VecDeque<(u32, PacketKey)>;
 
 impl<H: Host> Driver<H> {
     /// Sends a message if the peer is connected and drops it otherwise, as the machine contract
     /// specifies.
-    // RENAME post send_message
-    pub(super) fn post(&mut self, from: usize, to: usize, mut message: H::Message) {
+    pub(super) fn send_message(&mut self, from: usize, to: usize, mut message: H::Message) {
         let Some(connection) = self.connection(from, to) else {
             return;
         };
@@ -58,8 +56,8 @@ impl<H: Host> Driver<H> {
         } else {
             Content::Message(message)
         };
-        let parcel = self.parcels.put(Parcel { bytes, content });
-        self.carry(from, to, connection, parcel);
+        let parcel = self.parcels.put(Packet { bytes, content });
+        self.transmit(from, to, connection, parcel);
     }
 
     /// Updates the send counters for a message of `on_wire` bytes.
@@ -76,7 +74,7 @@ impl<H: Host> Driver<H> {
                     let theirs = self.nodes[to].pinged.get(&from).copied();
                     let last = before.max(theirs);
                     let again = last.is_some_and(|last| now.since(last) <= FRESH);
-                    self.nodes[from].tallies.again += u64::from(again);
+                    self.nodes[from].tallies.repeated_probes += u64::from(again);
                 }
             }
             Tally::Pong => node.tallies.probe_bytes += on_wire,
@@ -123,11 +121,11 @@ impl<H: Host> Driver<H> {
             };
             let content = frames.split_to(length);
             self.nodes[from].traffic.frames_sent += wire_bytes(length);
-            let parcel = self.parcels.put(Parcel {
+            let parcel = self.parcels.put(Packet {
                 bytes: Vec::new(),
                 content: Content::Frames(content),
             });
-            self.carry(from, to, connection, parcel);
+            self.transmit(from, to, connection, parcel);
         }
     }
 
@@ -146,7 +144,7 @@ impl<H: Host> Driver<H> {
             let at = self.now + Duration::from_micros(us.max(1));
             self.schedule(
                 at,
-                Happening::Writable {
+                Scheduled::Writable {
                     from: Index::of(from),
                     to: Index::of(to),
                     connection,
@@ -155,21 +153,23 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    // RENAME carry transmit
-    pub(super) fn carry(&mut self, from: usize, to: usize, connection: u32, parcel: Ticket) {
-        let Parcel { bytes, content } = self.parcels.get(parcel);
+    pub(super) fn transmit(&mut self, from: usize, to: usize, connection: u32, parcel: PacketKey) {
+        let Packet { bytes, content } = self.parcels.get(parcel);
         let bytes = match content {
-            Content::Message(_) | Content::Encoded if connection == ALONE => datagram::BYTES,
+            Content::Message(_) | Content::Encoded if connection == NO_CONNECTION => {
+                datagram::BYTES
+            }
             Content::Message(_) | Content::Encoded => bytes.len(),
             Content::Frames(frames) => frames.len(),
         };
         let bytes = bytes + OVERHEAD_BYTES;
-        let fate = if connection == ALONE || self.options.transport == Transport::Datagrams {
+        let fate = if connection == NO_CONNECTION || self.options.transport == Transport::Datagrams
+        {
             self.network.send(self.now, from, to, bytes)
         } else {
             self.network.send_in_order(self.now, from, to, bytes)
         };
-        let arrival = |parcel| Happening::Arrival {
+        let arrival = |parcel| Scheduled::Arrival {
             from: Index::of(from),
             to: Index::of(to),
             connection,
@@ -188,7 +188,7 @@ impl<H: Host> Driver<H> {
             }
             Fate::Deliver(at) => self.schedule(at, arrival(parcel)),
             Fate::Twice(first, second) => {
-                let again = self.parcels.double(parcel);
+                let again = self.parcels.duplicate(parcel);
                 self.schedule(first, arrival(parcel));
                 self.schedule(second, arrival(again));
             }
@@ -206,8 +206,8 @@ impl<H: Host> Driver<H> {
     pub(super) fn release_held(&mut self) {
         for ((from, to), held) in std::mem::take(&mut self.held) {
             for (connection, parcel) in held {
-                if connection == ALONE || self.connection(from, to) == Some(connection) {
-                    self.carry(from, to, connection, parcel);
+                if connection == NO_CONNECTION || self.connection(from, to) == Some(connection) {
+                    self.transmit(from, to, connection, parcel);
                 } else {
                     self.parcels.discard(parcel);
                 }
@@ -237,13 +237,13 @@ impl<H: Host> Driver<H> {
         if let Some(link) = self.link_mut(from, to, connection) {
             link.blocked = false;
             self.pump(from, to);
-            self.settle(from);
+            self.drain(from);
         }
     }
 
-    pub(super) fn on_arrival(&mut self, from: usize, to: usize, connection: u32, key: Ticket) {
-        let accepted = if connection == ALONE {
-            self.lets_in(from, to)
+    pub(super) fn on_arrival(&mut self, from: usize, to: usize, connection: u32, key: PacketKey) {
+        let accepted = if connection == NO_CONNECTION {
+            self.accepts_datagram(from, to)
         } else {
             self.connection(to, from) == Some(connection)
         };
@@ -251,26 +251,26 @@ impl<H: Host> Driver<H> {
             self.parcels.discard(key);
             return;
         }
-        let Parcel { bytes, content } = self.parcels.take(key);
+        let Packet { bytes, content } = self.parcels.take(key);
         let message = match content {
             Content::Frames(frames) => {
                 self.parcels.free(key, bytes);
                 self.nodes[to].traffic.frames_received += wire_bytes(frames.len());
-                self.note(to, Kind::Frames, Some(from), &frames);
+                self.trace_event(to, Kind::Frames, Some(from), &frames);
                 self.read_frames(to, id_of(from), frames);
-                self.settle(to);
+                self.drain(to);
                 return;
             }
             Content::Message(message) => Some(message),
             Content::Encoded => None,
         };
-        let size = if connection == ALONE {
+        let size = if connection == NO_CONNECTION {
             datagram::BYTES
         } else {
             bytes.len()
         };
         self.nodes[to].traffic.message_received(size);
-        self.note(to, Kind::Received, Some(from), &bytes);
+        self.trace_event(to, Kind::Received, Some(from), &bytes);
         let message = message.or_else(|| self.read(from, &bytes));
         self.parcels.free(key, bytes);
         if let Some(message) = message {

@@ -7,7 +7,7 @@ use opus_model::MatrixError;
 use opus_net::Topology;
 use opus_stack::OverlayNode;
 
-use super::{at, measure::Measure, whole};
+use super::{at, measure::Measurements, whole};
 use crate::{
     checks::Broken,
     driver::Driver,
@@ -20,7 +20,7 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct Application {
     pub(super) programs: Programs,
-    pub(super) measure: Measure,
+    pub(super) measure: Measurements,
 }
 
 impl Application {
@@ -33,7 +33,7 @@ impl Application {
     ) -> Result<Self, MatrixError> {
         Ok(Self {
             programs: Programs::new(&scenario.app, number, topology.len(), seed),
-            measure: Measure::new(topology, scenario, number)?,
+            measure: Measurements::new(topology, scenario, number)?,
         })
     }
 

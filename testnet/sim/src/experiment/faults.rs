@@ -6,7 +6,7 @@ use opus_net::FaultError;
 use opus_stack::MachineCommand;
 use rand::{RngExt, seq::SliceRandom};
 
-use super::{Due, Experiment, ExperimentError, application::Application, at, measure};
+use super::{Action, Experiment, ExperimentError, application::Application, at, measure};
 use crate::{
     programs::RETRY,
     scenario::{Fault, FaultKind},
@@ -14,8 +14,7 @@ use crate::{
 };
 
 /// Time that the tree has to adapt to a price change: 25 ticks.
-// RENAME FOLLOWED PRICE_SETTLE_TIME
-const FOLLOWED: Duration = Duration::from_secs(125);
+const PRICE_SETTLE_TIME: Duration = Duration::from_secs(125);
 /// Downtime of a node under churn.
 const CHURN_DOWN: Duration = Duration::from_secs(10);
 
@@ -32,7 +31,7 @@ impl Experiment<'_> {
                 }
                 self.await_attached(now);
                 if let Some(over) = over {
-                    self.plan(over, Due::Restart(nodes));
+                    self.schedule(over, Action::Restart(nodes));
                 }
             }
             FaultKind::Restart => {
@@ -46,7 +45,7 @@ impl Experiment<'_> {
             FaultKind::Partition => {
                 let cut = self.driver.partition(&nodes)?;
                 if let Some(over) = over {
-                    self.plan(over, Due::Repair(vec![cut]));
+                    self.schedule(over, Action::Repair(vec![cut]));
                 }
             }
             FaultKind::Heal => {
@@ -57,7 +56,7 @@ impl Experiment<'_> {
                 let cuts = self.cut_parents(&nodes)?;
                 self.await_attached(now);
                 if let Some(over) = over {
-                    self.plan(over, Due::Repair(cuts));
+                    self.schedule(over, Action::Repair(cuts));
                 }
             }
             FaultKind::Churn => self.plan_churn(&fault, index),
@@ -82,7 +81,7 @@ impl Experiment<'_> {
                     prices.change(&fault);
                 }
                 self.set_prices(0..self.driver.len());
-                self.plan(now + FOLLOWED, Due::Followed);
+                self.schedule(now + PRICE_SETTLE_TIME, Action::PriceSettled);
             }
             FaultKind::Conditions => {
                 if let Some(conditions) = fault.conditions {
@@ -124,7 +123,7 @@ impl Experiment<'_> {
             return fault.nodes.clone();
         }
         let all = self.driver.len();
-        let mut nodes = self.mortals();
+        let mut nodes = self.crash_candidates();
         nodes.shuffle(&mut self.seed.derive("fault", index as u64).rng());
         if fault.inner {
             let programs = &self.apps[0].programs;
@@ -139,8 +138,7 @@ impl Experiment<'_> {
     }
 
     /// Returns the running nodes that host no source.
-    // RENAME mortals crash_candidates
-    fn mortals(&self) -> Vec<usize> {
+    fn crash_candidates(&self) -> Vec<usize> {
         let is_source = |node| self.apps.iter().any(|app| app.programs.root == node);
         (0..self.driver.len())
             .filter(|&node| !is_source(node) && self.driver.is_running(node))
@@ -171,7 +169,7 @@ impl Experiment<'_> {
                 let measure = &mut self.apps[app].measure;
                 measure.down[node] = false;
                 if measure.wanted[node] {
-                    self.plan(now + RETRY, Due::AttachSink(app, node));
+                    self.schedule(now + RETRY, Action::AttachSink(app, node));
                 }
             }
         }
@@ -195,19 +193,19 @@ impl Experiment<'_> {
         let crashes = count(fault.share * fault.for_s / 60.0, self.driver.len());
         for _ in 0..crashes {
             let when = at(fault.at_s + fault.for_s * rng.random::<f64>());
-            self.plan(when, Due::Churn);
+            self.schedule(when, Action::Churn);
         }
     }
 
     pub(super) fn churn(&mut self) {
-        let running = self.mortals();
+        let running = self.crash_candidates();
         if running.is_empty() {
             return;
         }
         let mut rng = self.seed.derive("churned", self.sequence).rng();
         let node = running[rng.random_range(0..running.len())];
         self.crash(node, false);
-        self.plan(self.driver.now() + CHURN_DOWN, Due::Restart(vec![node]));
+        self.schedule(self.driver.now() + CHURN_DOWN, Action::Restart(vec![node]));
     }
 }
 

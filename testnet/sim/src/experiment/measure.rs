@@ -5,16 +5,16 @@ use opus_model::{Matrix, MatrixError, Stretch, Weights, lower_bound, mst};
 use opus_net::{Loss, Topology};
 use opus_stack::OverlayNode;
 
-use super::{homes, turns};
+use super::{knob, nat};
 use crate::{
     checks::{Broken, TreeChecks},
     driver::Driver,
-    experiment::turns::{Effort, Turns},
+    experiment::knob::{Effort, Turns},
     outcome::{Figures, Outcome, Row},
     programs::Programs,
     scenario::Scenario,
     spanner::{self, Pairs},
-    tree::{self, Claim, Truth},
+    tree::{self, Claim, TreeMetrics},
 };
 
 /// Checks per history row. A row every five seconds matches the tick rate of an idle member.
@@ -28,8 +28,7 @@ const HEADER_BYTES: usize = 64;
 
 /// The measurements of one overlay.
 #[derive(Debug)]
-// RENAME Measure Measurements
-pub(super) struct Measure {
+pub(super) struct Measurements {
     /// The node at the root.
     root: usize,
     matrix: Matrix,
@@ -47,8 +46,7 @@ pub(super) struct Measure {
     pub(super) wanted: Vec<bool>,
     /// Per node: whether it has crashed and not restarted.
     pub(super) down: Vec<bool>,
-    // RENAME looks check_count
-    looks: u32,
+    check_count: u32,
     history: Vec<Row>,
     /// Start of the current wait for all members to attach.
     awaited_since: Option<Time>,
@@ -92,7 +90,7 @@ fn meshes(driver: &Driver<OverlayNode>, overlay: OverlayId) -> Vec<Vec<usize>> {
         .collect()
 }
 
-impl Measure {
+impl Measurements {
     /// Creates empty measurements for the overlay rooted at `root`.
     pub(super) fn new(
         topology: &Topology,
@@ -115,10 +113,10 @@ impl Measure {
                 None => scenario.app.alpha,
             },
             k: scenario.app.k,
-            checks: TreeChecks::new(nodes, root, homes::children_max(scenario)),
+            checks: TreeChecks::new(nodes, root, nat::children_max(scenario)),
             wanted: vec![false; nodes],
             down: vec![false; nodes],
-            looks: 0,
+            check_count: 0,
             history: Vec::new(),
             awaited_since: None,
             attached_at: None,
@@ -143,12 +141,12 @@ impl Measure {
         let broken = self.checks.observe(driver.now(), &claims, reachable);
         self.turns
             .observe(driver.now(), || Effort::of(driver, &claims));
-        self.looks += 1;
-        if self.looks.is_multiple_of(CHECKS_PER_TICK) {
+        self.check_count += 1;
+        if self.check_count.is_multiple_of(CHECKS_PER_TICK) {
             let truth = self.truth(driver, &claims);
             let mut row = Row {
-                tick: self.looks / CHECKS_PER_TICK,
-                at_s: self.looks,
+                tick: self.check_count / CHECKS_PER_TICK,
+                at_s: self.check_count,
                 violators: truth.violators,
                 unattached: truth.unattached,
                 cost: truth.cost_ms,
@@ -229,7 +227,7 @@ impl Measure {
         self.turns.begin(driver.now(), alpha, effort);
     }
 
-    fn truth(&self, driver: &Driver<OverlayNode>, claims: &[Option<Claim>]) -> Truth {
+    fn truth(&self, driver: &Driver<OverlayNode>, claims: &[Option<Claim>]) -> TreeMetrics {
         let wanted: Vec<bool> = self.present().collect();
         let topology = driver.network().topology();
         let mut truth = tree::truth(topology, claims, &wanted, self.root, self.alpha);
@@ -356,9 +354,9 @@ impl Measure {
             messages: tallies.map(|tallies| tallies.overlay).collect(),
             history: self.history.clone(),
             figures: Figures {
-                turn_s: turns::worst(&turns, |turn| turn.settled_s),
-                turn_moves: turns::worst(&turns, |turn| Some(turn.moves)),
-                turn_probes: turns::worst(&turns, |turn| Some(turn.probes)),
+                turn_s: knob::worst(&turns, |turn| turn.settled_s),
+                turn_moves: knob::worst(&turns, |turn| Some(turn.moves)),
+                turn_probes: knob::worst(&turns, |turn| Some(turn.probes)),
                 ..self.figures(driver, programs, &truth)
             },
             turns,
@@ -370,7 +368,12 @@ impl Measure {
         outcome
     }
 
-    fn figures(&self, driver: &Driver<OverlayNode>, programs: &Programs, truth: &Truth) -> Figures {
+    fn figures(
+        &self,
+        driver: &Driver<OverlayNode>,
+        programs: &Programs,
+        truth: &TreeMetrics,
+    ) -> Figures {
         let nodes = driver.len();
         let mean = |sum: u64| sum as f64 / nodes as f64;
         let seconds = driver.now().as_micros() as f64 / 1e6;
@@ -385,7 +388,7 @@ impl Measure {
             .as_ref()
             .zip(costs.as_ref())
             .and_then(|(delay, cost)| Weights::new(delay, cost).ok());
-        let got = Got::of(programs);
+        let got = Deliveries::of(programs);
         let counts = driver.counts();
         Figures {
             violators_end: truth.violators,
@@ -403,13 +406,13 @@ impl Measure {
             frames_due: got.due,
             frames_delivered: programs.given(),
             delivered: (got.due > 0).then(|| got.given as f64 / got.due as f64),
-            delivered_least: got.least,
+            delivered_least: got.fraction_min,
             duplicates: programs.duplicates,
             gaps_told: programs.gaps_told,
             repair_s: self.repair_us_max.map(|us| us as f64 / 1e6),
             stall_s: got.stall_us.map(|us| us as f64 / 1e6),
             probes_mean: mean(tallies().map(|it| it.probes).sum()),
-            probes_again: mean(tallies().map(|it| it.again).sum()),
+            probes_again: mean(tallies().map(|it| it.repeated_probes).sum()),
             probe_bytes_mean: mean(tallies().map(|it| it.probe_bytes).sum()),
             dials_mean: mean(dials),
             overlay_messages_per_s: mean(tallies().map(|it| it.overlay).sum()) / seconds,
@@ -424,8 +427,8 @@ impl Measure {
             max_degree: None,
             control_messages: counts.messages,
             frame_bytes: counts.frame_bytes,
-            times_told: told(driver, programs),
-            times: weights.and_then(|weights| self.times(weights, truth.cost_ms)),
+            times_told: reported_cost_ratio(driver, programs),
+            times: weights.and_then(|weights| self.cost_over_lower_bound(weights, truth.cost_ms)),
             turn_s: None,
             turn_moves: None,
             turn_probes: None,
@@ -437,8 +440,7 @@ impl Measure {
     }
     /// Returns the cost relative to the exact lower bound for trees within alpha, or `None` if
     /// there are too many members.
-    // RENAME times cost_over_lower_bound
-    fn times(&self, among: Weights<'_>, cost_ms: f64) -> Option<f64> {
+    fn cost_over_lower_bound(&self, among: Weights<'_>, cost_ms: f64) -> Option<f64> {
         let alpha = Stretch::new(self.alpha).ok()?;
         let few = (2..=BOUND_MEMBERS_MAX).contains(&among.len());
         few.then(|| cost_ms / lower_bound(among, 0, alpha))
@@ -447,17 +449,15 @@ impl Measure {
 
 /// Delivery totals over the sinks of an application.
 #[derive(Debug, Default)]
-// RENAME Got Deliveries
-struct Got {
+struct Deliveries {
     due: u64,
     given: u64,
     /// Delivered fraction of the worst sink.
-    // RENAME least fraction_min
-    least: Option<f64>,
+    fraction_min: Option<f64>,
     stall_us: Option<u64>,
 }
 
-impl Got {
+impl Deliveries {
     fn of(programs: &Programs) -> Self {
         let counted = programs.counted_from..programs.sent;
         let mut got = Self::default();
@@ -467,7 +467,7 @@ impl Got {
             got.given += given;
             if due > 0 {
                 let share = given as f64 / due as f64;
-                got.least = Some(got.least.map_or(share, |least| least.min(share)));
+                got.fraction_min = Some(got.fraction_min.map_or(share, |least| least.min(share)));
             }
             got.stall_us = got.stall_us.max(sink.stall_us);
         }
@@ -476,8 +476,7 @@ impl Got {
 }
 
 /// Returns the root's upper bound on the ratio of cost to optimum.
-// RENAME told reported_cost_ratio
-fn told(driver: &Driver<OverlayNode>, programs: &Programs) -> Option<f64> {
+fn reported_cost_ratio(driver: &Driver<OverlayNode>, programs: &Programs) -> Option<f64> {
     let root = driver.host(programs.root)?;
     let sums = root.overlay().status(programs.overlay)?.sums;
     sums.times_milli().map(|milli| milli as f64 / 1e3)

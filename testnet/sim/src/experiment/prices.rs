@@ -10,8 +10,7 @@ use crate::scenario::{self, Fault};
 
 /// The current provider prices.
 #[derive(Clone, Debug)]
-// RENAME Prices ProviderPrices
-pub(super) struct Prices {
+pub(super) struct ProviderPrices {
     /// Provider of each node.
     provider: Vec<usize>,
     /// Tariff of each provider.
@@ -24,7 +23,7 @@ struct Tariff {
     inside_permille: u32,
 }
 
-impl Prices {
+impl ProviderPrices {
     /// Assigns nodes to random providers, which all start with the same tariff.
     pub(super) fn new(prices: scenario::Prices, nodes: usize, seed: &Seed) -> Self {
         let mut rng = seed.derive("providers", 0).rng();
@@ -112,7 +111,7 @@ mod tests {
             half_us,
             inside_permille,
         };
-        let prices = Prices {
+        let prices = ProviderPrices {
             provider: vec![0, 0, 1],
             tariffs: vec![tariff(0, 300), tariff(500, 100)],
         };
@@ -127,10 +126,10 @@ mod tests {
             providers: 8,
             inside: 0.3,
         };
-        let prices = Prices::new(settings, 200, &Seed::new(1));
+        let prices = ProviderPrices::new(settings, 200, &Seed::new(1));
         assert_eq!(
             prices.provider,
-            Prices::new(settings, 200, &Seed::new(1)).provider
+            ProviderPrices::new(settings, 200, &Seed::new(1)).provider
         );
         assert!((0..8).all(|provider| prices.provider.contains(&provider)));
         let inside = Inside {

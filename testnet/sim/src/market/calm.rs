@@ -5,9 +5,9 @@ use opus_market::exchange::Config;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Ran, Shock, World,
+    RunTotals, Shock, World,
     outcome::Outcome,
-    phase::{Course, Stage, best},
+    phase::{PhaseResult, TradingPhase, solve},
 };
 use crate::market::exchange::Weather;
 
@@ -36,11 +36,17 @@ impl Calm {
         Ok(())
     }
 
-    pub(super) fn run(self, world: &World, seed: Seed, weather: Weather, out: &mut Outcome) -> Ran {
+    pub(super) fn run(
+        self,
+        world: &World,
+        seed: Seed,
+        weather: Weather,
+        out: &mut Outcome,
+    ) -> RunTotals {
         let mut instance = world.draw(seed);
         let new = instance.cells.len() / 2;
         let slots = std::mem::take(&mut instance.cells[new].slots);
-        let (mut held, _) = best(&instance);
+        let (mut held, _) = solve(&instance);
         // Start away from the optimum. At the optimum no trade is possible, so the test would be
         // trivial.
         let crowd = Shock {
@@ -48,21 +54,21 @@ impl Calm {
             crowd_times: 10.0,
             ..Shock::default()
         };
-        crowd.strike(&mut instance, &mut held, &mut seed.derive("shock", 0).rng());
-        let (_, top) = best(&instance);
-        let mut totals = Ran::default();
-        let mut phase = Stage::new(&instance, &held, top, &Config::default(), weather);
+        crowd.apply(&mut instance, &mut held, &mut seed.derive("shock", 0).rng());
+        let (_, top) = solve(&instance);
+        let mut totals = RunTotals::default();
+        let mut phase = TradingPhase::new(&instance, &held, top, &Config::default(), weather);
         let result = phase.run(self.settle + self.rounds);
         totals.add(&phase, &result);
         out.calm_moves = Some(result.moves.iter().skip(self.settle as usize).sum());
         held = phase.held();
 
         instance.cells[new].slots = slots;
-        let (after, top) = best(&instance);
-        let mut phase = Stage::new(&instance, &held, top, &Config::default(), weather);
+        let (after, top) = solve(&instance);
+        let mut phase = TradingPhase::new(&instance, &held, top, &Config::default(), weather);
         let result = phase.run(self.rounds_after);
         totals.add(&phase, &result);
-        result.tell(&phase, out);
+        result.write_to(&phase, out);
         let optimal = after.rows.iter().filter(|row| row.cell == new);
         let optimal: u32 = optimal.map(|row| row.slots).sum();
         out.new_cell_rounds = used(&result, new, optimal * 9 / 10);
@@ -71,9 +77,9 @@ impl Calm {
 }
 
 /// Returns the first round after which `cell` has at least `slots` tenants.
-fn used(result: &Course, cell: usize, slots: u32) -> Option<u32> {
+fn used(result: &PhaseResult, cell: usize, slots: u32) -> Option<u32> {
     let mut tenants = 0;
-    let round = result.deeds.iter().find_map(|trade| {
+    let round = result.trades.iter().find_map(|trade| {
         for &(_, from, to, slots) in &trade.moves {
             tenants += i64::from(slots) * i64::from(to == Some(cell));
             tenants -= i64::from(slots) * i64::from(from == Some(cell));

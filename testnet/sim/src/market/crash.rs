@@ -11,9 +11,9 @@ use rand::{RngExt, seq::index};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Ran, Shock, World,
+    RunTotals, Shock, World,
     outcome::Outcome,
-    phase::{Stage, best, differing, part, reached},
+    phase::{TradingPhase, disputed_slots, fraction, reached, solve},
 };
 use crate::market::exchange::Weather;
 
@@ -49,18 +49,18 @@ impl Crash {
         seed: Seed,
         weather: Weather,
         out: &mut Outcome,
-    ) -> Ran {
+    ) -> RunTotals {
         let mut instance = world.draw(seed);
         let mut rng = seed.derive("crash", 0).rng();
-        let (mut held, _) = best(&instance);
+        let (mut held, _) = solve(&instance);
         let crowd = Shock {
             crowd_cells: 2,
             crowd_times: 10.0,
             ..Shock::default()
         };
-        crowd.strike(&mut instance, &mut held, &mut rng);
-        let (_, top) = best(&instance);
-        let mut phase = Stage::new(&instance, &held, top, &Config::default(), weather);
+        crowd.apply(&mut instance, &mut held, &mut rng);
+        let (_, top) = solve(&instance);
+        let mut phase = TradingPhase::new(&instance, &held, top, &Config::default(), weather);
         let begun = phase.network.now() + Duration::from_millis(rng.random_range(BUSY_MS));
         phase.network.run_until(begun);
 
@@ -92,16 +92,16 @@ impl Crash {
         }
         phase.network.finish();
         utility.push(phase.worth(phase.network.books()));
-        out.start = Some(part(utility[0], top));
+        out.start = Some(fraction(utility[0], top));
         out.rounds_to_99 = reached(&utility, top, 0.99);
         out.rounds_to_999 = reached(&utility, top, 0.999);
-        out.end = utility.last().map(|&end| part(end, top));
+        out.end = utility.last().map(|&end| fraction(end, top));
         out.oversold = Some(oversold);
         out.crashes = Some(count as u64);
         out.torn = Some(phase.network.torn() as u64);
-        let differ = differing(&phase.network);
+        let differ = disputed_slots(&phase.network);
         (out.leases_lost, out.ledger_error) = (Some(differ), Some(differ));
-        let mut totals = Ran::default();
+        let mut totals = RunTotals::default();
         totals.count(&phase, self.rounds);
         totals
     }

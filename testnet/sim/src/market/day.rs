@@ -9,10 +9,10 @@ use opus_stack::MarketNode;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Beside, Ran,
-    best::Best,
+    Beside, RunTotals,
+    deployment::{self, Deployment, Observer, register_apps, set_demand},
+    optimum::Best,
     outcome::Outcome,
-    town::{self, Look, Town, tell, want},
 };
 use crate::driver::Driver;
 
@@ -21,11 +21,9 @@ const FORMED_S: u64 = 60;
 /// Time at which measurement starts. The initial allotment is complete by then.
 const WARM_S: u64 = 120;
 /// Relative change of demand at which a node's demand is updated.
-// RENAME CHANGE DEMAND_CHANGE_MIN
-const CHANGE: f64 = 0.05;
+const DEMAND_CHANGE_MIN: f64 = 0.05;
 /// Fraction of the optimum that counts as recovered.
-// RENAME WELL RECOVERED_FRACTION
-const WELL: f64 = 0.99;
+const RECOVERED_FRACTION: f64 = 0.99;
 /// Maximum number of crises.
 const CRISES_MAX: usize = 64;
 
@@ -88,8 +86,7 @@ struct Users {
     /// Time of day at second 0, from 0 to 1.
     phase: f64,
     /// The demand multiplier that was last sent to the node.
-    // RENAME told multiplier
-    told: f64,
+    multiplier: f64,
 }
 
 impl Day {
@@ -139,58 +136,62 @@ impl Day {
         wrong.map_or(Ok(()), |(_, field, problem)| Err((field, problem)))
     }
 
-    pub(super) fn run(&self, seed: Seed, evaluator: &Beside<'_>, out: &mut Outcome) -> Ran {
+    pub(super) fn run(&self, seed: Seed, evaluator: &Beside<'_>, out: &mut Outcome) -> RunTotals {
         let parameters = RegionParameters::default();
         let regions = Regions::new(&parameters, self.nodes, seed.derive("regions", 0));
         let regions = regions.expect("checked: enough nodes");
         let mut rng = seed.derive("town", 0).rng();
-        let mut town = self.town(&regions, &mut rng);
+        let mut town = self.deployment(&regions, &mut rng);
         let mut users = users(&town, &regions, parameters.side_ms);
-        let mut driver = town::start(&town, self.slots, seed, &mut rng);
+        let mut driver = deployment::start(&town, self.slots, seed, &mut rng);
         driver.run_until(Time::from_secs(FORMED_S));
-        self.live(0, &regions, &mut users, &mut town, &mut driver);
+        self.update_demand(0, &regions, &mut users, &mut town, &mut driver);
         for node in 0..self.nodes {
-            tell(&mut driver, node, &town.apps, &town.demand[node]);
+            register_apps(&mut driver, node, &town.apps, &town.demand[node]);
         }
         driver.run_until(Time::from_secs(WARM_S));
-        let (mut observer, mut evaluator) = (Look::default(), evaluator(Best::new(&town)));
-        observer.hear(&mut driver, self.slots);
+        let (mut observer, mut evaluator) = (Observer::default(), evaluator(Best::new(&town)));
+        observer.drain_events(&mut driver, self.slots);
         // Moves during the initial allotment are not counted.
         observer.moves = 0;
-        let mut samples = Seen::default();
+        let mut samples = DaySamples::default();
         for second in 1..=self.seconds {
             self.fail(second, &regions, &mut users, &mut driver);
-            self.live(second, &regions, &mut users, &mut town, &mut driver);
+            self.update_demand(second, &regions, &mut users, &mut town, &mut driver);
             driver.run_until(Time::from_secs(WARM_S + second));
             if second % self.look_s == 0 {
                 let before = observer.moves;
-                observer.hear(&mut driver, self.slots);
+                observer.drain_events(&mut driver, self.slots);
                 let moved = observer.moves - before;
-                let leased = observer.see(&driver, &town, self.slots);
+                let leased = observer.snapshot(&driver, &town, self.slots);
                 (samples.cells, samples.slots) = leased.size();
                 evaluator.submit(leased);
-                samples.looks.push(second);
+                samples.times.push(second);
                 samples.moves.push(moved);
-                samples.floors += self.missed(second, &driver);
+                samples.floors += self.floor_misses(second, &driver);
             }
         }
-        samples.shares = samples.looks.iter().copied().zip(evaluator.shares()).collect();
-        self.tell(&samples, &mut observer, out);
-        let mut totals = Ran {
+        samples.shares = samples
+            .times
+            .iter()
+            .copied()
+            .zip(evaluator.shares())
+            .collect();
+        self.write_outcome(&samples, &mut observer, out);
+        let mut totals = RunTotals {
             rounds: WARM_S + self.seconds,
             cells: samples.cells,
             apps: self.apps,
             slots: samples.slots,
             messages: driver.counts().messages,
-            ..Ran::default()
+            ..RunTotals::default()
         };
         totals.hasher.update(driver.trace.hash().as_bytes());
         totals
     }
 
-    // RENAME town deployment
-    fn town(&self, regions: &Regions, rng: &mut Rng) -> Town {
-        let mut town = Town::new(regions, (self.apps, self.slots, self.load), rng);
+    fn deployment(&self, regions: &Regions, rng: &mut Rng) -> Deployment {
+        let mut town = Deployment::new(regions, (self.apps, self.slots, self.load), rng);
         for terms in town.apps.iter_mut().take(self.tactical) {
             terms.terms.tier = 0;
             terms.terms.floor = self.floor.into();
@@ -199,13 +200,12 @@ impl Day {
     }
 
     /// Updates each node's demand for the time of day and the active flash crowds.
-    // RENAME live update_demand
-    fn live(
+    fn update_demand(
         &self,
         second: u64,
         regions: &Regions,
         users: &mut [Users],
-        town: &mut Town,
+        town: &mut Deployment,
         driver: &mut Driver<MarketNode>,
     ) {
         let mut times = vec![1.0; self.nodes];
@@ -214,7 +214,7 @@ impl Day {
             if let Some(by) = crisis.times
                 && (crisis.at_s..ends).contains(&second)
             {
-                for node in self.struck(crisis, regions) {
+                for node in self.affected_nodes(crisis, regions) {
                     times[node] *= by;
                 }
             }
@@ -223,13 +223,13 @@ impl Day {
             let hour = of.phase + second as f64 / self.period_s as f64;
             let sun = libm::sin(std::f64::consts::TAU * hour);
             let now = times * (1.0 + self.swing * sun);
-            if (now - of.told).abs() <= CHANGE * of.told {
+            if (now - of.multiplier).abs() <= DEMAND_CHANGE_MIN * of.multiplier {
                 continue;
             }
-            of.told = now;
+            of.multiplier = now;
             let wanted = of.mean.iter().map(|&(app, slots)| (app, slots * now));
             town.demand[node] = wanted.collect();
-            want(driver, node, &town.demand[node]);
+            set_demand(driver, node, &town.demand[node]);
         }
     }
 
@@ -243,7 +243,7 @@ impl Day {
     ) {
         let due = self.crises.iter();
         for crisis in due.filter(|crisis| crisis.dead && crisis.at_s == second) {
-            let dead: Vec<usize> = self.struck(crisis, regions).collect();
+            let dead: Vec<usize> = self.affected_nodes(crisis, regions).collect();
             for &node in &dead {
                 driver.crash(node, true);
             }
@@ -254,15 +254,18 @@ impl Day {
                 if let Some(nearest) = nearest {
                     users[nearest].mean.extend(wanted);
                     // Force an update of the node's demand.
-                    users[nearest].told = 0.0;
+                    users[nearest].multiplier = 0.0;
                 }
-                users[node].told = 0.0;
+                users[node].multiplier = 0.0;
             }
         }
     }
 
-    // RENAME struck affected_nodes
-    fn struck(&self, crisis: &Crisis, regions: &Regions) -> impl Iterator<Item = usize> + use<> {
+    fn affected_nodes(
+        &self,
+        crisis: &Crisis,
+        regions: &Regions,
+    ) -> impl Iterator<Item = usize> + use<> {
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
@@ -273,8 +276,7 @@ impl Day {
     }
 
     /// Counts the tactical applications below their floor, except within 15 s of a change.
-    // RENAME missed floor_misses
-    fn missed(&self, second: u64, driver: &Driver<MarketNode>) -> u64 {
+    fn floor_misses(&self, second: u64, driver: &Driver<MarketNode>) -> u64 {
         let changes = self.changes();
         if changes.iter().any(|&at| (at..at + 15).contains(&second)) {
             return 0;
@@ -301,8 +303,7 @@ impl Day {
         changes
     }
 
-    // RENAME tell write_outcome
-    fn tell(&self, samples: &Seen, observer: &mut Look, out: &mut Outcome) {
+    fn write_outcome(&self, samples: &DaySamples, observer: &mut Observer, out: &mut Outcome) {
         let shares: Vec<f64> = samples.shares.iter().map(|(_, share)| *share).collect();
         (out.start, out.end) = (shares.first().copied(), shares.last().copied());
         out.mean = Some(shares.iter().sum::<f64>() / shares.len().max(1) as f64);
@@ -316,7 +317,7 @@ impl Day {
             .collect();
         out.recovery_s = times.and_then(|all| all.into_iter().max());
         out.oversold = Some(observer.oversold);
-        out.notice_short = Some(observer.short);
+        out.notice_short = Some(observer.late_notices);
         out.ledger_error = Some(observer.ledgers.errors());
         out.moves = Some(observer.moves);
         out.moves_per_step = samples.moves.iter().copied().max();
@@ -325,22 +326,20 @@ impl Day {
 }
 
 /// Derives each node's time of day from its longitude, so that demand travels around the world.
-fn users(town: &Town, regions: &Regions, side_ms: f64) -> Vec<Users> {
+fn users(town: &Deployment, regions: &Regions, side_ms: f64) -> Vec<Users> {
     let users = town.demand.iter().enumerate();
     let of = |(node, mean): (usize, &Vec<(usize, f64)>)| Users {
         mean: mean.clone(),
         phase: f64::from(regions.place(node).x_us) / (side_ms * 1e3),
-        told: 0.0,
+        multiplier: 0.0,
     };
     users.map(of).collect()
 }
 
 #[derive(Default)]
-// RENAME Seen DaySamples
-struct Seen {
+struct DaySamples {
     /// Sample times.
-    // RENAME looks times
-    looks: Vec<u64>,
+    times: Vec<u64>,
     shares: Vec<(u64, f64)>,
     moves: Vec<u64>,
     floors: u64,
@@ -348,12 +347,14 @@ struct Seen {
     slots: u64,
 }
 
-impl Seen {
+impl DaySamples {
     /// Returns the seconds after `from` until utility stays recovered up to `to`, or `None` if it
     /// does not recover.
     fn recovered(&self, from: u64, to: u64) -> Option<u64> {
         let between = self.shares.iter().filter(|(at, _)| (from..to).contains(at));
-        let degraded = between.clone().filter(|(_, share)| *share < WELL);
+        let degraded = between
+            .clone()
+            .filter(|(_, share)| *share < RECOVERED_FRACTION);
         let last = degraded.map(|(at, _)| *at).max();
         let recovered = between
             .map(|(at, _)| *at)

@@ -6,10 +6,10 @@ use opus_model::money::micro;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Ran, World,
+    RunTotals, World,
     outcome::Outcome,
-    phase::{Stage, best, part},
-    world::skew,
+    phase::{TradingPhase, fraction, solve},
+    world::log_normal,
 };
 use crate::market::exchange::Weather;
 
@@ -33,7 +33,10 @@ impl Drift {
             return Err(("steps or rounds", "must be between 1 and 1,000"));
         }
         if !(0.0..=1.0).contains(&self.sigma) || !(0.0..=1e3).contains(&self.gain_min) {
-            return Err(("sigma or gain_min", "sigma must be between 0 and 1, and gain_min between 0 and 1,000"));
+            return Err((
+                "sigma or gain_min",
+                "sigma must be between 0 and 1, and gain_min between 0 and 1,000",
+            ));
         }
         Ok(())
     }
@@ -44,28 +47,28 @@ impl Drift {
         seed: Seed,
         weather: Weather,
         out: &mut Outcome,
-    ) -> Ran {
+    ) -> RunTotals {
         let mut instance = world.draw(seed);
         let mut rng = seed.derive("drift", 0).rng();
-        let (mut held, _) = best(&instance);
+        let (mut held, _) = solve(&instance);
         let config = Config {
             gain_min: Money(micro(self.gain_min)),
             ..Config::default()
         };
-        let (mut shares, mut moves, mut totals) = (Vec::new(), Vec::new(), Ran::default());
+        let (mut shares, mut moves, mut totals) = (Vec::new(), Vec::new(), RunTotals::default());
         let mut wrong = [0; 4];
         for _ in 0..self.steps {
             for region in &mut instance.regions {
                 for demand in &mut region.demand {
-                    *demand *= skew(self.sigma, &mut rng);
+                    *demand *= log_normal(self.sigma, &mut rng);
                 }
             }
-            let (_, top) = best(&instance);
-            let mut phase = Stage::new(&instance, &held, top, &config, weather);
+            let (_, top) = solve(&instance);
+            let mut phase = TradingPhase::new(&instance, &held, top, &config, weather);
             let result = phase.run(self.rounds);
-            shares.extend(result.utility.iter().skip(1).map(|&now| part(now, top)));
+            shares.extend(result.utility.iter().skip(1).map(|&now| fraction(now, top)));
             moves.push(result.moves.iter().sum::<u64>());
-            result.tell(&phase, out);
+            result.write_to(&phase, out);
             let of_step = [
                 out.drops,
                 out.negative_trades,

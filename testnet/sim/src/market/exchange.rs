@@ -86,8 +86,7 @@ enum Arrival {
 #[derive(Debug)]
 // RENAME-PUB Network ExchangeNetwork
 pub struct Network {
-    // RENAME weather conditions
-    weather: Weather,
+    conditions: Weather,
     config: Config,
     rng: Rng,
     now: Time,
@@ -107,8 +106,7 @@ pub struct Network {
     /// Index of each pair.
     index: BTreeMap<Pair, usize>,
     /// Committed trades in decision order, with their time and verified gain.
-    // RENAME stands committed
-    stands: Vec<(Time, Trade, Money)>,
+    committed: Vec<(Time, Trade, Money)>,
     moves: BTreeMap<Trade, Vec<Moved>>,
     counts: Counts,
     certificates: BTreeMap<u64, Vec<Certificate>>,
@@ -133,7 +131,7 @@ impl Network {
         };
         let pairs: Vec<_> = scene.pairs.iter().map(pair).collect();
         let mut network = Self {
-            weather,
+            conditions: weather,
             config: config.clone(),
             rng: seed.derive("network", 0).rng(),
             now: Time::ZERO,
@@ -151,13 +149,13 @@ impl Network {
                 .map(|(at, &pair)| (pair, at))
                 .collect(),
             pairs,
-            stands: Vec::new(),
+            committed: Vec::new(),
             moves: BTreeMap::new(),
             counts: Counts::default(),
             certificates: BTreeMap::new(),
         };
         network.connect();
-        network.tell(scene, prices);
+        network.announce_prices(scene, prices);
         network.lead(scene);
         network.value(scene);
         network
@@ -222,8 +220,7 @@ impl Network {
         self.command(demand.home, terms);
     }
 
-    // RENAME tell announce_prices
-    fn tell(&mut self, scene: &Scene, prices: &[Money]) {
+    fn announce_prices(&mut self, scene: &Scene, prices: &[Money]) {
         let mut held = vec![0; scene.cells.len()];
         for &(_, cell, slots) in &scene.held {
             held[cell] += slots;
@@ -286,7 +283,7 @@ impl Network {
         let before = self.nodes[at].index() as usize / count;
         let next = at + count * (before + 1);
         self.nodes[at] = node(next);
-        let rng = Seed::new(self.weather.seed).derive("agent", next as u64);
+        let rng = Seed::new(self.conditions.seed).derive("agent", next as u64);
         self.agents[at] = Some(Market::new(node(next), self.config.clone(), rng.rng()));
         for other in (0..count).filter(|&other| other != at) {
             self.input(at, Input::Connected(self.nodes[other]));
@@ -400,18 +397,18 @@ impl Network {
         }
         self.counts.trades += 1;
         self.counts.kinds[message.body.kind() as usize] += 1;
-        let copies = 1 + usize::from(self.rng.random_bool(self.weather.copies));
+        let copies = 1 + usize::from(self.rng.random_bool(self.conditions.copies));
         for copy in 0..copies {
             self.counts.trades += u64::from(copy > 0);
-            if self.rng.random_bool(self.weather.loss) {
+            if self.rng.random_bool(self.conditions.loss) {
                 self.counts.lost += 1;
                 continue;
             }
-            let jitter = u64::try_from(self.weather.jitter.as_micros()).unwrap_or(0);
+            let jitter = u64::try_from(self.conditions.jitter.as_micros()).unwrap_or(0);
             let jitter = Duration::from_micros(self.rng.random_range(0..=jitter));
             let (from, message) = (self.nodes[at], message.clone());
             let arrival = Arrival::Message { from, to, message };
-            self.schedule(self.weather.delay + jitter, at_other, arrival);
+            self.schedule(self.conditions.delay + jitter, at_other, arrival);
         }
     }
 
@@ -425,16 +422,16 @@ impl Network {
         match *event {
             Event::Priced(price) => {
                 self.counts.prices += 1;
-                let late = self.config.round * self.weather.staleness + self.weather.delay;
+                let late = self.config.round * self.conditions.staleness + self.conditions.delay;
                 for other in (0..self.agents.len()).filter(|&other| other != at) {
                     if self.sides[at] == self.sides[other]
-                        && !self.rng.random_bool(self.weather.loss)
+                        && !self.rng.random_bool(self.conditions.loss)
                     {
                         self.schedule(late, other, Arrival::Price(price));
                     }
                 }
             }
-            Event::Traded { trade, gain } => self.stands.push((self.now, trade, gain)),
+            Event::Traded { trade, gain } => self.committed.push((self.now, trade, gain)),
             Event::Moved(moved) => self.moves.entry(moved.trade).or_default().push(moved),
             Event::Certified(certificate) => {
                 let of = self.certificates.entry(certificate.epoch).or_default();
@@ -451,7 +448,7 @@ impl Network {
     // RENAME-PUB deeds trades
     pub fn deeds(&self, end: Time) -> Vec<Deed> {
         let round = self.config.round.as_micros();
-        let decided = self.stands.iter().filter(|(at, ..)| *at < end);
+        let decided = self.committed.iter().filter(|(at, ..)| *at < end);
         let trade_record = |&(at, trade, verified): &(Time, Trade, Money)| {
             let moves = self.moves.get(&trade).into_iter().flatten();
             let moves = moves.map(|moved| {
@@ -481,7 +478,7 @@ impl Network {
             let moves = self.moves.get(trade);
             moves.is_some_and(|moves| moves.iter().all(|moved| moved.pair.home() != trade.cell))
         };
-        let stands = self.stands.iter().map(|(_, trade, _)| trade);
+        let stands = self.committed.iter().map(|(_, trade, _)| trade);
         stands
             .filter(|trade| lives(trade) && is_torn(trade))
             .count()

@@ -67,55 +67,52 @@ type Rounds = fn(&Outcome) -> Option<u32>;
 
 /// Collects the names of failed expectations.
 #[derive(Default)]
-// RENAME Failed Failures
-struct Failed(Vec<String>);
+struct Failures(Vec<String>);
 
-impl Failed {
+impl Failures {
     /// Checks an upper bound. An unmeasured value fails.
-    // RENAME most at_most
-    fn most(&mut self, name: &str, bound: Option<f64>, got: Option<f64>) {
+    fn at_most(&mut self, name: &str, bound: Option<f64>, got: Option<f64>) {
         if bound.is_some_and(|bound| got.is_none_or(|got| got > bound)) {
             self.0.push(name.to_owned());
         }
     }
 
-    // RENAME least at_least
-    fn least(&mut self, name: &str, bound: Option<f64>, got: Option<f64>) {
-        self.most(name, bound.map(|bound| -bound), got.map(|got| -got));
+    fn at_least(&mut self, name: &str, bound: Option<f64>, got: Option<f64>) {
+        self.at_most(name, bound.map(|bound| -bound), got.map(|got| -got));
     }
 }
 
 impl Expect {
     /// Returns the names of the expectations that failed in one run.
     pub fn failed(&self, out: &Outcome) -> Vec<String> {
-        let mut failed = Failed::default();
+        let mut failed = Failures::default();
         let rounds = |rounds: Option<u32>| rounds.map(f64::from);
         let (most, end) = (self.rounds_to_99_max, out.rounds_to_99);
-        failed.most("rounds_to_99", most, rounds(end));
+        failed.at_most("rounds_to_99", most, rounds(end));
         let (most, end) = (self.rounds_to_999_max, out.rounds_to_999);
-        failed.most("rounds_to_999", most, rounds(end));
+        failed.at_most("rounds_to_999", most, rounds(end));
         let (most, new) = (self.new_cell_rounds_max, out.new_cell_rounds);
-        failed.most("new_cell_rounds", most, rounds(new));
-        failed.most("slots_off", self.slots_off_max, rounds(out.slots_off));
-        failed.least("end", self.end_min, out.end);
-        failed.least("mean", self.mean_min, out.mean);
-        failed.most("cert_gap", self.cert_gap_max, out.cert_gap);
-        failed.most("surplus", self.surplus_max, out.surplus);
+        failed.at_most("new_cell_rounds", most, rounds(new));
+        failed.at_most("slots_off", self.slots_off_max, rounds(out.slots_off));
+        failed.at_least("end", self.end_min, out.end);
+        failed.at_least("mean", self.mean_min, out.mean);
+        failed.at_most("cert_gap", self.cert_gap_max, out.cert_gap);
+        failed.at_most("surplus", self.surplus_max, out.surplus);
         let (most, announced) = (self.price_per_cell_round_max, out.price_per_cell_round);
-        failed.most("price_per_cell_round", most, announced);
-        failed.most(
+        failed.at_most("price_per_cell_round", most, announced);
+        failed.at_most(
             "trade_per_move",
             self.trade_per_move_max,
             out.trade_per_move,
         );
         let (slowest, worst) = out.sides();
-        failed.most("side_rounds_to_99", self.side_rounds_to_99_max, slowest);
-        failed.least("side_end", self.side_end_min, worst);
+        failed.at_most("side_rounds_to_99", self.side_rounds_to_99_max, slowest);
+        failed.at_least("side_end", self.side_end_min, worst);
         self.count(out, &mut failed);
         failed.0
     }
 
-    fn count(&self, out: &Outcome, failed: &mut Failed) {
+    fn count(&self, out: &Outcome, failed: &mut Failures) {
         let counts = [
             ("drops", self.drops_max, out.drops),
             (
@@ -142,11 +139,11 @@ impl Expect {
             ("leases_lost", self.leases_lost_max, out.leases_lost),
         ];
         for (name, most, count) in counts {
-            failed.most(name, most, count.map(|count| count as f64));
+            failed.at_most(name, most, count.map(|count| count as f64));
         }
         let torn = out.torn.zip(out.crashes);
         let torn = torn.map(|(torn, crashes)| torn as f64 / crashes as f64);
-        failed.most("torn", self.torn_per_crash_max, torn);
+        failed.at_most("torn", self.torn_per_crash_max, torn);
     }
 
     /// Returns the names of the failed expectations on medians over several runs.

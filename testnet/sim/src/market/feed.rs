@@ -12,8 +12,7 @@ use opus_optimum::{allocate::Row, instance::Instance};
 use super::replay::{Demand, Scene};
 
 /// Seconds within which a move must pay back its cost.
-// RENAME MOVE_EARNS_S MOVE_PAYBACK_S
-const MOVE_EARNS_S: f64 = 600.0;
+const MOVE_PAYBACK_S: f64 = 600.0;
 
 impl Scene {
     /// Builds the marginal values of every bidder in `instance`. The initial holdings are the part
@@ -72,7 +71,7 @@ fn demand(instance: &Instance, app: usize, region: usize, table: &Table) -> Dema
         marginals: Arc::from(table.worth()),
         floor: index(table.floor()),
         raise: Money(bid - first),
-        toll: Money(micro(instance.apps[app].move_cost / MOVE_EARNS_S)),
+        toll: Money(micro(instance.apps[app].move_cost / MOVE_PAYBACK_S)),
         costs: reach.collect(),
     }
 }

@@ -14,9 +14,9 @@ use opus_optimum::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Ran,
+    RunTotals,
     outcome::Outcome,
-    phase::{Held, Stage, best},
+    phase::{Allotment, TradingPhase, solve},
 };
 use crate::market::exchange::Weather;
 
@@ -67,14 +67,17 @@ pub struct Figure3 {
 impl Figure3 {
     pub(super) fn check(self) -> Result<(), (&'static str, &'static str)> {
         if !(2..=10_000).contains(&self.slots) || !(1..=10_000).contains(&self.rounds) {
-            return Err(("slots or rounds", "slots must be between 2 and 10,000, and rounds between 1 and 10,000"));
+            return Err((
+                "slots or rounds",
+                "slots must be between 2 and 10,000, and rounds between 1 and 10,000",
+            ));
         }
         Ok(())
     }
 
-    pub(super) fn run(self, _: Seed, weather: Weather, out: &mut Outcome) -> Ran {
+    pub(super) fn run(self, _: Seed, weather: Weather, out: &mut Outcome) -> RunTotals {
         let instance = self.instance();
-        let (after, top) = best(&instance);
+        let (after, top) = solve(&instance);
         let even = [self.slots.div_ceil(2), self.slots / 2];
         let row = |(app, slots)| Row {
             app,
@@ -82,15 +85,15 @@ impl Figure3 {
             cell: 0,
             slots,
         };
-        let held = Held {
+        let held = Allotment {
             rows: (0..).zip(even).map(row).collect(),
             prices: vec![Money::ZERO],
         };
-        let mut phase = Stage::new(&instance, &held, top, &Config::default(), weather);
+        let mut phase = TradingPhase::new(&instance, &held, top, &Config::default(), weather);
         let result = phase.run(self.rounds);
-        result.tell(&phase, out);
+        result.write_to(&phase, out);
         let (mut has, mut path) = (even, vec![even]);
-        for trade in &result.deeds {
+        for trade in &result.trades {
             for &(pair, from, to, slots) in &trade.moves {
                 has[pair] += slots * u32::from(to.is_some());
                 has[pair] -= slots * u32::from(from.is_some());
@@ -101,7 +104,7 @@ impl Figure3 {
         let optimal: u32 = optimal.map(|row| row.slots).sum();
         out.slots_off = Some(has[0].abs_diff(optimal));
         out.path = Some(path);
-        let mut totals = Ran::default();
+        let mut totals = RunTotals::default();
         totals.add(&phase, &result);
         totals
     }

@@ -49,8 +49,7 @@ impl Ledger {
     }
 
     /// Whether an audit of the records reproduces the books, and charges equal revenue.
-    // RENAME holds is_consistent
-    fn holds(&self) -> bool {
+    fn is_consistent(&self) -> bool {
         let read = Books::audit(&self.records, &self.books.node(), NETWORK);
         read.as_ref() == Ok(&self.books) && self.books.balance().is_ok()
     }
@@ -73,7 +72,7 @@ impl Ledgers {
     /// the same time twice or exceeds the node's capacity.
     pub(super) fn errors(&mut self) -> u64 {
         self.refused += self.of.values_mut().map(Ledger::write).sum::<u64>();
-        let wrong = self.of.values().filter(|ledger| !ledger.holds());
+        let wrong = self.of.values().filter(|ledger| !ledger.is_consistent());
         self.refused + wrong.count() as u64
     }
 }

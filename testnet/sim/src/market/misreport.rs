@@ -5,9 +5,9 @@ use opus_market::{Money, exchange::Config};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Ran, World,
+    RunTotals, World,
     outcome::Outcome,
-    phase::{Held, Stage, best},
+    phase::{Allotment, TradingPhase, solve},
 };
 use crate::market::{
     exchange::Weather,
@@ -38,14 +38,20 @@ impl Misreport {
         Ok(())
     }
 
-    pub(super) fn run(self, world: &World, seed: Seed, weather: Weather, out: &mut Outcome) -> Ran {
+    pub(super) fn run(
+        self,
+        world: &World,
+        seed: Seed,
+        weather: Weather,
+        out: &mut Outcome,
+    ) -> RunTotals {
         let truth = world.draw(seed);
-        let (held, top) = best(&truth);
+        let (held, top) = solve(&truth);
         let config = Config::default();
-        let mut totals = Ran::default();
-        let mut phase = Stage::new(&truth, &held, top, &config, weather);
+        let mut totals = RunTotals::default();
+        let mut phase = TradingPhase::new(&truth, &held, top, &config, weather);
         let result = phase.run(self.rounds);
-        result.tell(&phase, out);
+        result.write_to(&phase, out);
         totals.add(&phase, &result);
         let (honest, scene) = (phase.held(), phase.scene);
         let mut gain_max = f64::NEG_INFINITY;
@@ -54,8 +60,8 @@ impl Misreport {
             for times in TIMES {
                 let mut reported = truth.clone();
                 reported.apps[liar].worth.curve.scale *= times;
-                let (_, top) = best(&reported);
-                let mut phase = Stage::new(&reported, &honest, top, &config, weather);
+                let (_, top) = solve(&reported);
+                let mut phase = TradingPhase::new(&reported, &honest, top, &config, weather);
                 let result = phase.run(self.rounds);
                 totals.add(&phase, &result);
                 gain_max = gain_max.max(surplus(&scene, &phase.held(), liar) / fair - 1.0);
@@ -67,7 +73,7 @@ impl Misreport {
 }
 
 /// Returns the true utility of an application's slots, net of delay costs and prices.
-fn surplus(scene: &Scene, held: &Held, app: usize) -> f64 {
+fn surplus(scene: &Scene, held: &Allotment, app: usize) -> f64 {
     let regions = scene.cells.len();
     let mut slots = vec![0_usize; regions];
     let mut sum = 0;

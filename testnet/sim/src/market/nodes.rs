@@ -12,10 +12,10 @@ use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Ran,
-    best::Best,
+    RunTotals,
+    deployment::{self, Deployment, Observer, register_apps, set_demand},
+    optimum::Best,
     outcome::Outcome,
-    town::{self, Look, Town, tell, want},
 };
 use crate::driver::Driver;
 
@@ -86,21 +86,21 @@ impl Nodes {
         wrong.map_or(Ok(()), |(_, field, problem)| Err((field, problem)))
     }
 
-    pub(super) fn run(&self, seed: Seed, out: &mut Outcome) -> Ran {
+    pub(super) fn run(&self, seed: Seed, out: &mut Outcome) -> RunTotals {
         let regions = RegionParameters::default();
         let regions = Regions::new(&regions, self.nodes, seed.derive("regions", 0));
         let regions = regions.expect("checked: enough nodes");
         let mut rng = seed.derive("town", 0).rng();
         let size = (self.apps, self.slots, self.load);
-        let mut town = Town::new(&regions, size, &mut rng);
-        let mut driver = town::start(&town, self.slots, seed, &mut rng);
+        let mut town = Deployment::new(&regions, size, &mut rng);
+        let mut driver = deployment::start(&town, self.slots, seed, &mut rng);
         for (node, demand) in town.demand.iter().enumerate() {
-            tell(&mut driver, node, &town.apps, demand);
+            register_apps(&mut driver, node, &town.apps, demand);
         }
-        let (mut observer, mut best) = (Look::default(), Best::new(&town));
+        let (mut observer, mut best) = (Observer::default(), Best::new(&town));
         driver.run_until(Time::from_secs(WARM_S));
-        observer.hear(&mut driver, self.slots);
-        let before = best.share(observer.see(&driver, &town, self.slots));
+        observer.drain_events(&mut driver, self.slots);
+        let before = best.share(observer.snapshot(&driver, &town, self.slots));
         self.crowd(&mut driver, &mut town, &regions);
         for node in 1..self.nodes {
             if rng.random_bool(self.dead) {
@@ -111,8 +111,8 @@ impl Nodes {
         let (mut cells, mut slots) = (0, 0);
         for round in 1..=u64::from(self.rounds) {
             driver.run_until(Time::from_secs(WARM_S + round));
-            observer.hear(&mut driver, self.slots);
-            let leased = observer.see(&driver, &town, self.slots);
+            observer.drain_events(&mut driver, self.slots);
+            let leased = observer.snapshot(&driver, &town, self.slots);
             (cells, slots) = leased.size();
             shares.push(best.share(leased));
         }
@@ -127,7 +127,7 @@ impl Nodes {
         out.rounds_to_999 = reached(0.999);
         out.end = shares.last().copied();
         out.oversold = Some(observer.oversold);
-        out.notice_short = Some(observer.short);
+        out.notice_short = Some(observer.late_notices);
         out.ledger_error = Some(observer.ledgers.errors());
         out.moves = Some(observer.moves);
         let verdicts = driver
@@ -135,26 +135,26 @@ impl Nodes {
             .filter_map(|(_, host)| host.trader().verdict());
         let newest = verdicts.max_by_key(|verdict| verdict.epoch);
         out.cert_gap = newest.and_then(Verdict::gap);
-        let mut totals = Ran {
+        let mut totals = RunTotals {
             rounds: WARM_S + u64::from(self.rounds),
             cells,
             apps: self.apps,
             slots,
             messages: driver.counts().messages,
-            ..Ran::default()
+            ..RunTotals::default()
         };
         totals.hasher.update(driver.trace.hash().as_bytes());
         totals
     }
 
     /// Multiplies the demand of the nodes closest to the first region centre.
-    fn crowd(&self, driver: &mut Driver<MarketNode>, town: &mut Town, regions: &Regions) {
+    fn crowd(&self, driver: &mut Driver<MarketNode>, town: &mut Deployment, regions: &Regions) {
         let near = regions.by_distance(0);
         for node in near.into_iter().take(self.nodes.div_ceil(20)) {
             for (_, slots) in &mut town.demand[node] {
                 *slots *= self.crowd_times;
             }
-            want(driver, node, &town.demand[node]);
+            set_demand(driver, node, &town.demand[node]);
         }
     }
 }

@@ -6,9 +6,9 @@ use opus_optimum::instance::Instance;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Ran, World,
+    RunTotals, World,
     outcome::{Outcome, Side},
-    phase::{Stage, best, differing, part, reached},
+    phase::{TradingPhase, disputed_slots, fraction, reached, solve},
 };
 use crate::market::exchange::Weather;
 
@@ -41,10 +41,10 @@ impl Partition {
         seed: Seed,
         weather: Weather,
         out: &mut Outcome,
-    ) -> Ran {
+    ) -> RunTotals {
         let instance = world.draw(seed);
-        let (held, top) = best(&instance);
-        let mut phase = Stage::new(&instance, &held, top, &Config::default(), weather);
+        let (held, top) = solve(&instance);
+        let mut phase = TradingPhase::new(&instance, &held, top, &Config::default(), weather);
         // Cells are ordered by position, so each side is contiguous.
         let cells = instance.cells.len();
         let few = self.share * cells as f64;
@@ -64,12 +64,12 @@ impl Partition {
             oversold += phase.round(|_| {});
         }
         let found = (0..).zip(&worth).map(|(side, worth)| {
-            let (_, top) = best(&alone(&instance, &sides, side));
+            let (_, top) = solve(&restrict_to_side(&instance, &sides, side));
             Side {
                 cells: (0..cells).filter(|&cell| sides[cell] == side).count(),
-                start: part(worth[0], top),
+                start: fraction(worth[0], top),
                 rounds_to_99: reached(worth, top, 0.99),
-                end: worth.last().map_or(0.0, |&end| part(end, top)),
+                end: worth.last().map_or(0.0, |&end| fraction(end, top)),
             }
         });
         out.sides = Some(found.collect());
@@ -81,22 +81,21 @@ impl Partition {
             utility.push(phase.worth(phase.network.books()));
         }
         phase.network.finish();
-        out.start = Some(part(utility[0], top));
+        out.start = Some(fraction(utility[0], top));
         out.rounds_to_99 = reached(&utility, top, 0.99);
         out.rounds_to_999 = reached(&utility, top, 0.999);
-        out.end = Some(part(phase.worth(phase.network.books()), top));
+        out.end = Some(fraction(phase.worth(phase.network.books()), top));
         out.oversold = Some(oversold);
-        let differ = differing(&phase.network);
+        let differ = disputed_slots(&phase.network);
         (out.leases_lost, out.ledger_error) = (Some(differ), Some(differ));
-        let mut totals = Ran::default();
+        let mut totals = RunTotals::default();
         totals.count(&phase, self.parted + self.healed);
         totals
     }
 }
 
 /// Restricts an instance to the cells and the demand of one side.
-// RENAME alone restrict_to_side
-fn alone(instance: &Instance, sides: &[u8], side: u8) -> Instance {
+fn restrict_to_side(instance: &Instance, sides: &[u8], side: u8) -> Instance {
     let mut alone = instance.clone();
     for (cell, _) in alone
         .cells

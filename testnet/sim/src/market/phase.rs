@@ -16,8 +16,7 @@ use crate::market::{
 };
 
 /// Samples of the books per round.
-// RENAME LOOKS SAMPLES_PER_ROUND
-const LOOKS: u32 = 10;
+const SAMPLES_PER_ROUND: u32 = 10;
 
 /// Message names, in the order of the wire format's variants.
 const KINDS: [&str; 10] = [
@@ -26,18 +25,16 @@ const KINDS: [&str; 10] = [
 
 /// An allotment and the ask price of each cell at that allotment.
 #[derive(Clone, Debug, Default)]
-// RENAME Held Allotment
-pub(super) struct Held {
+pub(super) struct Allotment {
     pub(super) rows: Vec<Row>,
     pub(super) prices: Vec<Money>,
 }
 
 /// Returns the optimal allotment with its prices, and its utility. Panics if `instance` is invalid.
-// RENAME best solve
-pub(super) fn best(instance: &Instance) -> (Held, i128) {
+pub(super) fn solve(instance: &Instance) -> (Allotment, i128) {
     let mut market = Market::new(instance.clone()).expect("a generated market is valid");
     market.solve();
-    let held = Held {
+    let held = Allotment {
         rows: market.rows(),
         prices: market.prices().into_iter().map(Money).collect(),
     };
@@ -46,8 +43,7 @@ pub(super) fn best(instance: &Instance) -> (Held, i128) {
 
 /// Agents that trade under constant input, starting from a given allotment.
 #[derive(Debug)]
-// RENAME Stage TradingPhase
-pub(super) struct Stage {
+pub(super) struct TradingPhase {
     pub(super) scene: Scene,
     pub(super) network: Network,
     /// Utility of the optimal allotment.
@@ -57,8 +53,7 @@ pub(super) struct Stage {
 
 /// The result of a phase.
 #[derive(Clone, Debug, Default)]
-// RENAME Course PhaseResult
-pub(super) struct Course {
+pub(super) struct PhaseResult {
     /// Utility at the start and after each round.
     pub(super) utility: Vec<i128>,
     /// Slots that were placed, taken or moved, by round.
@@ -66,8 +61,7 @@ pub(super) struct Course {
     /// Applications below their floor after each round.
     pub(super) short: Vec<u64>,
     /// Trades in decision order, with their true gains.
-    // RENAME deeds trades
-    pub(super) deeds: Vec<Deed>,
+    pub(super) trades: Vec<Deed>,
     pub(super) counts: Counts,
     pub(super) drops: u64,
     pub(super) negative: u64,
@@ -80,11 +74,11 @@ pub(super) struct Course {
     pub(super) fault: Option<String>,
 }
 
-impl Stage {
+impl TradingPhase {
     /// Creates agents for `instance` that start with the holdings and prices in `held`.
     pub(super) fn new(
         instance: &Instance,
-        held: &Held,
+        held: &Allotment,
         top: i128,
         config: &Config,
         weather: Weather,
@@ -104,8 +98,8 @@ impl Stage {
     }
 
     /// Runs for `rounds` rounds and lets the trades in progress finish.
-    pub(super) fn run(&mut self, rounds: u32) -> Course {
-        let mut result = Course::default();
+    pub(super) fn run(&mut self, rounds: u32) -> PhaseResult {
+        let mut result = PhaseResult::default();
         for _ in 0..rounds {
             result.oversold += self.round(|_| {});
         }
@@ -114,7 +108,7 @@ impl Stage {
         result.counts = counts;
         self.replay(rounds, self.network.deeds(end), &mut result);
         self.certify(rounds, &mut result);
-        result.unbalanced = differing(&self.network);
+        result.unbalanced = disputed_slots(&self.network);
         result
     }
 
@@ -122,9 +116,10 @@ impl Stage {
     /// oversold cells observed.
     pub(super) fn round(&mut self, mut observe: impl FnMut(&Network)) -> u64 {
         let mut oversold = 0;
-        for _ in 0..LOOKS {
+        for _ in 0..SAMPLES_PER_ROUND {
             let round = Config::default().round;
-            self.network.run_until(self.network.now() + round / LOOKS);
+            self.network
+                .run_until(self.network.now() + round / SAMPLES_PER_ROUND);
             let mut used = vec![0; self.scene.cells.len()];
             for (_, cell, slots) in self.network.books() {
                 used[cell] += slots;
@@ -137,7 +132,7 @@ impl Stage {
     }
 
     /// Returns the agents' current holdings and prices.
-    pub(super) fn held(&mut self) -> Held {
+    pub(super) fn held(&mut self) -> Allotment {
         let held = self.network.held().into_iter();
         let rows = held.map(|(pair, cell, slots)| Row {
             app: pair / self.regions,
@@ -145,7 +140,7 @@ impl Stage {
             cell,
             slots,
         });
-        Held {
+        Allotment {
             rows: rows.collect(),
             prices: self.network.asks(),
         }
@@ -158,7 +153,7 @@ impl Stage {
         Replay::new(&self.scene).map_or(0, |replay| replay.utility())
     }
 
-    fn replay(&self, rounds: u32, deeds: Vec<Deed>, result: &mut Course) {
+    fn replay(&self, rounds: u32, deeds: Vec<Deed>, result: &mut PhaseResult) {
         let mut replay = Replay::new(&self.scene).expect("the initial holdings are feasible");
         let mut deeds = deeds.into_iter().peekable();
         let mut bids = self.bids(&replay);
@@ -175,7 +170,7 @@ impl Stage {
                     }
                 }
                 moves += trade.moves.iter().map(|to| u64::from(to.3)).sum::<u64>();
-                result.deeds.push(trade);
+                result.trades.push(trade);
             }
             let before = std::mem::replace(&mut bids, self.bids(&replay));
             result.drops += u64::from(bids.0 < before.0);
@@ -206,7 +201,7 @@ impl Stage {
         (replay.utility() + raised, short)
     }
 
-    fn certify(&self, rounds: u32, result: &mut Course) {
+    fn certify(&self, rounds: u32, result: &mut PhaseResult) {
         let epochs = u64::from(rounds) / Config::default().epoch_rounds;
         for (epoch, utility, above, prices) in self.network.certificates() {
             if epoch > epochs {
@@ -220,17 +215,16 @@ impl Stage {
     }
 }
 
-impl Course {
+impl PhaseResult {
     /// Returns the first round after which utility reaches the fraction `share` of `top`.
     pub(super) fn reached(&self, top: i128, share: f64) -> Option<u32> {
         reached(&self.utility, top, share)
     }
 
     /// Writes the figures that all trials report.
-    // RENAME tell write_to
-    pub(super) fn tell(&self, phase: &Stage, out: &mut Outcome) {
-        out.start = Some(part(self.utility[0], phase.top));
-        out.end = self.utility.last().map(|&end| part(end, phase.top));
+    pub(super) fn write_to(&self, phase: &TradingPhase, out: &mut Outcome) {
+        out.start = Some(fraction(self.utility[0], phase.top));
+        out.end = self.utility.last().map(|&end| fraction(end, phase.top));
         out.rounds_to_99 = self.reached(phase.top, 0.99);
         out.rounds_to_999 = self.reached(phase.top, 0.999);
         out.drops = Some(self.drops);
@@ -239,7 +233,7 @@ impl Course {
         out.cert_violations = Some(self.certificates_wrong);
         out.ledger_error = Some(self.unbalanced);
         let last = self.certificates.last();
-        out.cert_gap = last.map(|&(utility, above)| 1.0 - part(utility, above));
+        out.cert_gap = last.map(|&(utility, above)| 1.0 - fraction(utility, above));
         let rounds = self.moves.len() as f64;
         let moves: u64 = self.moves.iter().sum();
         let cells = phase.scene.cells.len() as f64;
@@ -256,19 +250,17 @@ impl Course {
 
 /// Returns the first index at which `utility` reaches the fraction `share` of `top`.
 pub(super) fn reached(utility: &[i128], top: i128, share: f64) -> Option<u32> {
-    let at = utility.iter().position(|&now| part(now, top) >= share);
+    let at = utility.iter().position(|&now| fraction(now, top) >= share);
     at.and_then(|at| u32::try_from(at).ok())
 }
 
 /// Returns `one` as a fraction of `of`.
-// RENAME part fraction
-pub(super) fn part(one: i128, of: i128) -> f64 {
+pub(super) fn fraction(one: i128, of: i128) -> f64 {
     one as f64 / of as f64
 }
 
 /// Counts the slots on which bidders and cells disagree.
-// RENAME differing disputed_slots
-pub(super) fn differing(network: &Network) -> u64 {
+pub(super) fn disputed_slots(network: &Network) -> u64 {
     let mut slots = std::collections::BTreeMap::new();
     for (rows, sign) in [(network.held(), 1), (network.books(), -1)] {
         for (pair, cell, count) in rows {

@@ -215,8 +215,7 @@ pub fn bound(scene: &Scene, prices: &[Money]) -> i128 {
         let min = alive.map(|&(cell, cost)| cost + price(cell)).min();
         let min = min.unwrap_or(Money::NEVER).0;
         let marginals = demand.marginals.iter().enumerate();
-        let above =
-            marginals.take_while(|&(at, &value)| at < demand.floor as usize || value > min);
+        let above = marginals.take_while(|&(at, &value)| at < demand.floor as usize || value > min);
         above
             .map(|(_, &value)| i128::from(value) - i128::from(min))
             .sum::<i128>()

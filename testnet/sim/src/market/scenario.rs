@@ -9,8 +9,8 @@ use super::{
     expect::Expect,
 };
 use crate::{
+    ci::{CiOverrides, override_trial},
     market::exchange::Weather,
-    small::{Small, change},
 };
 
 /// A market scenario.
@@ -30,7 +30,7 @@ pub struct Scenario {
     pub world: Option<World>,
     /// Network conditions for messages and prices.
     #[serde(default)]
-    pub weather: Rough,
+    pub weather: NetworkSettings,
     /// The experiment to run.
     pub trial: Trial,
     /// Bounds on the results.
@@ -38,7 +38,7 @@ pub struct Scenario {
     pub expect: Expect,
     /// Reduced settings for CI.
     #[serde(default)]
-    pub ci: Option<Small>,
+    pub ci: Option<CiOverrides>,
 }
 
 /// The experiment to run, selected by the table `[trial.NAME]`.
@@ -71,8 +71,7 @@ pub enum Trial {
 /// Network conditions for messages and prices.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-// RENAME Rough NetworkSettings
-pub struct Rough {
+pub struct NetworkSettings {
     /// Minimum and maximum price delay in rounds. The seed selects a value in this range.
     pub staleness: [u32; 2],
     /// Fraction of transmissions lost.
@@ -83,7 +82,7 @@ pub struct Rough {
     pub jitter_ms: u32,
 }
 
-impl Rough {
+impl NetworkSettings {
     fn check(&self) -> Result<(), (&'static str, &'static str)> {
         let [min, max] = self.staleness;
         if min > max || max > 1_000 {
@@ -93,7 +92,10 @@ impl Rough {
             ));
         }
         if !(0.0..=0.9).contains(&self.loss) || !(0.0..=0.9).contains(&self.copies) {
-            return Err(("weather.loss or weather.copies", "must be between 0 and 0.9"));
+            return Err((
+                "weather.loss or weather.copies",
+                "must be between 0 and 0.9",
+            ));
         }
         if self.jitter_ms > 10_000 {
             return Err(("weather.jitter_ms", "must be at most 10,000"));
@@ -147,7 +149,7 @@ impl Scenario {
             let old = self.resize(nodes)?;
             changes.push(format!("{nodes} nodes instead of {old}"));
         }
-        let overridden = change(&mut self.trial, &small.trial);
+        let overridden = override_trial(&mut self.trial, &small.trial);
         changes.extend(overridden.map_err(|problem| invalid("ci.trial", problem))?);
         let applied = small.apply(&mut self.seeds, &mut self.expect);
         changes.extend(applied.map_err(|problem| invalid("ci.without", problem))?);
@@ -158,7 +160,12 @@ impl Scenario {
     /// market.
     pub fn resize(&mut self, nodes: usize) -> Result<usize, ScenarioError> {
         let world = self.world.as_mut();
-        let world = world.ok_or_else(|| invalid("nodes", "cannot be set; this trial builds its own market".to_owned()))?;
+        let world = world.ok_or_else(|| {
+            invalid(
+                "nodes",
+                "cannot be set; this trial builds its own market".to_owned(),
+            )
+        })?;
         Ok(std::mem::replace(&mut world.nodes, nodes))
     }
 

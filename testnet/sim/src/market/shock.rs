@@ -7,9 +7,9 @@ use rand::seq::index;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Ran, World,
+    RunTotals, World,
     outcome::Outcome,
-    phase::{Held, Stage, best},
+    phase::{Allotment, TradingPhase, solve},
 };
 use crate::market::exchange::Weather;
 
@@ -79,7 +79,11 @@ impl Shock {
                 "lost",
                 "must be at least 0 and below 1",
             ),
-            (self.emptied < cells, "emptied", "must be less than the number of cells"),
+            (
+                self.emptied < cells,
+                "emptied",
+                "must be less than the number of cells",
+            ),
             (
                 self.floors <= world.apps && self.floors as f64 * FLOOR_SHARE < 1.0,
                 "floors",
@@ -96,26 +100,25 @@ impl Shock {
         seed: Seed,
         weather: Weather,
         out: &mut Outcome,
-    ) -> Ran {
+    ) -> RunTotals {
         let mut instance = world.draw(seed);
-        let (mut held, _) = best(&instance);
-        self.strike(&mut instance, &mut held, &mut seed.derive("shock", 0).rng());
-        let (_, top) = best(&instance);
-        let mut phase = Stage::new(&instance, &held, top, &Config::default(), weather);
+        let (mut held, _) = solve(&instance);
+        self.apply(&mut instance, &mut held, &mut seed.derive("shock", 0).rng());
+        let (_, top) = solve(&instance);
+        let mut phase = TradingPhase::new(&instance, &held, top, &Config::default(), weather);
         let result = phase.run(self.rounds);
-        result.tell(&phase, out);
+        result.write_to(&phase, out);
         if self.floors > 0 {
             let late = result.short.iter().skip(FLOOR_ROUNDS - 1);
             out.floor_misses = Some(late.sum());
         }
-        let mut totals = Ran::default();
+        let mut totals = RunTotals::default();
         totals.add(&phase, &result);
         totals
     }
 
     /// Applies the shock to the instance and clears the holdings and prices of emptied cells.
-    // RENAME strike apply
-    pub(super) fn strike(&self, instance: &mut Instance, held: &mut Held, rng: &mut Rng) {
+    pub(super) fn apply(&self, instance: &mut Instance, held: &mut Allotment, rng: &mut Rng) {
         let cells = instance.cells.len();
         let crowds = index::sample(rng, cells, self.crowd_cells).into_vec();
         for (at, region) in instance.regions.iter_mut().enumerate() {

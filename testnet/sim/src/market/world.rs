@@ -102,13 +102,15 @@ impl World {
     /// By region and application.
     fn demand(&self, slots: u64, seed: Seed) -> Vec<Vec<f64>> {
         let mut rng = seed.derive("demand", 0).rng();
-        let sizes: Vec<f64> = (0..self.cells()).map(|_| skew(0.5, &mut rng)).collect();
-        let popularities: Vec<f64> = (0..self.apps).map(|_| skew(1.0, &mut rng)).collect();
+        let sizes: Vec<f64> = (0..self.cells())
+            .map(|_| log_normal(0.5, &mut rng))
+            .collect();
+        let popularities: Vec<f64> = (0..self.apps).map(|_| log_normal(1.0, &mut rng)).collect();
         let mut demand: Vec<Vec<f64>> = (sizes.iter())
             .map(|size| {
                 let popularities = popularities.iter();
                 popularities
-                    .map(|popularity| size * popularity * skew(0.5, &mut rng))
+                    .map(|popularity| size * popularity * log_normal(0.5, &mut rng))
                     .collect()
             })
             .collect();
@@ -123,7 +125,7 @@ impl World {
     /// Returns the one-way delay from each region to each cell in milliseconds. For the home cell,
     /// this is the mean delay from the agent to its members.
     fn delays(&self, regions: &Regions, groups: &[Vec<usize>]) -> Vec<f64> {
-        let agents: Vec<usize> = groups.iter().map(|nodes| middle(regions, nodes)).collect();
+        let agents: Vec<usize> = groups.iter().map(|nodes| medoid(regions, nodes)).collect();
         let reach = self.reach.unwrap_or(groups.len());
         let mut delays = Vec::with_capacity(groups.len() * groups.len());
         for (home, nodes) in groups.iter().enumerate() {
@@ -131,7 +133,7 @@ impl World {
             let mut row: Vec<f64> = (agents.iter())
                 .map(|&to| f64::from(regions.one_way_us(from, to)) / 1e3)
                 .collect();
-            row[home] = to_all(regions, from, nodes) as f64 / nodes.len() as f64 / 1e3;
+            row[home] = total_delay_us(regions, from, nodes) as f64 / nodes.len() as f64 / 1e3;
             let mut near: Vec<usize> = (0..row.len()).collect();
             near.sort_by(|&one, &other| row[one].total_cmp(&row[other]));
             for &far in near.iter().skip(reach) {
@@ -165,7 +167,7 @@ fn app(at: usize, rng: &mut Rng) -> App {
         worth: Worth {
             curve: Curve {
                 shape,
-                scale: skew(0.5, rng),
+                scale: log_normal(0.5, rng),
                 cap: 1.0,
             },
             service,
@@ -174,14 +176,13 @@ fn app(at: usize, rng: &mut Rng) -> App {
             tier: TIER_DEFAULT,
             ..Terms::default()
         },
-        delay_cost: 0.002 * skew(0.8, rng),
+        delay_cost: 0.002 * log_normal(0.8, rng),
         move_cost: 0.0,
     }
 }
 
 /// Log-normal with median 1.
-// RENAME skew log_normal
-pub(super) fn skew(sigma: f64, rng: &mut Rng) -> f64 {
+pub(super) fn log_normal(sigma: f64, rng: &mut Rng) -> f64 {
     // Twelve uniform draws have variance 1 and mean 6: nearly normal.
     let sum: f64 = (0..12).map(|_| rng.random::<f64>()).sum();
     libm::exp(sigma * (sum - 6.0))
@@ -215,16 +216,14 @@ fn groups(regions: &Regions, cells: usize) -> Vec<Vec<usize>> {
 }
 
 /// Returns the member with the lowest total delay to the others.
-// RENAME middle medoid
-fn middle(regions: &Regions, nodes: &[usize]) -> usize {
+fn medoid(regions: &Regions, nodes: &[usize]) -> usize {
     let nearest = nodes
         .iter()
-        .min_by_key(|&&node| to_all(regions, node, nodes));
+        .min_by_key(|&&node| total_delay_us(regions, node, nodes));
     *nearest.expect("a cell has nodes")
 }
 
-// RENAME to_all total_delay_us
-fn to_all(regions: &Regions, from: usize, nodes: &[usize]) -> u64 {
+fn total_delay_us(regions: &Regions, from: usize, nodes: &[usize]) -> u64 {
     let delays = nodes.iter().map(|&to| regions.one_way_us(from, to));
     delays.map(u64::from).sum()
 }

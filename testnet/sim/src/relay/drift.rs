@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Totals,
+    node_network::NodeNetwork,
     outcome::{DriftRow, SinkRow},
-    whole::Whole,
 };
 
 /// Round trips between nodes, milliseconds.
@@ -25,8 +25,7 @@ const DEADLINE_MS: u32 = 54;
 /// Warm-up before the link degrades, which lets the sinks measure their delivery rate.
 const SETTLED: Duration = Duration::from_secs(30);
 /// Interval at which the plan is polled.
-// RENAME LOOK POLL_INTERVAL
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Settings of the link degradation trial.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -75,7 +74,7 @@ impl Drift {
         spec.sla.reliability = self.target;
         (spec.sla.deadline_ms, spec.sla.latency_ms) = (DEADLINE_MS, DEADLINE_MS);
         let topology = self.topology(seed);
-        let mut network = Whole::new(topology, conditions(self.loss), (&spec, vec![0]), seed);
+        let mut network = NodeNetwork::new(topology, conditions(self.loss), (&spec, vec![0]), seed);
         let gap = Duration::from_secs(1) / self.rate;
         network.stream(gap, SETTLED, seed.derive("stream", 0));
         let mut row = DriftRow::default();
@@ -97,7 +96,7 @@ impl Drift {
             if network.driver.now() >= end {
                 break;
             }
-            network.stream(gap, LOOK, seed.derive("stream", number));
+            network.stream(gap, POLL_INTERVAL, seed.derive("stream", number));
             let relies = first.is_none_or(|first| relies_on(&network.hot(), first));
             if !relies && row.replanned_s.is_none() {
                 row.replanned_s = Some(since(begins, network.driver.now()));

@@ -66,11 +66,9 @@ pub struct RowExpect {
 }
 
 /// Absolute tolerance of the on-time fraction.
-// RENAME ON_TIME_BY ON_TIME_TOLERANCE
-const ON_TIME_BY: f64 = 0.001;
+const ON_TIME_TOLERANCE: f64 = 0.001;
 /// Relative tolerance of transmission counts.
-// RENAME TX_BY TX_TOLERANCE
-const TX_BY: f64 = 0.005;
+const TX_TOLERANCE: f64 = 0.005;
 
 impl RelayExpect {
     /// Returns the names of the failed expectations.
@@ -137,8 +135,7 @@ impl RelayExpect {
     }
 
     fn failed_of_shared(&self, rows: &[SharedRow]) -> Vec<String> {
-        let is_late =
-            |row: &SharedRow, max| row.found_after_slots.is_none_or(|slots| slots > max);
+        let is_late = |row: &SharedRow, max| row.found_after_slots.is_none_or(|slots| slots > max);
         let late = self
             .found_after_slots_max
             .is_some_and(|max| rows.is_empty() || rows.iter().any(|row| is_late(row, max)));
@@ -158,10 +155,10 @@ impl RowExpect {
         let near = |expected: Option<f64>, value: f64, by: f64| {
             expected.is_none_or(|expected| (value - expected).abs() <= by)
         };
-        let share = |expected: Option<f64>| TX_BY * expected.unwrap_or_default();
+        let share = |expected: Option<f64>| TX_TOLERANCE * expected.unwrap_or_default();
         let checks = [
             ("sum", row.offered == row.on_time + row.late + row.lost),
-            ("on_time", near(self.on_time, on_time, ON_TIME_BY)),
+            ("on_time", near(self.on_time, on_time, ON_TIME_TOLERANCE)),
             (
                 "on_time_min",
                 self.on_time_min.is_none_or(|min| on_time >= min),

@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Totals,
-    carry::{Carriage, names, told},
-    net::Net,
+    core_network::CoreNetwork,
+    flow_run::{FlowRun, node_ids, plan_parts},
     outcome::CutRow,
 };
 
@@ -43,8 +43,7 @@ pub struct Failover {
 }
 
 #[derive(Clone, Copy)]
-// RENAME Fault FailoverFault
-enum Fault {
+enum FailoverFault {
     /// The link silently drops all traffic.
     Link,
     /// The relay crashes, and its neighbours see their channels close.
@@ -68,12 +67,12 @@ impl Failover {
         let standby = standby.map(|(node, links)| Standby { node, links });
         one.standby = standby.to_vec();
         let rows = [
-            ("two_branches_link", &both, TIGHT_MS, Fault::Link),
-            ("two_branches_relay", &both, TIGHT_MS, Fault::Relay),
-            ("standby_link", &one, SLACK_MS, Fault::Link),
-            ("standby_relay", &one, SLACK_MS, Fault::Relay),
-            ("standby_tight_link", &one, TIGHT_MS, Fault::Link),
-            ("standby_tight_relay", &one, TIGHT_MS, Fault::Relay),
+            ("two_branches_link", &both, TIGHT_MS, FailoverFault::Link),
+            ("two_branches_relay", &both, TIGHT_MS, FailoverFault::Relay),
+            ("standby_link", &one, SLACK_MS, FailoverFault::Link),
+            ("standby_relay", &one, SLACK_MS, FailoverFault::Relay),
+            ("standby_tight_link", &one, TIGHT_MS, FailoverFault::Link),
+            ("standby_tight_relay", &one, TIGHT_MS, FailoverFault::Relay),
         ];
         let rows = (0..)
             .zip(rows)
@@ -85,7 +84,7 @@ impl Failover {
         rows.collect()
     }
 
-    fn carry(self, plan: &Plan, deadline_ms: f64, fault: Fault, seed: Seed) -> Net {
+    fn carry(self, plan: &Plan, deadline_ms: f64, fault: FailoverFault, seed: Seed) -> CoreNetwork {
         let links = LINKS.iter().flat_map(|&(a, b)| [(a, b), (b, a)]);
         let links = links.map(|(from, to)| Link::new(from, to, DELAY_MS));
         let network = Network::new(NODES, links.collect(), Vec::new());
@@ -96,16 +95,16 @@ impl Failover {
             deadline_ms,
         };
         let reach = Reach::new(&network, flow);
-        let parts = told(&reach, plan, &names(&network));
-        let flow_run = Carriage::new(&reach, parts, self.frames);
+        let parts = plan_parts(&reach, plan, &node_ids(&network));
+        let flow_run = FlowRun::new(&reach, parts, self.frames);
         flow_run.stream(GAP, seed, |net, frame| match fault {
-            Fault::Link if frame == self.frames / 2 => net.cut(RELAY, END),
-            Fault::Relay if frame == self.frames / 2 => net.kill(RELAY),
-            Fault::Link | Fault::Relay => {}
+            FailoverFault::Link if frame == self.frames / 2 => net.cut(RELAY, END),
+            FailoverFault::Relay if frame == self.frames / 2 => net.kill(RELAY),
+            FailoverFault::Link | FailoverFault::Relay => {}
         })
     }
 
-    fn row(self, name: &str, net: &Net) -> CutRow {
+    fn row(self, name: &str, net: &CoreNetwork) -> CutRow {
         let counts = net.ledger.counts();
         let last = net.ledger.last_missed();
         // Missed frames that were sent before the fault do not count.

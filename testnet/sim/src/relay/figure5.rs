@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Totals,
-    carry::{Carriage, names, told},
-    ledger::{Counts, Join},
+    flow_run::{FlowRun, node_ids, plan_parts},
+    frame_log::{FrameCounts, Join},
     outcome::Row,
 };
 
@@ -97,16 +97,16 @@ impl Figure5 {
             ("auto_tight", &tight, plan(&tight, goal), one()),
             ("auto_slack", &slack, plan(&slack, goal), one()),
         ];
-        let names = names(&network);
+        let names = node_ids(&network);
         let mut done = Vec::new();
         for (number, (name, reach, plan, config)) in (0..).zip(rows) {
-            let flow_run = Carriage {
+            let flow_run = FlowRun {
                 config,
                 join: Some(Join {
                     node: JOIN,
                     from: [1, 2],
                 }),
-                ..Carriage::new(reach, told(reach, &plan, &names), self.frames)
+                ..FlowRun::new(reach, plan_parts(reach, &plan, &names), self.frames)
             };
             let net = flow_run.stream(GAP, seed.derive("figure 5", number), |_, _| {});
             totals.add(&net);
@@ -128,7 +128,7 @@ fn network() -> Network {
     Network::new(NODES, there.chain(back).collect(), Vec::new()).expect("the links are valid")
 }
 
-fn row(name: &str, counts: Counts, net: &super::net::Net) -> Row {
+fn row(name: &str, counts: FrameCounts, net: &super::core_network::CoreNetwork) -> Row {
     let per_frame = |count: u64| count as f64 / counts.offered as f64;
     Row {
         name: name.to_owned(),

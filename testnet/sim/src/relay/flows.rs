@@ -20,11 +20,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Totals,
-    carry::{Carriage, names, told},
-    line::OUTAGE,
-    measured::{Survey, planned},
+    flow_run::{FlowRun, node_ids, plan_parts},
+    link::OUTAGE,
     outcome::{FlowRow, SharedRow, TargetRow},
-    shared::{Findings, Pair, Shared, apart},
+    shared_risk::{Findings, LinkPair, Shared, without_shared_risk},
+    survey::{Survey, planned},
 };
 
 /// Settings of the flow set trial.
@@ -62,27 +62,24 @@ struct Case {
     /// Mean outage duration.
     outage: Duration,
     /// The shared-risk pair, if the trial has one.
-    shared: Option<Pair>,
+    shared: Option<LinkPair>,
 }
 
 /// The results of all flows.
 #[derive(Default)]
-// RENAME Ran FlowResults
-pub(super) struct Ran {
+pub(super) struct FlowResults {
     /// With plans based on the true network.
-    pub(super) known: Vec<Done>,
+    pub(super) known: Vec<FlowResult>,
     /// With plans based on measurements.
-    pub(super) measured: Vec<Done>,
+    pub(super) measured: Vec<FlowResult>,
     /// With plans based on measurements that ignore shared risk.
-    // RENAME apart independent
-    pub(super) apart: Vec<Done>,
+    pub(super) independent: Vec<FlowResult>,
     /// Detection results for the shared-risk pairs.
     pub(super) shared: Vec<SharedRow>,
 }
 
 /// The result of one flow for one target.
-// RENAME Done FlowResult
-pub(super) struct Done {
+pub(super) struct FlowResult {
     row: FlowRow,
     single: f64,
     spines: f64,
@@ -96,7 +93,10 @@ impl Flows {
         }
         let valid = |target: &f64| (0.5..=0.9999).contains(target);
         if self.targets.is_empty() || !self.targets.iter().all(valid) {
-            return Err(("targets", "must list at least one value, each between 0.5 and 0.9999"));
+            return Err((
+                "targets",
+                "must list at least one value, each between 0.5 and 0.9999",
+            ));
         }
         if let Some(shared) = &self.shared {
             shared.check()?;
@@ -111,15 +111,15 @@ impl Flows {
     }
 
     /// Runs all flows, with plans based on the true network and on measurements.
-    pub(super) fn run(&self, seed: Seed, totals: &mut Totals) -> Ran {
+    pub(super) fn run(&self, seed: Seed, totals: &mut Totals) -> FlowResults {
         let ids: Vec<usize> = (0..self.flows).map(|at| at * FLOWS / self.flows).collect();
         let shared = self.shared.map(|shared| (shared, self.targets[0]));
-        let mut all = Ran::default();
+        let mut all = FlowResults::default();
         for id in ids {
             let seed = seed.derive("flow", id as u64);
             let case = Case::new(id, self.set.into(), shared);
             let mut of_flow = Totals::default();
-            let known = self.carry(&case, seed, &mut of_flow, |goal| case.told(goal));
+            let known = self.carry(&case, seed, &mut of_flow, |goal| case.exact_parts(goal));
             all.known.extend(known);
             if self.measured_s > 0 {
                 self.measure(&case, seed, &mut of_flow, &mut all);
@@ -130,7 +130,7 @@ impl Flows {
     }
 
     /// Lets the nodes measure their links, and runs the flow with plans based on the results.
-    fn measure(&self, case: &Case, seed: Seed, totals: &mut Totals, all: &mut Ran) {
+    fn measure(&self, case: &Case, seed: Seed, totals: &mut Totals, all: &mut FlowResults) {
         let lasting = Duration::from_secs(self.measured_s.into());
         let mut findings = case.shared.map(|pair| Findings::new(case.id, pair));
         let overlay = Survey::run(
@@ -150,8 +150,9 @@ impl Flows {
         };
         all.measured.extend(carry(&overlay));
         if let Some(findings) = findings {
-            let network = apart(&overlay.network);
-            all.apart.extend(carry(&Overlay { network, ..overlay }));
+            let network = without_shared_risk(&overlay.network);
+            all.independent
+                .extend(carry(&Overlay { network, ..overlay }));
             all.shared.push(findings.row());
         }
     }
@@ -163,17 +164,17 @@ impl Flows {
         seed: Seed,
         totals: &mut Totals,
         parts_for: impl Fn(Goal) -> Vec<(usize, Install)>,
-    ) -> Vec<Done> {
+    ) -> Vec<FlowResult> {
         let reach = Reach::new(&case.network, case.flow);
         let mut done = Vec::new();
         for (number, &target) in (0..).zip(&self.targets) {
             let recovery = true;
             let parts = parts_for(Goal { target, recovery });
             let seed = seed.derive("target", number);
-            let is_clear = |offered, missed| is_clear(target, offered, missed);
-            let flow_run = Carriage {
+            let is_clear = |offered, missed| is_conclusive(target, offered, missed);
+            let flow_run = FlowRun {
                 outage: case.outage,
-                ..Carriage::new(&reach, parts, self.frames)
+                ..FlowRun::new(&reach, parts, self.frames)
             };
             let net = flow_run.one_by_one(true, is_clear, seed);
             totals.add(&net);
@@ -197,7 +198,7 @@ impl Flows {
                 duplicates_delivered: net.ledger.duplicates,
                 met: on_time >= target,
             };
-            done.push(Done {
+            done.push(FlowResult {
                 row,
                 single: case.single.reliability,
                 spines: cheapest(&case.four, target).sends,
@@ -237,24 +238,22 @@ impl Case {
     }
 
     /// Returns the per-node parts of a plan based on the true network.
-    // RENAME told exact_parts
-    fn told(&self, goal: Goal) -> Vec<(usize, Install)> {
+    fn exact_parts(&self, goal: Goal) -> Vec<(usize, Install)> {
         let reach = Reach::new(&self.network, self.flow);
-        told(&reach, &plan(&reach, goal), &names(&self.network))
+        plan_parts(&reach, &plan(&reach, goal), &node_ids(&self.network))
     }
 }
 
 /// Whether the miss count differs from the target by four standard deviations. Small counts are not
 /// normally distributed, so passing needs a further margin of 8.
-// RENAME is_clear is_conclusive
-fn is_clear(target: f64, offered: u64, missed: u64) -> bool {
+fn is_conclusive(target: f64, offered: u64, missed: u64) -> bool {
     let (allowed, missed) = ((1.0 - target) * offered as f64, missed as f64);
     let margin = 4.0 * missed.sqrt();
     missed + margin + 8.0 < allowed || missed - margin > allowed
 }
 
 /// Returns the per-flow and per-target rows, if there are results.
-pub(super) fn rows(all: Vec<Done>) -> (Option<Vec<FlowRow>>, Option<Vec<TargetRow>>) {
+pub(super) fn rows(all: Vec<FlowResult>) -> (Option<Vec<FlowRow>>, Option<Vec<TargetRow>>) {
     if all.is_empty() {
         return (None, None);
     }
@@ -264,7 +263,7 @@ pub(super) fn rows(all: Vec<Done>) -> (Option<Vec<FlowRow>>, Option<Vec<TargetRo
 }
 
 /// Nodes of all overlays.
-pub(super) fn nodes(all: &[Done]) -> usize {
+pub(super) fn nodes(all: &[FlowResult]) -> usize {
     let mut overlays: Vec<(usize, usize)> = all
         .iter()
         .map(|done| (done.row.id, done.row.nodes))
@@ -274,7 +273,7 @@ pub(super) fn nodes(all: &[Done]) -> usize {
 }
 
 /// Summarises the feasible flows per target, separately for tight and slack deadlines.
-fn by_target(all: &[Done]) -> Vec<TargetRow> {
+fn by_target(all: &[FlowResult]) -> Vec<TargetRow> {
     let mut targets: Vec<f64> = all.iter().map(|done| done.row.target).collect();
     targets.sort_by(f64::total_cmp);
     targets.dedup();
@@ -286,14 +285,14 @@ fn by_target(all: &[Done]) -> Vec<TargetRow> {
             let same = (row.target, row.factor) == (target, factor);
             same && row.feasible
         };
-        let rows: Vec<&Done> = all.iter().filter(|done| is_of(&done.row)).collect();
+        let rows: Vec<&FlowResult> = all.iter().filter(|done| is_of(&done.row)).collect();
         (!rows.is_empty()).then(|| target_row(target, factor, &rows))
     });
     rows.collect()
 }
 
-fn target_row(target: f64, factor: f64, rows: &[&Done]) -> TargetRow {
-    let sum = |value: fn(&Done) -> f64| rows.iter().map(|done| value(done)).sum::<f64>();
+fn target_row(target: f64, factor: f64, rows: &[&FlowResult]) -> TargetRow {
+    let sum = |value: fn(&FlowResult) -> f64| rows.iter().map(|done| value(done)).sum::<f64>();
     let sends = sum(|done| done.row.tx_per_frame);
     let single = sum(|done| done.single);
     TargetRow {
@@ -313,16 +312,16 @@ fn target_row(target: f64, factor: f64, rows: &[&Done]) -> TargetRow {
 mod tests {
     use opus_model::rule::predict;
 
-    use super::{super::net::Net, *};
+    use super::{super::core_network::CoreNetwork, *};
 
     const GOAL: Goal = Goal {
         target: 0.99,
         recovery: true,
     };
 
-    fn carry(case: &Case, pass: bool, frames: u32) -> Net {
+    fn carry(case: &Case, pass: bool, frames: u32) -> CoreNetwork {
         let reach = Reach::new(&case.network, case.flow);
-        let flow_run = Carriage::new(&reach, case.told(GOAL), frames);
+        let flow_run = FlowRun::new(&reach, case.exact_parts(GOAL), frames);
         flow_run.one_by_one(pass, |_, _| false, Seed::new(1))
     }
 
@@ -358,7 +357,7 @@ mod tests {
 
     #[test]
     fn stopping_rule_decides_in_both_directions() {
-        assert!(is_clear(0.999, 40_000, 8) && is_clear(0.999, 40_000, 100));
-        assert!(!is_clear(0.999, 40_000, 36) && !is_clear(0.999, 1_000, 0));
+        assert!(is_conclusive(0.999, 40_000, 8) && is_conclusive(0.999, 40_000, 100));
+        assert!(!is_conclusive(0.999, 40_000, 36) && !is_conclusive(0.999, 1_000, 0));
     }
 }

@@ -8,7 +8,7 @@ use opus_core::Seed;
 use opus_net::{Conditions, Loss, Parameters, Topology, TransitStub};
 use serde::{Deserialize, Serialize};
 
-use super::{Totals, outcome::SinkRow, whole::Whole};
+use super::{Totals, node_network::NodeNetwork, outcome::SinkRow};
 
 /// Settings of the multi-sender trial. All nodes receive, and the first `senders` nodes send.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -103,7 +103,7 @@ impl Many {
         spec.sla.knob_milli = Some(knob_milli);
         let senders = (0..self.senders).collect();
         let topology = topology.expect("as many places as members");
-        let mut network = Whole::new(topology, conditions, (&spec, senders), seed);
+        let mut network = NodeNetwork::new(topology, conditions, (&spec, senders), seed);
         let gap = Duration::from_secs(1) / self.rate;
         let secs = |secs: u32| Duration::from_secs(secs.into());
         network.stream(gap, secs(self.settle_s), seed.derive("stream", 0));

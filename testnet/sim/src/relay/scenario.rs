@@ -3,10 +3,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    RelayExpect, copies::Copies, drift::Drift, failover::Failover, figure5::Figure5, flows::Flows,
+    RelayExpect, dedup::Copies, drift::Drift, failover::Failover, figure5::Figure5, flows::Flows,
     many::Many,
 };
-use crate::small::{Small, change};
+use crate::ci::{CiOverrides, override_trial};
 
 /// A relay scenario.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -27,7 +27,7 @@ pub struct RelayScenario {
     pub expect: RelayExpect,
     /// Reduced settings for CI.
     #[serde(default)]
-    pub ci: Option<Small>,
+    pub ci: Option<CiOverrides>,
 }
 
 /// The experiment to run, selected by the table `[trial.NAME]`.
@@ -77,7 +77,7 @@ impl RelayScenario {
             return Ok(Vec::new());
         };
         let mut changes = Vec::new();
-        let overridden = change(&mut self.trial, &small.trial);
+        let overridden = override_trial(&mut self.trial, &small.trial);
         changes.extend(overridden.map_err(|problem| invalid("ci.trial", problem))?);
         if let Trial::Flows(trial) = &self.trial {
             // Drop the expectations of targets that no longer run.

@@ -28,8 +28,7 @@ pub(super) struct History {
     written: u64,
     /// Position of each node's last event plus one, or 0 if it has none.
     last: Vec<u64>,
-    // RENAME most events_max
-    most: usize,
+    events_max: usize,
 }
 
 /// One event as it is read back.
@@ -58,13 +57,13 @@ impl History {
             size,
             written: 0,
             last: vec![0; if events_max > 0 { nodes } else { 0 }],
-            most: events_max,
+            events_max,
         }
     }
 
     /// Whether anything is kept.
     pub(super) const fn keeps(&self) -> bool {
-        self.most > 0
+        self.events_max > 0
     }
 
     pub(super) fn push(
@@ -84,7 +83,7 @@ impl History {
         head[9..13].copy_from_slice(&peer.unwrap_or(u32::MAX).to_le_bytes());
         head[13..17].copy_from_slice(&length.to_le_bytes());
         head[17..].copy_from_slice(&self.last[node].to_le_bytes());
-        let place = self.room(HEAD + content.len());
+        let place = self.reserve(HEAD + content.len());
         self.last[node] = self.written + 1;
         self.write(place, &head);
         self.write(place + HEAD, content);
@@ -95,7 +94,7 @@ impl History {
     pub(super) fn events(&self, node: usize) -> Vec<Event> {
         let mut events = Vec::new();
         let mut next = self.last.get(node).copied().unwrap_or(0);
-        while events.len() < self.most
+        while events.len() < self.events_max
             && let Some(from) = next.checked_sub(1)
             && self.written - from <= self.size as u64
         {
@@ -116,8 +115,7 @@ impl History {
     }
 
     /// Returns the position for `bytes` contiguous bytes, padding the end of the ring if needed.
-    // RENAME room reserve
-    fn room(&mut self, bytes: usize) -> usize {
+    fn reserve(&mut self, bytes: usize) -> usize {
         let place = self.place(self.written);
         if place + bytes <= self.size {
             return place;

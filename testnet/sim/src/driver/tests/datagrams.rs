@@ -9,7 +9,10 @@ use crate::driver::account::wire_bytes;
 fn datagram_needs_no_connection_and_costs_full_size() {
     let mut driver = driver();
     driver.command(0, Script::SendDatagram(1, 7));
-    assert_eq!(events_until(&mut driver, 100), [(10, 1, Observed::Message(0, 7))]);
+    assert_eq!(
+        events_until(&mut driver, 100),
+        [(10, 1, Observed::Message(0, 7))]
+    );
     let size = wire_bytes(datagram::BYTES);
     assert_eq!(driver.traffic_of(0).sent, size);
     assert_eq!(driver.traffic_of(1).received, size);
@@ -25,10 +28,16 @@ fn hidden_node_receives_only_through_a_nat_mapping() {
     driver.command(0, Script::SendDatagram(1, 1));
     assert_eq!(events_until(&mut driver, 100), []);
     driver.command(1, Script::SendDatagram(0, 2));
-    assert_eq!(events_until(&mut driver, 200), [(110, 0, Observed::Message(1, 2))]);
+    assert_eq!(
+        events_until(&mut driver, 200),
+        [(110, 0, Observed::Message(1, 2))]
+    );
     driver.command(0, Script::SendDatagram(1, 3));
     driver.command(2, Script::SendDatagram(1, 4));
-    assert_eq!(events_until(&mut driver, 300), [(210, 1, Observed::Message(0, 3))]);
+    assert_eq!(
+        events_until(&mut driver, 300),
+        [(210, 1, Observed::Message(0, 3))]
+    );
     driver.run_until(Time::from_secs(40));
     driver.command(0, Script::SendDatagram(1, 5));
     assert_eq!(events_until(&mut driver, 40_100), []);
@@ -44,6 +53,9 @@ fn crash_drops_datagram_and_hold_delays_it() {
     driver.command(0, Script::SendDatagram(2, 2));
     assert_eq!(events_until(&mut driver, 200), []);
     driver.repair_all();
-    assert_eq!(events_until(&mut driver, 300), [(210, 2, Observed::Message(0, 2))]);
+    assert_eq!(
+        events_until(&mut driver, 300),
+        [(210, 2, Observed::Message(0, 2))]
+    );
     assert_eq!(driver.parcels.len(), 0);
 }

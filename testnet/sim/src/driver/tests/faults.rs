@@ -24,7 +24,12 @@ fn messages(events: &[(u64, usize, Observed)], receiver: usize) -> Vec<u64> {
     events.iter().filter_map(message).collect()
 }
 
-fn send_all(driver: &mut Driver<ScriptedHost>, from: usize, to: usize, numbers: std::ops::Range<u64>) {
+fn send_all(
+    driver: &mut Driver<ScriptedHost>,
+    from: usize,
+    to: usize,
+    numbers: std::ops::Range<u64>,
+) {
     for number in numbers {
         assert!(driver.command(from, Script::Send(to, number)));
     }
@@ -44,7 +49,10 @@ fn resumed_node_handles_inputs_and_timers_in_wake_order() {
         driver.command(1, Script::Send(0, 7));
         assert!(events_until(&mut driver, 3_099).is_empty());
         assert_eq!(driver.waiting_at(1), 4);
-        let late: Vec<Observed> = events_until(&mut driver, 3_105).into_iter().map(|h| h.2).collect();
+        let late: Vec<Observed> = events_until(&mut driver, 3_105)
+            .into_iter()
+            .map(|h| h.2)
+            .collect();
         let mut order: Vec<Observed> = (0..3).map(|number| Observed::Message(0, number)).collect();
         match wake {
             Wake::InputsFirst => order.push(Observed::Alarm),
@@ -52,7 +60,11 @@ fn resumed_node_handles_inputs_and_timers_in_wake_order() {
         }
         assert_eq!(late, order, "{wake:?}");
         let answer = [(3_110, 0, Observed::Message(1, 7))];
-        assert_eq!(events_until(&mut driver, 9_000), answer, "a command waits too");
+        assert_eq!(
+            events_until(&mut driver, 9_000),
+            answer,
+            "a command waits too"
+        );
         assert!(!driver.is_paused(1) && driver.waiting_at(1) == 0);
     }
 }
@@ -107,7 +119,10 @@ fn crash_drops_inputs_buffered_during_a_stall() {
     events_until(&mut driver, 1_000);
     driver.crash(1, false);
     assert!(driver.restart(1, ScriptedHost::default()));
-    let after = [(1_000, 2, Observed::Failed(1)), (1_010, 0, Observed::Down(1))];
+    let after = [
+        (1_000, 2, Observed::Failed(1)),
+        (1_010, 0, Observed::Down(1)),
+    ];
     assert_eq!(events_until(&mut driver, 9_000), after);
     assert_eq!(driver.parcels.len(), 0);
     assert!(!driver.is_paused(1));
@@ -125,7 +140,11 @@ fn skewed_clock_shifts_timers_and_stays_monotonic() {
         let mut driver = driver();
         driver.skew(2, Duration::from_secs(ahead), ppm);
         driver.command(2, Script::Alarm(Time::from_millis(alarm)));
-        assert_eq!(events_until(&mut driver, 20_000), [(at, 2, Observed::Alarm)], "{ppm}");
+        assert_eq!(
+            events_until(&mut driver, 20_000),
+            [(at, 2, Observed::Alarm)],
+            "{ppm}"
+        );
         assert!(driver.defects().is_empty());
         assert_eq!(driver.local_time(1), driver.now());
         let before = driver.local_time(2);
@@ -140,7 +159,10 @@ fn clock_jump_fires_armed_timer_immediately() {
     driver.command(2, Script::Alarm(Time::from_secs(8 * 3_600)));
     assert!(events_until(&mut driver, 1_000).is_empty());
     driver.skew(2, Duration::from_secs(8 * 3_600), 0);
-    assert_eq!(events_until(&mut driver, 1_001), [(1_000, 2, Observed::Alarm)]);
+    assert_eq!(
+        events_until(&mut driver, 1_001),
+        [(1_000, 2, Observed::Alarm)]
+    );
 }
 
 #[test]

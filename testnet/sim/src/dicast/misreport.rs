@@ -17,12 +17,10 @@ use super::{
 };
 
 /// One forged value in this many is malformed, so the codec rejects the whole heartbeat.
-// RENAME MALFORMED_SELDOM MALFORMED_ONE_IN
-const MALFORMED_SELDOM: u32 = 50;
+const MALFORMED_ONE_IN: u32 = 50;
 
 /// Forges the heartbeats that a node sends as a leaf. Its messages as an agent are unchanged.
-// RENAME lie misreport_as_leaf
-pub(super) fn lie(message: &mut DicastEnvelope, rng: &mut Rng) {
+pub(super) fn misreport_as_leaf(message: &mut DicastEnvelope, rng: &mut Rng) {
     let DicastEnvelope::Dicast(message) = message else {
         return;
     };
@@ -35,7 +33,7 @@ pub(super) fn lie(message: &mut DicastEnvelope, rng: &mut Rng) {
     beat.size = rng.random_range(0..=u32::MAX);
     let sets = beat.report.iter_mut().flat_map(|report| &mut report.sets.0);
     for change in sets.flat_map(|Few(changes)| changes) {
-        *change = nonsense(change.key(), rng);
+        *change = forged_change(change.key(), rng);
     }
 }
 
@@ -44,8 +42,7 @@ const CLUSTER_MAX: u64 = 64;
 
 /// Forges a level-1 agent's report to its parent: the mean load rises by a tenth of the range. All
 /// other messages are unchanged.
-// RENAME lie_as_agent misreport_as_agent
-pub(super) fn lie_as_agent(message: &mut DicastEnvelope, _: &mut Rng) {
+pub(super) fn misreport_as_agent(message: &mut DicastEnvelope, _: &mut Rng) {
     let DicastEnvelope::Dicast(message) = message else {
         return;
     };
@@ -70,9 +67,8 @@ pub(super) fn lie_as_agent(message: &mut DicastEnvelope, _: &mut Rng) {
     }
 }
 
-// RENAME nonsense forged_change
-fn nonsense(key: KeyId, rng: &mut Rng) -> Change {
-    if rng.random_ratio(1, MALFORMED_SELDOM) {
+fn forged_change(key: KeyId, rng: &mut Rng) -> Change {
+    if rng.random_ratio(1, MALFORMED_ONE_IN) {
         return Change::Value(key, f32::NAN);
     }
     match rng.random_range(0..6) {

@@ -10,9 +10,9 @@ use opus_model::{
 use opus_relay::{Config, Install, Terms, parts};
 
 use super::{
-    ledger::{Join, Ledger},
-    line::{Lines, OUTAGE},
-    net::{Net, SEQ_FIRST, flow_of},
+    core_network::{CoreNetwork, SEQ_FIRST, flow_of},
+    frame_log::{FrameLog, Join},
+    link::{DirectedLinks, OUTAGE},
 };
 use crate::driver::id_of;
 
@@ -20,8 +20,7 @@ use crate::driver::id_of;
 const RENEWAL: Duration = Duration::from_secs(50);
 /// Interval at which cores expire plans and frames. It is long because each check wakes a node, and
 /// frames are seconds apart here.
-// RENAME LOOK EXPIRY_INTERVAL
-const LOOK: Duration = Duration::from_secs(10);
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
 /// The first plan of a flow.
 const EPOCH: u64 = 1;
 
@@ -32,8 +31,7 @@ const OUTAGES_APART: u32 = 3;
 const SETTLED: u32 = 2;
 
 /// Frames before the first check of the stopping rule. Further checks follow at each doubling.
-// RENAME LOOKS_FIRST FIRST_STOP_CHECK
-const LOOKS_FIRST: u64 = 20_000;
+const FIRST_STOP_CHECK: u64 = 20_000;
 
 /// Margin added to the deadline that cores see. Frames are still checked against the true deadline.
 /// Each hop rounds the remaining time down to 10 us, and plans may use paths that need the entire
@@ -42,8 +40,7 @@ const ROUNDING: Duration = Duration::from_micros(100);
 
 /// Settings for sending one flow.
 #[derive(Debug)]
-// RENAME Carriage FlowRun
-pub(super) struct Carriage<'a> {
+pub(super) struct FlowRun<'a> {
     /// The true network and the flow.
     pub(super) reach: &'a Reach<'a>,
     /// The part of the plan that each node installs.
@@ -56,13 +53,13 @@ pub(super) struct Carriage<'a> {
     pub(super) outage: Duration,
 }
 
-impl<'a> Carriage<'a> {
+impl<'a> FlowRun<'a> {
     pub(super) fn new(reach: &'a Reach<'a>, parts: Vec<(usize, Install)>, frames: u32) -> Self {
         Self {
             reach,
             parts,
             config: Config {
-                digest: LOOK,
+                digest: EXPIRY_INTERVAL,
                 ..Config::default()
             },
             frames,
@@ -73,7 +70,12 @@ impl<'a> Carriage<'a> {
 
     /// Sends frames at intervals of `gap` and runs past the last deadline. `before` is called with
     /// each frame number and may inject faults.
-    pub(super) fn stream(&self, gap: Duration, seed: Seed, before: impl Fn(&mut Net, u32)) -> Net {
+    pub(super) fn stream(
+        &self,
+        gap: Duration,
+        seed: Seed,
+        before: impl Fn(&mut CoreNetwork, u32),
+    ) -> CoreNetwork {
         let mut net = self.net(seed);
         let mut renewed = net.now;
         for frame in 0..self.frames {
@@ -99,31 +101,35 @@ impl<'a> Carriage<'a> {
         pass: bool,
         is_enough: impl Fn(u64, u64) -> bool,
         seed: Seed,
-    ) -> Net {
+    ) -> CoreNetwork {
         let mut net = self.net(seed);
         let mut renewed = net.now;
         // There and back.
         let flight = 2 * self.deadline();
         let apart = flight.max(OUTAGES_APART * self.outage);
         let (mut offered, mut missed, mut loss_free) = (0, 0, 0);
-        let mut enough = LOOKS_FIRST.min(self.frames.into());
+        let mut enough = FIRST_STOP_CHECK.min(self.frames.into());
         while offered < enough {
             self.renew(&mut net, &mut renewed);
             net.send(self.reach.flow.source);
             let until = net.now + flight;
             net.run_until(until);
-            net.change_weather(apart.saturating_sub(flight));
+            net.advance_outages(apart.saturating_sub(flight));
             offered += 1;
             missed += u64::from(!net.ledger.is_on_time());
-            loss_free = if net.is_calm() { loss_free + 1 } else { 0 };
+            loss_free = if net.was_loss_free() {
+                loss_free + 1
+            } else {
+                0
+            };
             if loss_free >= SETTLED {
                 net.note_usual();
             }
             if pass && loss_free > 0 && net.was_usual() {
-                let alike = net.alike(apart, flight).min(enough - offered);
-                net.pass(alike);
+                let alike = net.skippable_frames(apart, flight).min(enough - offered);
+                net.skip(alike);
                 let times = u32::try_from(alike).expect("at most all frames");
-                net.change_weather(apart * times);
+                net.advance_outages(apart * times);
                 offered += alike;
             }
             if offered == enough && !is_enough(offered, missed) {
@@ -137,18 +143,18 @@ impl<'a> Carriage<'a> {
         Duration::from_secs_f64(self.reach.flow.deadline_ms / 1e3)
     }
 
-    fn net(&self, seed: Seed) -> Net {
+    fn net(&self, seed: Seed) -> CoreNetwork {
         let Reach { network, flow, .. } = self.reach;
         let deadline = self.deadline();
-        let ledger = Ledger::new(SEQ_FIRST, deadline, flow.destination, self.join);
+        let ledger = FrameLog::new(SEQ_FIRST, deadline, flow.destination, self.join);
         let ends = (flow.source, flow.destination);
-        let mut net = Net::new(
+        let mut net = CoreNetwork::new(
             network.nodes(),
             ends,
             deadline + ROUNDING,
             &self.config,
             ledger,
-            Lines::new(network, self.outage, seed),
+            DirectedLinks::new(network, self.outage, seed),
             seed,
         );
         self.install(&mut net);
@@ -156,14 +162,14 @@ impl<'a> Carriage<'a> {
     }
 
     /// Reinstalls the plan at each node before its lease expires.
-    fn renew(&self, net: &mut Net, renewed: &mut opus_core::Time) {
+    fn renew(&self, net: &mut CoreNetwork, renewed: &mut opus_core::Time) {
         if net.now - *renewed >= RENEWAL {
             self.install(net);
             *renewed = net.now;
         }
     }
 
-    fn install(&self, net: &mut Net) {
+    fn install(&self, net: &mut CoreNetwork) {
         let source = self.reach.flow.source;
         let now = net.now;
         for (node, part) in &self.parts {
@@ -177,8 +183,11 @@ impl<'a> Carriage<'a> {
 
 /// Splits a plan into per-node parts, keyed by node index. `names` lists the ids of the plan's
 /// nodes.
-// RENAME told plan_parts
-pub(super) fn told(reach: &Reach<'_>, plan: &Plan, names: &[NodeId]) -> Vec<(usize, Install)> {
+pub(super) fn plan_parts(
+    reach: &Reach<'_>,
+    plan: &Plan,
+    names: &[NodeId],
+) -> Vec<(usize, Install)> {
     let terms = Terms {
         flow: flow_of(names[reach.flow.source].index() as usize),
         epoch: EPOCH,
@@ -192,7 +201,6 @@ pub(super) fn told(reach: &Reach<'_>, plan: &Plan, names: &[NodeId]) -> Vec<(usi
 }
 
 /// Returns the ids of all nodes of a network.
-// RENAME names node_ids
-pub(super) fn names(network: &Network) -> Vec<NodeId> {
+pub(super) fn node_ids(network: &Network) -> Vec<NodeId> {
     (0..network.nodes()).map(id_of).collect()
 }

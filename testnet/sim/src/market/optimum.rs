@@ -16,7 +16,7 @@ use opus_optimum::{
     instance::{self, Instance},
 };
 
-use super::town::{LATENCY_MS, RESERVE, Town};
+use super::deployment::{Deployment, LATENCY_MS, RESERVE};
 
 /// A snapshot of all cells, ordered by agent, with their demand and their running slots.
 #[derive(Debug)]
@@ -55,10 +55,9 @@ pub trait Judge {
 }
 
 /// Evaluates each snapshot synchronously.
-// RENAME Here InlineEvaluator
-struct Here(Best, Vec<f64>);
+struct InlineEvaluator(Best, Vec<f64>);
 
-impl Judge for Here {
+impl Judge for InlineEvaluator {
     fn submit(&mut self, leased: Leased) {
         let share = self.0.share(leased);
         self.1.push(share);
@@ -70,13 +69,12 @@ impl Judge for Here {
 }
 
 /// Returns an evaluator that runs on the calling thread.
-// RENAME here inline_evaluator
-pub(super) fn here(best: Best) -> Box<dyn Judge> {
-    Box::new(Here(best, Vec::new()))
+pub(super) fn inline_evaluator(best: Best) -> Box<dyn Judge> {
+    Box::new(InlineEvaluator(best, Vec::new()))
 }
 
 impl Best {
-    pub(super) fn new(town: &Town) -> Self {
+    pub(super) fn new(town: &Deployment) -> Self {
         Self {
             apps: town.apps.clone(),
             topology: town.topology.clone(),

@@ -3,12 +3,11 @@
 use opus_dicast::{Scope, aggregate::KeyId};
 use opus_stack::DicastNode;
 
-use super::Watch;
+use super::Monitor;
 use crate::driver::Driver;
 
 /// Seconds for which every node has to count all members.
-// RENAME LASTS STABLE_S
-const LASTS: u64 = 15;
+const STABLE_S: u64 = 15;
 
 /// Recovery state since the most recent restart.
 #[derive(Default)]
@@ -20,7 +19,7 @@ pub(super) struct Recovery {
     pub(super) recovered_s: Option<u64>,
 }
 
-impl Watch {
+impl Monitor {
     /// A public node is back.
     pub(in crate::dicast) fn restarted(&mut self, second: u64) {
         self.recovery = Recovery {
@@ -45,7 +44,7 @@ impl Watch {
             return;
         }
         let since = *recovery.whole_since.get_or_insert(second);
-        if second - since >= LASTS {
+        if second - since >= STABLE_S {
             recovery.recovered_s = Some(since.saturating_sub(restarted));
         }
     }

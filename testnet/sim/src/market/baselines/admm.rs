@@ -14,8 +14,7 @@ const PENALTIES: [f64; 4] = [0.03, 0.1, 0.3, 1.0];
 /// Iterations used to converge before the flash crowd.
 const SETTLE_TURNS: usize = 100;
 /// Bisection steps in a price search.
-// RENAME HALVINGS BISECTION_STEPS
-const HALVINGS: usize = 40;
+const BISECTION_STEPS: usize = 40;
 const MICROS: f64 = 1e6;
 
 /// The staleness of replies and the iteration rate.
@@ -35,12 +34,12 @@ pub(super) fn best_of(before: &Scene, after: &Scene, pace: Pace, rounds: usize) 
     let runs = PENALTIES.map(|penalty| {
         let mut solver = Solver::new(before, pace.age, penalty, step);
         for _ in 0..SETTLE_TURNS {
-            solver.turn(before);
+            solver.iterate(before);
         }
         let mut utility = vec![solver.worth(after)];
         for round in 1..=rounds {
             if round % pace.turn == 0 {
-                solver.turn(after);
+                solver.iterate(after);
             }
             utility.push(solver.worth(after));
         }
@@ -53,44 +52,40 @@ pub(super) fn best_of(before: &Scene, after: &Scene, pace: Pace, rounds: usize) 
 }
 
 /// One value per bidder and reachable cell, in the order of the bidder's `costs`.
-// RENAME Ways EdgeValues
-type Ways = Vec<Vec<f64>>;
+type EdgeValues = Vec<Vec<f64>>;
 
 struct Solver {
     penalty: f64,
     /// Step size of the dual update.
     step: f64,
     /// Requests and grants of the last `age` iterations, newest last.
-    // RENAME said history
-    said: VecDeque<(Ways, Ways)>,
+    history: VecDeque<(EdgeValues, EdgeValues)>,
     /// Scaled dual variables: the accumulated differences between requests and grants.
-    // RENAME debts duals
-    debts: Ways,
+    duals: EdgeValues,
 }
 
 impl Solver {
     fn new(scene: &Scene, age: usize, penalty: f64, step: f64) -> Self {
         let pairs = scene.pairs.iter();
-        let zero: Ways = pairs.map(|pair| vec![0.0; pair.costs.len()]).collect();
+        let zero: EdgeValues = pairs.map(|pair| vec![0.0; pair.costs.len()]).collect();
         Self {
             penalty,
             step,
-            said: vec![(zero.clone(), zero.clone()); age].into(),
-            debts: zero,
+            history: vec![(zero.clone(), zero.clone()); age].into(),
+            duals: zero,
         }
     }
 
     /// Runs one iteration. Bidders update their requests from grants that are `age` iterations old,
     /// and then cells update their grants.
-    // RENAME turn iterate
-    fn turn(&mut self, scene: &Scene) {
+    fn iterate(&mut self, scene: &Scene) {
         let (wanted, given) = self
-            .said
+            .history
             .pop_front()
             .expect("the history holds at least one iteration");
         let (mut wants, mut asks) = (Vec::new(), Vec::new());
         for (at, pair) in scene.pairs.iter().enumerate() {
-            let duals = &mut self.debts[at];
+            let duals = &mut self.duals[at];
             let differs = wanted[at].iter().zip(&given[at]);
             for (dual, (wanted, given)) in duals.iter_mut().zip(differs) {
                 *dual += self.step * (wanted - given);
@@ -106,11 +101,14 @@ impl Solver {
             );
             wants.push(want);
         }
-        self.said.push_back((wants, give(scene, asks)));
+        self.history.push_back((wants, give(scene, asks)));
     }
 
     fn worth(&self, scene: &Scene) -> i128 {
-        let (_, given) = self.said.back().expect("the history holds at least one iteration");
+        let (_, given) = self
+            .history
+            .back()
+            .expect("the history holds at least one iteration");
         let worth = scene.pairs.iter().zip(given).map(|(pair, given)| {
             let mut slots: f64 = given.iter().sum();
             let costs = pair.costs.iter().zip(given);
@@ -151,7 +149,7 @@ fn want(scene: &Scene, pair: &Demand, aims: &[f64], penalty: f64) -> Vec<f64> {
         open.next().map_or(0.0, |(_, &worth)| worth as f64 / MICROS)
     };
     let (mut low, mut high) = (0.0, next(0.0));
-    for _ in 0..HALVINGS {
+    for _ in 0..BISECTION_STEPS {
         let price = f64::midpoint(low, high);
         if price < next(at(price).sum()) {
             low = price;
@@ -163,7 +161,7 @@ fn want(scene: &Scene, pair: &Demand, aims: &[f64], penalty: f64) -> Vec<f64> {
 }
 
 /// Solves the cells' subproblems. An oversubscribed cell reduces all requests by the same amount.
-fn give(scene: &Scene, mut wanted: Ways) -> Ways {
+fn give(scene: &Scene, mut wanted: EdgeValues) -> EdgeValues {
     let mut of_cell = vec![Vec::new(); scene.cells.len()];
     for (pair, (demand, wanted)) in scene.pairs.iter().zip(&wanted).enumerate() {
         for (edge, (&(cell, _), &wants)) in demand.costs.iter().zip(wanted).enumerate() {
@@ -187,7 +185,7 @@ fn give(scene: &Scene, mut wanted: Ways) -> Ways {
         if sum(0.0) <= f64::from(slots) {
             high = 0.0;
         }
-        for _ in 0..HALVINGS {
+        for _ in 0..BISECTION_STEPS {
             let less = f64::midpoint(low, high);
             if sum(less) > f64::from(slots) {
                 low = less;
@@ -207,7 +205,7 @@ mod tests {
     use opus_core::Seed;
 
     use super::*;
-    use crate::market::{World, phase::best};
+    use crate::market::{World, phase::solve};
 
     #[test]
     fn converges_near_the_optimum_with_fresh_replies() {
@@ -218,7 +216,7 @@ mod tests {
             reach: None,
         };
         let instance = world.draw(Seed::new(3));
-        let (_, top) = best(&instance);
+        let (_, top) = solve(&instance);
         let scene = Scene::new(&instance, &[]);
         let fresh = Pace { age: 1, turn: 1 };
         let utility = best_of(&scene, &scene, fresh, 100);

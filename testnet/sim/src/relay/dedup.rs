@@ -15,8 +15,7 @@ const WINDOW: u64 = 8_192;
 const COPIES: u32 = 50;
 /// Frames between source restarts, which make the sequence jump ahead. It is a whole number of
 /// blocks, because a restart takes longer than any frame stays useful.
-// RENAME LIFE FRAMES_PER_INCARNATION
-const LIFE: u64 = 2_048 * REORDER;
+const FRAMES_PER_INCARNATION: u64 = 2_048 * REORDER;
 
 /// Settings of the deduplication trial.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,12 +63,12 @@ impl Copies {
             next = until;
         }
         counts.frames = next;
-        counts.restarts = (next - 1) / LIFE;
+        counts.restarts = (next - 1) / FRAMES_PER_INCARNATION;
         counts
     }
 }
 
 /// Returns the sequence of frame `number`, taking source restarts into account.
 const fn sequence(number: u64) -> u64 {
-    (number / LIFE + 1) << 40 | (number % LIFE + 1)
+    (number / FRAMES_PER_INCARNATION + 1) << 40 | (number % FRAMES_PER_INCARNATION + 1)
 }

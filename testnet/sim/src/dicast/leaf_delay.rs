@@ -63,7 +63,7 @@ fn k_means(places: &[Place], count: usize, rng: &mut Rng) -> Vec<usize> {
         .iter()
         .map(|place| [f64::from(place.x_us), f64::from(place.y_us)])
         .collect();
-    let mut centres = far_apart(&points, count, rng);
+    let mut centres = initial_centres(&points, count, rng);
     let mut of = vec![0; points.len()];
     for _ in 0..ROUNDS {
         for (point, cluster) in points.iter().zip(&mut of) {
@@ -84,8 +84,7 @@ fn k_means(places: &[Place], count: usize, rng: &mut Rng) -> Vec<usize> {
 }
 
 /// Picks initial centres by k-means++: weighted by squared distance from the earlier centres.
-// RENAME far_apart initial_centres
-fn far_apart(points: &[[f64; 2]], count: usize, rng: &mut Rng) -> Vec<[f64; 2]> {
+fn initial_centres(points: &[[f64; 2]], count: usize, rng: &mut Rng) -> Vec<[f64; 2]> {
     let mut centres = Vec::with_capacity(count);
     let mut left = vec![f64::MAX; points.len()];
     let mut next = rng.random_range(0..points.len().max(1));
@@ -93,7 +92,7 @@ fn far_apart(points: &[[f64; 2]], count: usize, rng: &mut Rng) -> Vec<[f64; 2]> 
         let centre = points[next];
         centres.push(centre);
         for (left, point) in left.iter_mut().zip(points) {
-            *left = left.min(square(*point, centre));
+            *left = left.min(squared_distance(*point, centre));
         }
         let mut draw = rng.random::<f64>() * left.iter().sum::<f64>();
         let found = left.iter().position(|weight| {
@@ -108,7 +107,7 @@ fn far_apart(points: &[[f64; 2]], count: usize, rng: &mut Rng) -> Vec<[f64; 2]> 
 fn nearest(centres: &[[f64; 2]], point: [f64; 2]) -> usize {
     let mut best = (f64::MAX, 0);
     for (index, centre) in centres.iter().enumerate() {
-        let far = square(point, *centre);
+        let far = squared_distance(point, *centre);
         if far < best.0 {
             best = (far, index);
         }
@@ -116,8 +115,7 @@ fn nearest(centres: &[[f64; 2]], point: [f64; 2]) -> usize {
     best.1
 }
 
-// RENAME square squared_distance
-fn square(a: [f64; 2], b: [f64; 2]) -> f64 {
+fn squared_distance(a: [f64; 2], b: [f64; 2]) -> f64 {
     let (x, y) = (a[0] - b[0], a[1] - b[1]);
     x * x + y * y
 }

@@ -7,35 +7,32 @@ use opus_dicast::{
 };
 use opus_stack::DicastNode;
 
-use super::Watch;
+use super::Monitor;
 use crate::{
-    dicast::Parted,
+    dicast::PartitionRecovery,
     driver::Driver,
     hierarchy::{Census, Hierarchy},
 };
 
 /// State of the most recent partition.
-// RENAME Parts Partition
-pub(super) struct Parts {
+pub(super) struct Partition {
     at: u64,
     healed: Option<u64>,
     /// Per node: whether it is on the side that was cut off.
     pub(super) sides: Vec<bool>,
     /// Whether the trees have merged, after which `sides` is irrelevant.
     pub(super) over: bool,
-    // RENAME told times
-    pub(super) told: Parted,
+    pub(super) times: PartitionRecovery,
 }
 
-impl Watch {
-    // RENAME parted on_partition
-    pub(in crate::dicast) fn parted(&mut self, second: u64, sides: Vec<bool>) {
-        self.cut = Some(Parts {
+impl Monitor {
+    pub(in crate::dicast) fn on_partition(&mut self, second: u64, sides: Vec<bool>) {
+        self.cut = Some(Partition {
             at: second,
             healed: None,
             sides,
             over: false,
-            told: Parted::default(),
+            times: PartitionRecovery::default(),
         });
     }
 
@@ -57,13 +54,13 @@ impl Watch {
         };
         let Some(healed) = cut.healed else {
             let after = second - cut.at;
-            if after >= 1 && cut.told.counts_right_s.is_none() {
-                let (right, near, alive) = counted(driver, &cut.sides);
+            if after >= 1 && cut.times.counts_right_s.is_none() {
+                let (right, near, alive) = count_accurate_nodes(driver, &cut.sides);
                 if near * 100 >= alive * 99 {
-                    cut.told.counts_near_s.get_or_insert(after);
+                    cut.times.counts_near_s.get_or_insert(after);
                 }
                 if right == alive {
-                    cut.told.counts_right_s = Some(after);
+                    cut.times.counts_right_s = Some(after);
                 }
             }
             return;
@@ -73,14 +70,14 @@ impl Watch {
             return;
         }
         if census.covered * 100 >= census.alive * 99 {
-            cut.told.near_tree_s.get_or_insert(after);
+            cut.times.near_tree_s.get_or_insert(after);
         }
         if census.covered == census.alive {
-            cut.told.one_tree_s = Some(after);
+            cut.times.one_tree_s = Some(after);
             cut.over = true;
             // Each side had its own tree until now, so membership restarts from zero.
             for part in &mut self.parts {
-                part.seated_s = part.seated_s.map(|_| 0);
+                part.member_s = part.member_s.map(|_| 0);
             }
         }
     }
@@ -88,8 +85,7 @@ impl Watch {
 
 /// Counts the live nodes that know the size of their side exactly, those within 1 %, and all live
 /// nodes.
-// RENAME counted count_accurate_nodes
-fn counted(driver: &Driver<DicastNode>, sides: &[bool]) -> (usize, usize, usize) {
+fn count_accurate_nodes(driver: &Driver<DicastNode>, sides: &[bool]) -> (usize, usize, usize) {
     let (mut right, mut near, mut alive) = (0, 0, 0);
     for side in [false, true] {
         let here = || driver.hosts().filter(|(node, _)| sides[*node] == side);

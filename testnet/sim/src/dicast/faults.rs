@@ -10,29 +10,26 @@ use opus_stack::DicastNode;
 use rand::{RngExt, seq::IndexedRandom};
 
 use super::{
-    Cut, CutKind, DicastScenario, DicastScenarioError, Run,
-    lies::{lie, lie_as_agent},
+    Cut, CutKind, DicastRun, DicastScenario, DicastScenarioError,
+    misreport::{misreport_as_agent, misreport_as_leaf},
 };
 use crate::{
-    churn::{Change, Churn},
+    churn::{Churn, ChurnEvent},
     driver::{Driver, Wake, id_of},
 };
 
 /// A leaving node is stopped after this time, even if it has not finished leaving.
-// RENAME FAREWELL LEAVE_TIMEOUT
-const FAREWELL: Duration = Duration::from_secs(4);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Clocks differ by at most this.
 const CLOCKS_APART_US: u64 = 3_600_000_000;
 
 /// Number of contacts given to a node that requests seeds.
-// RENAME NAMED CONTACTS_PER_REPLY
-const NAMED: usize = 2;
+const CONTACTS_PER_REPLY: usize = 2;
 
 /// A scheduled action on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME Act Action
-pub(super) enum Act {
+pub(super) enum Action {
     /// The first start of the node of this rank.
     Start(usize),
     /// The node receives the command to leave.
@@ -48,18 +45,17 @@ pub(super) enum Act {
 }
 
 /// The sampled faults and the faults currently in effect.
-// RENAME Adversity Faults
-pub(super) struct Adversity {
+pub(super) struct Faults {
     rng: Rng,
     hidden: Vec<usize>,
     /// Per node: whether it misreports its values.
     pub(super) liars: Vec<bool>,
     cuts: Vec<(u64, CutId, bool)>,
     leaving: BTreeSet<usize>,
-    churn: Vec<(Time, Change)>,
+    churn: Vec<(Time, ChurnEvent)>,
 }
 
-impl Adversity {
+impl Faults {
     pub(super) fn new(
         scenario: &DicastScenario,
         driver: &Driver<DicastNode>,
@@ -107,43 +103,42 @@ impl Adversity {
     }
 }
 
-impl Run<'_> {
+impl DicastRun<'_> {
     /// Sets up the faults that are fixed at the start: hidden nodes, misreporting nodes, clock skew
     /// and the churn schedule.
     pub(super) fn prepare(&mut self) {
-        for &node in &self.adversity.hidden {
+        for &node in &self.faults.hidden {
             self.driver.hide(node);
         }
         for node in 0..self.driver.len() {
-            if self.adversity.liars[node] {
+            if self.faults.liars[node] {
                 let rng = self.seed.derive("lies", node as u64).rng();
-                self.driver.tamper(node, lie, rng);
+                self.driver.tamper(node, misreport_as_leaf, rng);
             }
         }
         let ppm = i32::try_from(self.scenario.skew_ppm).unwrap_or(i32::MAX);
         if ppm > 0 {
             for node in 0..self.driver.len() {
-                let rng = &mut self.adversity.rng;
+                let rng = &mut self.faults.rng;
                 let ahead = Duration::from_micros(rng.random_range(0..CLOCKS_APART_US));
                 let ppm = rng.random_range(-ppm..=ppm);
                 self.driver.skew(node, ahead, ppm);
             }
         }
-        for (at, change) in std::mem::take(&mut self.adversity.churn) {
+        for (at, change) in std::mem::take(&mut self.faults.churn) {
             let act = match change {
-                Change::Crash { node, silent: true } => Act::Crash(node),
-                Change::Crash {
+                ChurnEvent::Crash { node, silent: true } => Action::Crash(node),
+                ChurnEvent::Crash {
                     node,
                     silent: false,
-                } => Act::Leave(node),
-                Change::Join { node } => Act::Return(node),
+                } => Action::Leave(node),
+                ChurnEvent::Join { node } => Action::Return(node),
             };
-            self.put(at, act);
+            self.schedule(at, act);
         }
     }
 
-    // RENAME put schedule
-    fn put(&mut self, at: Time, act: Act) {
+    fn schedule(&mut self, at: Time, act: Action) {
         let after = self.agenda.range((at, 0)..=(at, usize::MAX)).next_back();
         let number = after.map_or(self.starts.len(), |((_, number), _)| number + 1);
         self.agenda.insert((at, number), act);
@@ -153,20 +148,20 @@ impl Run<'_> {
     pub(super) fn begin_faults(&mut self, second: u64) {
         self.crash(second);
         let due = |cut: &&(u64, CutId, bool)| cut.0 == second;
-        let over: Vec<_> = self.adversity.cuts.iter().filter(due).copied().collect();
+        let over: Vec<_> = self.faults.cuts.iter().filter(due).copied().collect();
         for (_, cut, parts) in over {
             self.driver.repair(cut);
             if parts {
-                self.watch.healed(second);
+                self.monitor.healed(second);
             }
         }
-        self.adversity.cuts.retain(|cut| cut.0 != second);
+        self.faults.cuts.retain(|cut| cut.0 != second);
         let cuts: Vec<Cut> = self.scenario.cuts.clone();
         for cut in cuts.iter().filter(|cut| cut.begins(second)) {
             self.cut(second, cut);
         }
         self.pause(second);
-        self.corrupt(second);
+        self.start_misreporting(second);
         self.restart_public(second);
     }
 
@@ -200,13 +195,12 @@ impl Run<'_> {
             self.driver.crash(node, false);
         }
         let back = second + restarts.away_s;
-        self.put(Time::from_secs(back), Act::Return(node));
-        self.watch.restarted(back);
+        self.schedule(Time::from_secs(back), Action::Return(node));
+        self.monitor.restarted(back);
     }
 
     /// Makes some agents start misreporting.
-    // RENAME corrupt start_misreporting
-    fn corrupt(&mut self, second: u64) {
+    fn start_misreporting(&mut self, second: u64) {
         let Some(corrupt) = self.scenario.lying_agents.filter(|it| it.at_s == second) else {
             return;
         };
@@ -217,17 +211,17 @@ impl Run<'_> {
         let agents = self
             .driver
             .hosts()
-            .filter(|(node, host)| !self.adversity.liars[*node] && has_other_above(host));
+            .filter(|(node, host)| !self.faults.liars[*node] && has_other_above(host));
         let agents: Vec<usize> = agents.map(|(node, _)| node).collect();
         let count = share_of(agents.len(), corrupt.share).max(1);
         let drawn: Vec<usize> = agents
-            .sample(&mut self.adversity.rng, count)
+            .sample(&mut self.faults.rng, count)
             .copied()
             .collect();
         for node in drawn {
             let rng = self.seed.derive("lies", node as u64).rng();
-            self.driver.tamper(node, lie_as_agent, rng);
-            self.watch.corrupted(node, second);
+            self.driver.tamper(node, misreport_as_agent, rng);
+            self.monitor.corrupted(node, second);
         }
     }
 
@@ -235,7 +229,7 @@ impl Run<'_> {
         let crashes = self.scenario.crashes.iter();
         for crash in crashes.filter(|crash| crash.at_s == second) {
             if crash.by_region {
-                for node in self.near_one_place(crash.share) {
+                for node in self.sample_region(crash.share) {
                     self.driver.crash(node, true);
                 }
             } else {
@@ -245,15 +239,14 @@ impl Run<'_> {
                     }
                 }
             }
-            self.watch.crashed(second, crash.share);
+            self.monitor.crashed(second, crash.share);
         }
     }
 
     /// Returns the fraction `share` of running nodes that is closest to a random region centre.
-    // RENAME near_one_place sample_region
-    fn near_one_place(&mut self, share: f64) -> Vec<usize> {
+    fn sample_region(&mut self, share: f64) -> Vec<usize> {
         let centre = self
-            .adversity
+            .faults
             .rng
             .random_range(0..self.regions.centres().len());
         let near = self.regions.by_distance(centre).into_iter();
@@ -262,11 +255,10 @@ impl Run<'_> {
         near
     }
 
-    // RENAME some sample_running
-    fn some(&mut self, share: f64) -> Vec<usize> {
+    fn sample_running(&mut self, share: f64) -> Vec<usize> {
         let running: Vec<usize> = self.driver.hosts().map(|(node, _)| node).collect();
         let count = share_of(running.len(), share);
-        let drawn = running.sample(&mut self.adversity.rng, count);
+        let drawn = running.sample(&mut self.faults.rng, count);
         drawn.copied().collect()
     }
 
@@ -275,22 +267,22 @@ impl Run<'_> {
         let made = match cut.kind {
             CutKind::Side | CutKind::Region => {
                 let side = if cut.kind == CutKind::Region {
-                    self.near_one_place(cut.share)
+                    self.sample_region(cut.share)
                 } else {
-                    self.some(cut.share)
+                    self.sample_running(cut.share)
                 };
                 let mut sides = vec![false; self.driver.len()];
                 for &node in &side {
                     sides[node] = true;
                 }
-                self.watch.parted(second, sides);
+                self.monitor.on_partition(second, sides);
                 self.driver.partition(&side)
             }
             CutKind::OneWay => {
                 let mut ways = Vec::new();
-                for node in self.some(cut.share) {
+                for node in self.sample_running(cut.share) {
                     let peers: Vec<usize> = self.driver.peers_of(node).collect();
-                    let peer = peers.choose(&mut self.adversity.rng);
+                    let peer = peers.choose(&mut self.faults.rng);
                     ways.extend(peer.map(|&peer| (node, peer)));
                 }
                 self.driver.cut_ways(&ways)
@@ -299,7 +291,7 @@ impl Run<'_> {
         let until = second + cut.for_s;
         // The nodes are valid, so the only possible error is the limit on cuts. Such a cut is
         // skipped.
-        self.adversity
+        self.faults
             .cuts
             .extend(made.ok().map(|cut| (until, cut, parts)));
     }
@@ -309,8 +301,8 @@ impl Run<'_> {
             return;
         };
         let lasts = Duration::from_secs_f64(pauses.for_s);
-        for node in self.some(pauses.share) {
-            let wake = if self.adversity.rng.random_bool(0.5) {
+        for node in self.sample_running(pauses.share) {
+            let wake = if self.faults.rng.random_bool(0.5) {
                 Wake::InputsFirst
             } else {
                 Wake::TimersFirst
@@ -321,9 +313,9 @@ impl Run<'_> {
 
     pub(super) fn leave(&mut self, node: usize) {
         if self.driver.command(node, Command::Leave) {
-            self.adversity.leaving.insert(node);
-            let at = self.driver.now() + FAREWELL;
-            self.put(at, Act::Stop(node));
+            self.faults.leaving.insert(node);
+            let at = self.driver.now() + LEAVE_TIMEOUT;
+            self.schedule(at, Action::Stop(node));
         }
     }
 
@@ -333,13 +325,12 @@ impl Run<'_> {
     }
 
     pub(super) fn stop(&mut self, node: usize) {
-        if self.adversity.leaving.remove(&node) {
+        if self.faults.leaving.remove(&node) {
             self.driver.crash(node, false);
         }
     }
 
-    // RENAME return_of restart
-    pub(super) fn return_of(&mut self, node: usize) {
+    pub(super) fn restart(&mut self, node: usize) {
         self.stop(node);
         if self.driver.is_running(node) {
             return;
@@ -353,7 +344,7 @@ impl Run<'_> {
 
     /// Gives a node some contacts, standing in for its connected peers.
     pub(super) fn introduce_others(&mut self, node: usize) {
-        let named = self.reachable(NAMED, node).into_iter();
+        let named = self.reachable(CONTACTS_PER_REPLY, node).into_iter();
         let contacts = named.map(|node| Contact::bare(id_of(node))).collect();
         self.driver.command(node, found(None, contacts));
     }
@@ -361,7 +352,7 @@ impl Run<'_> {
     /// Schedules the reply to a directory lookup.
     pub(super) fn look_up(&mut self, node: usize, name: Name) {
         let at = self.driver.now() + self.directory.wait();
-        self.put(at, Act::Answer(node, name));
+        self.schedule(at, Action::Answer(node, name));
     }
 
     /// Delivers the reply to a directory lookup, if a record exists.
@@ -377,7 +368,7 @@ impl Run<'_> {
         let running = self.driver.hosts().map(|(other, _)| other);
         let fit = running.filter(|&other| other != node && !self.driver.is_hidden(other));
         let fit: Vec<usize> = fit.collect();
-        let drawn = fit.sample(&mut self.adversity.rng, count);
+        let drawn = fit.sample(&mut self.faults.rng, count);
         drawn.copied().collect()
     }
 }

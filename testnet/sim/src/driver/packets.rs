@@ -10,13 +10,11 @@ const KEPT_BYTES: usize = 256;
 
 /// Index of a slab entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME Ticket PacketKey
-pub(super) struct Ticket(u32);
+pub(super) struct PacketKey(u32);
 
 /// A message or a batch of frames in flight.
 #[derive(Clone, Debug)]
-// RENAME Parcel Packet
-pub(super) struct Parcel<M> {
+pub(super) struct Packet<M> {
     /// The encoded message. Empty for frames.
     pub(super) bytes: Vec<u8>,
     pub(super) content: Content<M>,
@@ -35,17 +33,15 @@ pub(super) enum Content<M> {
 
 /// All packets in flight. Bounded by the event queue and the buffers of cuts and stalled nodes.
 #[derive(Debug)]
-// RENAME Parcels PacketSlab
-pub(super) struct Parcels<M> {
-    // RENAME places entries
-    places: Vec<Parcel<M>>,
+pub(super) struct PacketSlab<M> {
+    entries: Vec<Packet<M>>,
     free: Vec<u32>,
 }
 
-impl<M: Clone> Parcels<M> {
+impl<M: Clone> PacketSlab<M> {
     pub(super) const fn new() -> Self {
         Self {
-            places: Vec::new(),
+            entries: Vec::new(),
             free: Vec::new(),
         }
     }
@@ -54,51 +50,50 @@ impl<M: Clone> Parcels<M> {
     pub(super) fn scratch(&mut self) -> Vec<u8> {
         let free = self.free.last();
         free.map_or_else(Vec::new, |&index| {
-            std::mem::take(&mut self.places[index as usize].bytes)
+            std::mem::take(&mut self.entries[index as usize].bytes)
         })
     }
 
-    pub(super) fn put(&mut self, parcel: Parcel<M>) -> Ticket {
+    pub(super) fn put(&mut self, parcel: Packet<M>) -> PacketKey {
         if let Some(index) = self.free.pop() {
-            self.places[index as usize] = parcel;
-            return Ticket(index);
+            self.entries[index as usize] = parcel;
+            return PacketKey(index);
         }
-        let index = u32::try_from(self.places.len()).expect("memory ends before 2^32 messages");
-        self.places.push(parcel);
-        Ticket(index)
+        let index = u32::try_from(self.entries.len()).expect("memory ends before 2^32 messages");
+        self.entries.push(parcel);
+        PacketKey(index)
     }
 
-    pub(super) fn get(&self, key: Ticket) -> &Parcel<M> {
-        &self.places[key.0 as usize]
+    pub(super) fn get(&self, key: PacketKey) -> &Packet<M> {
+        &self.entries[key.0 as usize]
     }
 
     /// Duplicates a packet.
-    // RENAME double duplicate
-    pub(super) fn double(&mut self, key: Ticket) -> Ticket {
+    pub(super) fn duplicate(&mut self, key: PacketKey) -> PacketKey {
         let copy = self.get(key).clone();
         self.put(copy)
     }
 
     /// Takes a packet out. Pass its bytes to [`Self::free`] afterwards.
-    pub(super) fn take(&mut self, key: Ticket) -> Parcel<M> {
-        let empty = Parcel {
+    pub(super) fn take(&mut self, key: PacketKey) -> Packet<M> {
+        let empty = Packet {
             bytes: Vec::new(),
             content: Content::Encoded,
         };
-        std::mem::replace(&mut self.places[key.0 as usize], empty)
+        std::mem::replace(&mut self.entries[key.0 as usize], empty)
     }
 
     /// Frees the entry of a taken packet and keeps its buffer for reuse.
-    pub(super) fn free(&mut self, key: Ticket, mut bytes: Vec<u8>) {
+    pub(super) fn free(&mut self, key: PacketKey, mut bytes: Vec<u8>) {
         if bytes.capacity() <= KEPT_BYTES {
             bytes.clear();
-            self.places[key.0 as usize].bytes = bytes;
+            self.entries[key.0 as usize].bytes = bytes;
         }
         self.free.push(key.0);
     }
 
     /// Drops a packet.
-    pub(super) fn discard(&mut self, key: Ticket) {
+    pub(super) fn discard(&mut self, key: PacketKey) {
         let parcel = self.take(key);
         self.free(key, parcel.bytes);
     }
@@ -106,6 +101,6 @@ impl<M: Clone> Parcels<M> {
     /// Number of packets in flight.
     #[cfg(test)]
     pub(super) fn len(&self) -> usize {
-        self.places.len() - self.free.len()
+        self.entries.len() - self.free.len()
     }
 }

@@ -19,10 +19,9 @@ pub(super) const OUTAGE: Duration = Duration::from_secs(10);
 
 /// All directed links of a network and their risk groups.
 #[derive(Debug)]
-// RENAME Lines DirectedLinks
-pub(super) struct Lines {
+pub(super) struct DirectedLinks {
     nodes: usize,
-    all: Vec<Line>,
+    all: Vec<DirectedLink>,
     /// By from and to, row-major.
     between: Vec<Option<usize>>,
     risks: Vec<Group>,
@@ -30,8 +29,7 @@ pub(super) struct Lines {
 
 /// One direction of a link.
 #[derive(Debug)]
-// RENAME Line DirectedLink
-pub(super) struct Line {
+pub(super) struct DirectedLink {
     pub(super) from: usize,
     pub(super) to: usize,
     pub(super) delay: Duration,
@@ -40,7 +38,7 @@ pub(super) struct Line {
     risks: Vec<usize>,
 }
 
-impl Lines {
+impl DirectedLinks {
     /// Builds the links. Of parallel links only the first is used, as in plans. `outage` is the
     /// mean outage duration.
     pub(super) fn new(network: &Network, outage: Duration, seed: Seed) -> Self {
@@ -63,7 +61,7 @@ impl Lines {
             let mut risks: Vec<usize> = shared.collect();
             risks.extend(lines.add_risk(link.outage, outage, seed));
             lines.between[at] = Some(lines.all.len());
-            lines.all.push(Line {
+            lines.all.push(DirectedLink {
                 from: link.from,
                 to: link.to,
                 delay: Duration::from_secs_f64(link.delay_ms / 1e3),
@@ -91,7 +89,7 @@ impl Lines {
         self.between[from * self.nodes + to]
     }
 
-    pub(super) fn get(&self, line: usize) -> &Line {
+    pub(super) fn get(&self, line: usize) -> &DirectedLink {
         &self.all[line]
     }
 
@@ -109,7 +107,7 @@ impl Lines {
         }
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Line> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &DirectedLink> {
         self.all.iter()
     }
 
@@ -179,8 +177,7 @@ impl Deck {
     }
 
     /// Skips successful sends, at most [`Self::ahead`].
-    // RENAME pass skip
-    pub(super) fn pass(&mut self, sends: u64) {
+    pub(super) fn skip(&mut self, sends: u64) {
         assert!(sends <= self.ahead(), "cannot skip a lost send");
         if self.loss > 0.0 {
             self.at += u32::try_from(sends).expect("at most a deck");
@@ -234,7 +231,7 @@ mod tests {
         let (mut one, mut other) = (deck(), deck());
         for _ in 0..2_000 {
             let ahead = other.ahead();
-            other.pass(ahead);
+            other.skip(ahead);
             assert!((0..ahead).all(|_| !one.loses()));
             assert_eq!(one.loses(), other.loses());
         }

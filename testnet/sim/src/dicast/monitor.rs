@@ -1,11 +1,11 @@
 //! Per-second measurements of a running dicast scenario.
 
-mod cut;
-mod judge;
-mod liars;
+mod answers;
+mod colocation;
+mod membership;
+mod misreporting;
+mod partition;
 mod recovery;
-mod seats;
-mod sites;
 
 use std::collections::BTreeMap;
 
@@ -14,12 +14,15 @@ use opus_dicast::{Config, Scope, aggregate::Value, label::Label};
 use opus_net::Regions;
 use opus_stack::DicastNode;
 
-use self::{cut::Parts, liars::Liars, recovery::Recovery, seats::Seats, sites::Together};
+use self::{
+    colocation::Colocation, membership::Memberships, misreporting::Misreporting,
+    partition::Partition, recovery::Recovery,
+};
 use super::{
-    Crashed, DicastOutcome, DicastScenario, MARKS, Moment, Weigh,
+    CrashRecovery, DicastOutcome, DicastScenario, MARKS, Moment, Weigh,
     history::percentile,
-    nearness::leaf_rtt_ratio,
-    oracle::Part,
+    leaf_delay::leaf_rtt_ratio,
+    oracle::Participation,
     workload::{PAST_MAX, Workload},
 };
 use crate::{
@@ -28,18 +31,14 @@ use crate::{
 };
 
 /// Second from which every aggregate is checked.
-// RENAME JUDGED_FROM ANSWER_CHECK_FROM_S
-const JUDGED_FROM: u64 = 60;
+const ANSWER_CHECK_FROM_S: u64 = 60;
 /// Second from which cluster sizes are checked.
-// RENAME SIZED_FROM SIZE_CHECK_FROM_S
-const SIZED_FROM: u64 = 30;
+const SIZE_CHECK_FROM_S: u64 = 30;
 /// Seconds for which a cluster may violate its size limits.
-// RENAME SIZED_WITHIN SIZE_GRACE_S
-const SIZED_WITHIN: u64 = 20;
+const SIZE_GRACE_S: u64 = 20;
 
 #[derive(Default)]
-// RENAME Marks MarkDelays
-struct Marks {
+struct MarkDelays {
     set: Vec<Time>,
     /// Number of marks that each node has seen.
     seen: Vec<usize>,
@@ -47,22 +46,17 @@ struct Marks {
     waits: Vec<f64>,
 }
 
-// RENAME Watch Monitor
-pub(super) struct Watch {
+pub(super) struct Monitor {
     scenario: DicastScenario,
     pub(super) refused: u64,
     liars: Vec<bool>,
-    parts: Vec<Part>,
-    // RENAME seats memberships
-    seats: Seats,
-    // RENAME together colocation
-    together: Together,
-    cut: Option<Parts>,
-    // RENAME misfits wrong_size_since
-    misfits: BTreeMap<u64, u64>,
-    marks: [Marks; 2],
-    // RENAME halves half_widths
-    halves: Vec<f64>,
+    parts: Vec<Participation>,
+    memberships: Memberships,
+    colocation: Colocation,
+    cut: Option<Partition>,
+    wrong_size_since: BTreeMap<u64, u64>,
+    marks: [MarkDelays; 2],
+    half_widths: Vec<f64>,
     errors: Vec<f64>,
     before: Option<Snapshot>,
     /// Traffic totals one second ago.
@@ -70,41 +64,40 @@ pub(super) struct Watch {
     crash: Option<(u64, String)>,
     /// Coverage per second, from the time at which aggregates are checked.
     coverage: Vec<f64>,
-    // RENAME lying misreporting
-    lying: Liars,
+    misreporting: Misreporting,
     recovery: Recovery,
     out: DicastOutcome,
 }
 
-impl Watch {
+impl Monitor {
     pub(super) fn new(
         scenario: &DicastScenario,
         liars: Vec<bool>,
         labels: Vec<Option<Label>>,
     ) -> Self {
-        let never = |&lies: &bool| Part {
-            seated_s: None,
+        let never = |&lies: &bool| Participation {
+            member_s: None,
             gone_s: u64::MAX,
             here: true,
-            lies,
+            misreports: lies,
         };
         Self {
             scenario: scenario.clone(),
             refused: 0,
             parts: liars.iter().map(never).collect(),
-            seats: Seats::new(liars.len()),
-            together: Together::new(labels),
+            memberships: Memberships::new(liars.len()),
+            colocation: Colocation::new(labels),
             liars,
             cut: None,
-            misfits: BTreeMap::new(),
+            wrong_size_since: BTreeMap::new(),
             marks: Default::default(),
-            halves: Vec::new(),
+            half_widths: Vec::new(),
             errors: Vec::new(),
             before: None,
             latest: None,
             crash: None,
             coverage: Vec::new(),
-            lying: Liars::default(),
+            misreporting: Misreporting::default(),
             recovery: Recovery::default(),
             out: DicastOutcome::default(),
         }
@@ -114,7 +107,7 @@ impl Watch {
         let name = format!("{:.0}", share * 100.0);
         self.out
             .coverage_after_crash
-            .insert(name.clone(), Crashed::default());
+            .insert(name.clone(), CrashRecovery::default());
         self.crash = Some((second, name));
     }
 
@@ -161,7 +154,7 @@ impl Watch {
         if all_started && all_covered && self.out.formed_s.is_none() {
             self.out.formed_s = Some(second);
         }
-        if second == JUDGED_FROM {
+        if second == ANSWER_CHECK_FROM_S {
             self.out.height = Some(census.height);
             self.out.clusters = Some(census.clusters);
             self.measure_leaf_delay(driver, hierarchy, regions);
@@ -179,8 +172,8 @@ impl Watch {
         self.measure_partition(driver, hierarchy, &census, second);
         self.measure_misreporting(driver, second);
         self.measure_recovery(driver, second);
-        if second >= JUDGED_FROM && !self.is_lied_to(second) {
-            self.judge(driver, second, workload, &mut sample);
+        if second >= ANSWER_CHECK_FROM_S && !self.may_be_tainted(second) {
+            self.check_answers(driver, second, workload, &mut sample);
         }
         self.out.history.push(sample);
     }
@@ -202,7 +195,7 @@ impl Watch {
     fn measure_coverage(&mut self, census: &Census, roots: usize, sample: &mut Moment) {
         let share = census.covered as f64 / census.alive.max(1) as f64;
         self.out.coverage_end = Some(share);
-        if sample.at_s >= JUDGED_FROM {
+        if sample.at_s >= ANSWER_CHECK_FROM_S {
             self.coverage.push(share);
         }
         sample.alive = census.alive;
@@ -237,10 +230,12 @@ impl Watch {
 
     fn check_sizes(&mut self, hierarchy: &Hierarchy<'_>, second: u64, size_min: usize) {
         let now = hierarchy.misfits(size_min);
-        self.misfits.retain(|id, _| now.contains(id));
+        self.wrong_size_since.retain(|id, _| now.contains(id));
         for id in now {
-            let since = *self.misfits.entry(id).or_insert(second);
-            if second > SIZED_FROM && second - since.max(SIZED_FROM) == SIZED_WITHIN + 1 {
+            let since = *self.wrong_size_since.entry(id).or_insert(second);
+            if second > SIZE_CHECK_FROM_S
+                && second - since.max(SIZE_CHECK_FROM_S) == SIZE_GRACE_S + 1
+            {
                 self.out.size_violations += 1;
             }
         }
@@ -276,11 +271,11 @@ impl Watch {
         driver: Driver<DicastNode>,
         weigh: Option<Weigh<'_>>,
     ) -> DicastOutcome {
-        self.told_of_liars();
+        self.record_detection_times();
         let [eager, lazy] = std::mem::take(&mut self.marks);
         let mut out = self.out;
         // A mark that a node never saw counts as seen at the end of the marking window.
-        let unseen = |marks: Marks| {
+        let unseen = |marks: MarkDelays| {
             let mut waits = marks.waits;
             let end = scenario
                 .marks_s
@@ -297,22 +292,22 @@ impl Watch {
         };
         out.staleness_eager_s_p99 = percentile(&mut unseen(eager), 99);
         out.staleness_lazy_s_p99 = percentile(&mut unseen(lazy), 99);
-        out.half_width_over_eps_p99 = percentile(&mut self.halves, 99);
+        out.half_width_over_eps_p99 = percentile(&mut self.half_widths, 99);
         out.error_over_eps_p99 = percentile(&mut self.errors, 99);
         out.coverage_min = self.coverage.iter().copied().reduce(f64::min);
         let sum: f64 = self.coverage.iter().sum();
         out.coverage_mean = (!self.coverage.is_empty()).then(|| sum / self.coverage.len() as f64);
-        out.after_cut = self.cut.map(|cut| cut.told);
+        out.after_cut = self.cut.map(|cut| cut.times);
         out.recovered_s = self.recovery.recovered_s;
         if scenario.liars > 0.0 {
             out.malformed = Some(driver.counts().malformed);
         }
         if scenario.unreachable > 0.0 {
-            out.posts_unreachable = Some(self.seats.posts_hidden);
+            out.posts_unreachable = Some(self.memberships.hidden_agent_s);
         }
-        out.label_violations = self.together.told();
-        out.double_seat_violations = self.seats.twice_violations;
-        out.orphan_s_max = self.seats.orphan_s_max;
+        out.label_violations = self.colocation.violation_count();
+        out.double_seat_violations = self.memberships.twice_violations;
+        out.orphan_s_max = self.memberships.orphan_s_max;
         out.schema = 1;
         out.scenario.clone_from(&scenario.name);
         out.seed = seed;

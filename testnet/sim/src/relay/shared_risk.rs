@@ -20,8 +20,7 @@ use super::outcome::SharedRow;
 use crate::driver::id_of;
 
 /// Probe interval of an idle link.
-// RENAME TRIED_EVERY PROBE_INTERVAL
-const TRIED_EVERY: Duration = Duration::from_millis(250);
+const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Link faults that replace those of the generated overlay.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -37,8 +36,7 @@ pub struct Shared {
 }
 
 /// Two links of an overlay, by their ends.
-// RENAME Pair LinkPair
-pub(super) type Pair = [[usize; 2]; 2];
+pub(super) type LinkPair = [[usize; 2]; 2];
 
 impl Shared {
     pub(super) fn check(&self) -> Result<(), (&'static str, &'static str)> {
@@ -60,7 +58,7 @@ impl Shared {
 
     /// Returns a copy of `network` with a shared-risk pair. The pair is the two links that a plan
     /// for `target` would otherwise rely on.
-    pub(super) fn plant(&self, network: &Network, flow: Flow, target: f64) -> (Network, Pair) {
+    pub(super) fn plant(&self, network: &Network, flow: Flow, target: f64) -> (Network, LinkPair) {
         let links = network.links().iter().map(|link| Link {
             loss: self.loss,
             outage: self.outage,
@@ -103,7 +101,7 @@ pub(super) struct Findings {
 
 impl Findings {
     /// Starts tracking for the flow `id`.
-    pub(super) fn new(id: usize, links: Pair) -> Self {
+    pub(super) fn new(id: usize, links: LinkPair) -> Self {
         let row = SharedRow {
             id,
             links,
@@ -121,7 +119,7 @@ impl Findings {
         let more = right.iter().filter(|group| group.links.len() > 2);
         self.row.wrong = others.len() + more.count();
         self.row.outage = right.iter().map(|group| group.outage).fold(0.0, f64::max);
-        let slots = measured.as_millis() / TRIED_EVERY.as_millis();
+        let slots = measured.as_millis() / PROBE_INTERVAL.as_millis();
         let slots = u64::try_from(slots).unwrap_or(u64::MAX);
         let before = self.row.found_after_slots.unwrap_or(slots);
         self.row.found_after_slots = (!right.is_empty()).then_some(before);
@@ -141,8 +139,7 @@ fn name([from, to]: [usize; 2]) -> ring::Link {
 }
 
 /// Returns the network with the same outage fraction per link, but without shared risks.
-// RENAME apart without_shared_risk
-pub(super) fn apart(network: &Network) -> Network {
+pub(super) fn without_shared_risk(network: &Network) -> Network {
     let links = network.links().iter().map(|link| {
         let groups = link.groups.iter().map(|&group| network.groups()[group]);
         let up = groups.fold(1.0 - link.outage, |up, outage| up * (1.0 - outage));
@@ -197,7 +194,7 @@ mod tests {
         for id in [0, 8, 19, 30, 37] {
             let (network, flow) = flow(id, 0);
             let (planted, _) = SHARED.plant(&network, flow, TARGET);
-            let (reach, apart) = (Reach::new(&planted, flow), apart(&planted));
+            let (reach, apart) = (Reach::new(&planted, flow), without_shared_risk(&planted));
             let of = |plan| predict(&reach, &plan, 0).reliability;
             let known = of(plan(&reach, goal));
             let believed = of(plan(&Reach::new(&apart, flow), goal));

@@ -5,8 +5,7 @@ use opus_core::Time;
 
 /// One end of a connection.
 #[derive(Clone, Copy, Debug)]
-// RENAME Link ConnectionEnd
-pub(super) struct Link {
+pub(super) struct ConnectionEnd {
     /// Frames wait for the capacity of the link or for the end of a cut.
     pub(super) blocked: bool,
     /// Time at which this end stopped needing the connection.
@@ -17,31 +16,30 @@ pub(super) struct Link {
 
 /// The connections of one node. Bounded by the number of nodes.
 #[derive(Clone, Debug, Default)]
-// RENAME Links ConnectionTable
-pub(super) struct Links {
+pub(super) struct ConnectionTable {
     /// Peer and connection number, sorted by peer. Messages need only these, so the remaining state
     /// is stored separately. Both ends of a connection use the same number.
     ends: Vec<(u32, u32)>,
-    links: Vec<Link>,
+    links: Vec<ConnectionEnd>,
 }
 
-impl Links {
+impl ConnectionTable {
     /// The number of the connection to `peer`.
     pub(super) fn connection(&self, peer: usize) -> Option<u32> {
         Some(self.ends[self.find(peer).ok()?].1)
     }
 
-    pub(super) fn get(&self, peer: usize) -> Option<&Link> {
+    pub(super) fn get(&self, peer: usize) -> Option<&ConnectionEnd> {
         Some(&self.links[self.find(peer).ok()?])
     }
 
-    pub(super) fn get_mut(&mut self, peer: usize) -> Option<&mut Link> {
+    pub(super) fn get_mut(&mut self, peer: usize) -> Option<&mut ConnectionEnd> {
         let at = self.find(peer).ok()?;
         Some(&mut self.links[at])
     }
 
     /// Inserts a connection, replacing any earlier one to the same peer.
-    pub(super) fn insert(&mut self, peer: usize, connection: u32, link: Link) {
+    pub(super) fn insert(&mut self, peer: usize, connection: u32, link: ConnectionEnd) {
         match self.find(peer) {
             Ok(at) => {
                 self.ends[at].1 = connection;
@@ -63,7 +61,7 @@ impl Links {
     }
 
     /// Returns peer, connection number and state, sorted by peer.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (usize, u32, &Link)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (usize, u32, &ConnectionEnd)> {
         let ends = self.ends.iter().zip(&self.links);
         ends.map(|(&(peer, connection), link)| (peer as usize, connection, link))
     }
@@ -85,16 +83,16 @@ mod tests {
 
     #[test]
     fn finds_connections_and_lists_them_by_peer() {
-        let mut links = Links::default();
+        let mut links = ConnectionTable::default();
         for (connection, peer) in [(0, 9), (1, 2), (2, 5), (3, 2)] {
-            let link = Link {
+            let link = ConnectionEnd {
                 blocked: false,
                 idle_since: None,
                 relayed: false,
             };
             links.insert(peer, connection, link);
         }
-        let listed = |links: &Links| {
+        let listed = |links: &ConnectionTable| {
             let listed = links.iter().map(|(peer, connection, _)| (peer, connection));
             listed.collect::<Vec<_>>()
         };

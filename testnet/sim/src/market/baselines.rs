@@ -11,7 +11,7 @@
 //! efficiently with POP"; for ADMM, Xu et al. 2024, "Decouple and decompose".
 
 mod admm;
-mod blind;
+mod heuristics;
 
 use opus_core::Seed;
 use opus_market::exchange::Config;
@@ -20,9 +20,9 @@ use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Ran, Shock, World,
+    RunTotals, Shock, World,
     outcome::{Other, Outcome},
-    phase::{Stage, best, part, reached},
+    phase::{TradingPhase, fraction, reached, solve},
 };
 use crate::market::{
     exchange::Weather,
@@ -48,21 +48,27 @@ impl Others {
         Ok(())
     }
 
-    pub(super) fn run(self, world: &World, seed: Seed, weather: Weather, out: &mut Outcome) -> Ran {
+    pub(super) fn run(
+        self,
+        world: &World,
+        seed: Seed,
+        weather: Weather,
+        out: &mut Outcome,
+    ) -> RunTotals {
         let before = world.draw(seed);
-        let (held, _) = best(&before);
+        let (held, _) = solve(&before);
         let (mut after, mut initial) = (before.clone(), held);
         let crowd = Shock {
             crowd_cells: 2,
             crowd_times: 10.0,
             ..Shock::default()
         };
-        crowd.strike(&mut after, &mut initial, &mut seed.derive("shock", 0).rng());
-        let (exact, top) = best(&after);
-        let mut phase = Stage::new(&after, &initial, top, &Config::default(), weather);
+        crowd.apply(&mut after, &mut initial, &mut seed.derive("shock", 0).rng());
+        let (exact, top) = solve(&after);
+        let mut phase = TradingPhase::new(&after, &initial, top, &Config::default(), weather);
         let result = phase.run(self.rounds);
-        result.tell(&phase, out);
-        let mut totals = Ran::default();
+        result.write_to(&phase, out);
+        let mut totals = RunTotals::default();
         totals.add(&phase, &result);
 
         let age = weather.staleness as usize + 1;
@@ -74,10 +80,10 @@ impl Others {
             utility
         };
         let mut rows = vec![row("market", &result.utility, top)];
-        let policies: [(&str, blind::Policy); 3] = [
-            ("in proportion to load", blind::proportional),
-            ("strict priority", blind::priority),
-            ("nearest free", blind::nearest),
+        let policies: [(&str, heuristics::Policy); 3] = [
+            ("in proportion to load", heuristics::proportional),
+            ("strict priority", heuristics::priority),
+            ("nearest free", heuristics::nearest),
         ];
         for (name, policy) in policies {
             let [old, new] = [&before, &after].map(|of| policy(of, seed));
@@ -103,14 +109,14 @@ impl Others {
 }
 
 fn row(name: &str, utility: &[i128], top: i128) -> Other {
-    let shares = utility.iter().skip(1).map(|&now| part(now, top));
+    let shares = utility.iter().skip(1).map(|&now| fraction(now, top));
     Other {
         name: name.to_owned(),
-        start: part(utility[0], top),
+        start: fraction(utility[0], top),
         rounds_to_99: reached(utility, top, 0.99),
         rounds_to_999: reached(utility, top, 0.999),
         mean: shares.sum::<f64>() / (utility.len() - 1) as f64,
-        end: utility.last().map_or(0.0, |&end| part(end, top)),
+        end: utility.last().map_or(0.0, |&end| fraction(end, top)),
     }
 }
 
@@ -151,7 +157,7 @@ fn pop(instance: &Instance, seed: Seed) -> Vec<Row> {
             let place = (number + PARTS - first) % PARTS;
             cell.slots = (cell.slots + (PARTS - 1 - place) as u64) / PARTS as u64;
         }
-        best(&part).0.rows
+        solve(&part).0.rows
     };
     (0..PARTS).flat_map(solve).collect()
 }
@@ -170,11 +176,15 @@ mod tests {
         };
         let seed = Seed::new(2);
         let instance = world.draw(seed);
-        let (_, top) = best(&instance);
-        let policies: [blind::Policy; 4] =
-            [pop, blind::proportional, blind::priority, blind::nearest];
+        let (_, top) = solve(&instance);
+        let policies: [heuristics::Policy; 4] = [
+            pop,
+            heuristics::proportional,
+            heuristics::priority,
+            heuristics::nearest,
+        ];
         for (at, policy) in policies.into_iter().enumerate() {
-            let share = part(worth(&instance, &policy(&instance, seed)), top);
+            let share = fraction(worth(&instance, &policy(&instance, seed)), top);
             assert!((0.3..1.0).contains(&share), "policy {at}: {share}");
         }
     }

@@ -2,38 +2,35 @@
 
 use opus_stack::DicastNode;
 
-use super::Watch;
+use super::Monitor;
 use crate::{dicast::Moment, driver::Driver, hierarchy::Hierarchy};
 
 /// Seconds for which two agents may list the same node. For that long, aggregates report a joining
 /// node as a possible duplicate.
-// RENAME TWICE_WITHIN DOUBLE_GRACE_S
-const TWICE_WITHIN: u64 = 15;
+const DOUBLE_GRACE_S: u64 = 15;
 
 /// Per node, the seconds spent in two clusters or in none, and the resulting totals.
-// RENAME Seats Memberships
-pub(super) struct Seats {
+pub(super) struct Memberships {
     twice: Vec<u64>,
     orphaned: Vec<u64>,
     pub(super) twice_violations: u64,
     pub(super) orphan_s_max: u64,
-    // RENAME posts_hidden hidden_agent_s
-    pub(super) posts_hidden: u64,
+    pub(super) hidden_agent_s: u64,
 }
 
-impl Seats {
+impl Memberships {
     pub(super) fn new(nodes: usize) -> Self {
         Self {
             twice: vec![0; nodes],
             orphaned: vec![0; nodes],
             twice_violations: 0,
             orphan_s_max: 0,
-            posts_hidden: 0,
+            hidden_agent_s: 0,
         }
     }
 }
 
-impl Watch {
+impl Monitor {
     /// Updates membership durations, double memberships and evictions of live nodes.
     pub(super) fn check_memberships(
         &mut self,
@@ -49,34 +46,34 @@ impl Watch {
         }
         for (node, part) in self.parts.iter_mut().enumerate() {
             if !driver.is_running(node) {
-                part.gone_s = match part.seated_s.take() {
+                part.gone_s = match part.member_s.take() {
                     Some(_) => 0,
                     None => part.gone_s.saturating_add(1),
                 };
-                self.seats.orphaned[node] = 0;
-                self.seats.twice[node] = 0;
+                self.memberships.orphaned[node] = 0;
+                self.memberships.twice[node] = 0;
                 continue;
             }
             part.gone_s = 0;
-            let is_member = hierarchy.is_seated(driver, node);
-            if part.seated_s.is_some_and(|since| since > 0) && hierarchy.is_put_out(driver, node) {
+            let is_member = hierarchy.is_member(driver, node);
+            if part.member_s.is_some_and(|since| since > 0) && hierarchy.is_put_out(driver, node) {
                 self.out.live_expelled += 1;
             }
-            part.seated_s = Some(match part.seated_s {
+            part.member_s = Some(match part.member_s {
                 Some(since) if is_member => since + 1,
                 Some(_) | None => 0,
             });
-            let orphaned = &mut self.seats.orphaned[node];
+            let orphaned = &mut self.memberships.orphaned[node];
             *orphaned = if is_member { 0 } else { *orphaned + 1 };
-            self.seats.orphan_s_max = self.seats.orphan_s_max.max(*orphaned);
+            self.memberships.orphan_s_max = self.memberships.orphan_s_max.max(*orphaned);
             sample.unseated += usize::from(!is_member);
-            let twice = &mut self.seats.twice[node];
+            let twice = &mut self.memberships.twice[node];
             *twice = if rosters[node] > 1 { *twice + 1 } else { 0 };
             sample.seated_twice += usize::from(rosters[node] > 1);
-            self.seats.twice_violations += u64::from(*twice == TWICE_WITHIN + 1);
+            self.memberships.twice_violations += u64::from(*twice == DOUBLE_GRACE_S + 1);
         }
         let hidden = hierarchy.agents();
         let hidden = hidden.filter(|&(_, agent)| driver.is_hidden(agent));
-        self.seats.posts_hidden += hidden.count() as u64;
+        self.memberships.hidden_agent_s += hidden.count() as u64;
     }
 }

@@ -10,7 +10,7 @@ pub(super) type Policy = fn(&Instance, Seed) -> Vec<Row>;
 
 /// Allots slots in proportion to load, up to each bidder's demand. Autoscalers converge to this.
 pub(super) fn proportional(instance: &Instance, _: Seed) -> Vec<Row> {
-    let mut placement = Places::new(instance);
+    let mut placement = Placement::new(instance);
     let pairs = pairs(instance);
     let slots: u64 = instance.cells.iter().map(|cell| cell.slots).sum();
     let wants: u64 = pairs.iter().map(|&(.., slots)| slots).sum();
@@ -26,7 +26,7 @@ pub(super) fn proportional(instance: &Instance, _: Seed) -> Vec<Row> {
 
 /// Serves applications completely, in descending order of value per request.
 pub(super) fn priority(instance: &Instance, _: Seed) -> Vec<Row> {
-    let mut placement = Places::new(instance);
+    let mut placement = Placement::new(instance);
     let mut pairs = pairs(instance);
     let scale = |app: usize| instance.apps[app].worth.curve.scale;
     pairs.sort_by(|one, other| scale(other.0).total_cmp(&scale(one.0)));
@@ -38,7 +38,7 @@ pub(super) fn priority(instance: &Instance, _: Seed) -> Vec<Row> {
 
 /// Gives each request the nearest free slot, in random arrival order.
 pub(super) fn nearest(instance: &Instance, seed: Seed) -> Vec<Row> {
-    let mut placement = Places::new(instance);
+    let mut placement = Placement::new(instance);
     let mut queue: Vec<(usize, usize)> = (pairs(instance).into_iter())
         .flat_map(|(app, region, wants)| (0..wants).map(move |_| (app, region)))
         .collect();
@@ -65,15 +65,14 @@ fn pairs(instance: &Instance) -> Vec<(usize, usize, u64)> {
 }
 
 /// The free slots and the allotment so far.
-// RENAME Places Placement
-struct Places {
+struct Placement {
     free: Vec<u64>,
     /// Reachable cells of each region, nearest first.
     near: Vec<Vec<usize>>,
     rows: Vec<Row>,
 }
 
-impl Places {
+impl Placement {
     fn new(instance: &Instance) -> Self {
         let near = instance
             .delay_ms

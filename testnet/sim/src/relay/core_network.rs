@@ -11,8 +11,8 @@ use opus_model::Class;
 use opus_relay::{Command, Config, Event, FlowId, Forward, Header, Kind};
 
 use super::{
-    ledger::Ledger,
-    line::{Line, Lines},
+    frame_log::FrameLog,
+    link::{DirectedLink, DirectedLinks},
 };
 use crate::{
     driver::id_of,
@@ -33,16 +33,15 @@ const PIECE: usize = 64 << 10;
 
 /// A network of forwarding cores that carries one flow.
 #[derive(Debug)]
-// RENAME Net CoreNetwork
-pub(super) struct Net {
+pub(super) struct CoreNetwork {
     pub(super) now: Time,
-    nodes: Vec<Node>,
-    lines: Lines,
+    nodes: Vec<CoreNode>,
+    lines: DirectedLinks,
     /// Data frames sent on each link, including retransmissions.
     sends: Vec<u64>,
-    queue: Queue<Happening>,
+    queue: Queue<CoreEvent>,
     out: BytesMut,
-    pub(super) ledger: Ledger,
+    pub(super) ledger: FrameLog,
     pub(super) trace: Trace,
     /// Data frames lost on links.
     pub(super) lost: u64,
@@ -62,8 +61,7 @@ struct Footprint {
 }
 
 #[derive(Debug)]
-// RENAME Node CoreNode
-struct Node {
+struct CoreNode {
     forward: Forward,
     /// When the queue will next wake it.
     woken_at: Option<Time>,
@@ -71,23 +69,22 @@ struct Node {
 }
 
 #[derive(Debug)]
-// RENAME Happening CoreEvent
-enum Happening {
+enum CoreEvent {
     /// A frame arrives at the end of a link.
     Frame { line: usize, frame: Bytes },
     /// A timer of a node may be due.
     Wake(usize),
 }
 
-impl Net {
+impl CoreNetwork {
     /// Creates one core per node and opens a timed flow on all of them.
     pub(super) fn new(
         nodes: usize,
         (source, destination): (usize, usize),
         deadline: Duration,
         config: &Config,
-        ledger: Ledger,
-        lines: Lines,
+        ledger: FrameLog,
+        lines: DirectedLinks,
         seed: Seed,
     ) -> Self {
         let key = seed.derive("key", 0).bytes();
@@ -106,7 +103,7 @@ impl Net {
             ] {
                 forward.command(now, command);
             }
-            Node {
+            CoreNode {
                 forward,
                 woken_at: None,
                 is_dead: false,
@@ -193,14 +190,12 @@ impl Net {
     }
 
     /// Advances the outage clock without advancing the simulation.
-    // RENAME change_weather advance_outages
-    pub(super) fn change_weather(&mut self, by: Duration) {
+    pub(super) fn advance_outages(&mut self, by: Duration) {
         self.ahead += by;
     }
 
     /// Whether the last frame arrived on time without any loss.
-    // RENAME is_calm was_loss_free
-    pub(super) fn is_calm(&self) -> bool {
+    pub(super) fn was_loss_free(&self) -> bool {
         !self.footprint.is_hit && self.ledger.is_on_time()
     }
 
@@ -216,8 +211,7 @@ impl Net {
 
     /// Returns the number of upcoming frames that are certain to behave like the last one. Frames
     /// are `every` apart, and their links must stay free of loss and outages for `flight`.
-    // RENAME alike skippable_frames
-    pub(super) fn alike(&mut self, every: Duration, flight: Duration) -> u64 {
+    pub(super) fn skippable_frames(&mut self, every: Duration, flight: Duration) -> u64 {
         let now = self.now + self.ahead;
         let mut frames = u64::MAX;
         for &(line, _) in &self.footprint.sends {
@@ -233,21 +227,20 @@ impl Net {
     }
 
     /// Counts frames that behave like the last one, without simulating them.
-    // RENAME pass skip
-    pub(super) fn pass(&mut self, frames: u64) {
+    pub(super) fn skip(&mut self, frames: u64) {
         for &(line, is_data) in &self.footprint.sends {
-            self.lines.deck(line).pass(frames);
+            self.lines.deck(line).skip(frames);
             self.sends[line] += if is_data { frames } else { 0 };
         }
-        self.ledger.pass(frames);
+        self.ledger.skip(frames);
     }
 
     pub(super) fn run_until(&mut self, until: Time) {
         while let Some((at, what)) = self.queue.pop(until) {
             self.now = at;
             match what {
-                Happening::Frame { line, frame } => self.on_frame(line, frame),
-                Happening::Wake(node) => self.on_wake(node),
+                CoreEvent::Frame { line, frame } => self.on_frame(line, frame),
+                CoreEvent::Wake(node) => self.on_wake(node),
             }
         }
         self.now = self.now.max(until);
@@ -265,7 +258,7 @@ impl Net {
     }
 
     fn on_frame(&mut self, line: usize, frame: Bytes) {
-        let &Line { from, to, .. } = self.lines.get(line);
+        let &DirectedLink { from, to, .. } = self.lines.get(line);
         if self.nodes[from].is_dead || self.nodes[to].is_dead {
             return;
         }
@@ -338,7 +331,7 @@ impl Net {
         };
         if of.woken_at.is_none_or(|at| due.at < at) {
             of.woken_at = Some(due.at);
-            self.queue.push(due.at.max(self.now), Happening::Wake(node));
+            self.queue.push(due.at.max(self.now), CoreEvent::Wake(node));
         }
     }
 
@@ -371,7 +364,7 @@ impl Net {
             return;
         }
         let arrives = self.now + self.lines.get(at).delay;
-        let frame = Happening::Frame { line: at, frame };
+        let frame = CoreEvent::Frame { line: at, frame };
         self.queue.push(arrives, frame);
     }
 

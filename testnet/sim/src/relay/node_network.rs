@@ -31,8 +31,7 @@ const JOINED_MAX: Duration = Duration::from_secs(60);
 
 /// A network of complete nodes with delivery counters.
 #[derive(Debug)]
-// RENAME Whole NodeNetwork
-pub(super) struct Whole {
+pub(super) struct NodeNetwork {
     pub(super) driver: Driver<OverlayNode>,
     pub(super) overlay: OverlayId,
     app: AppRef,
@@ -46,12 +45,11 @@ pub(super) struct Whole {
     /// Frames that each sender sent since then.
     sent: BTreeMap<usize, u64>,
     /// Deliveries, keyed by receiver and sender.
-    got: BTreeMap<(usize, NodeId), Got>,
+    got: BTreeMap<(usize, NodeId), Received>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-// RENAME Got Received
-struct Got {
+struct Received {
     on_time: u64,
     late: u64,
     twice: u64,
@@ -59,7 +57,7 @@ struct Got {
     last: u64,
 }
 
-impl Whole {
+impl NodeNetwork {
     /// Starts all nodes, deploys the application at the first sender and attaches a sink
     /// everywhere. Returns when all nodes have joined, or after one minute.
     pub(super) fn new(
@@ -181,7 +179,7 @@ impl Whole {
             let text = format!("cannot send: {error}");
             self.driver.trace.remark(now, sender, &text);
         }
-        self.hear();
+        self.drain_events();
     }
 
     pub(super) fn run_for(&mut self, lasting: Duration) {
@@ -190,7 +188,7 @@ impl Whole {
 
     fn run_until(&mut self, until: Time) {
         while self.driver.step(until) {
-            self.hear();
+            self.drain_events();
         }
         for (node, role) in std::mem::take(&mut self.refused) {
             self.attach(node, role);
@@ -198,8 +196,7 @@ impl Whole {
     }
 
     /// Consumes and counts the delivered frames.
-    // RENAME hear drain_events
-    fn hear(&mut self) {
+    fn drain_events(&mut self) {
         while let Some((node, event)) = self.driver.poll_event() {
             match event {
                 NodeEvent::Delivery(delivery) => {
@@ -250,9 +247,9 @@ impl Whole {
         self.sent.clear();
         for got in self.got.values_mut() {
             let last = got.last;
-            *got = Got {
+            *got = Received {
                 last,
-                ..Got::default()
+                ..Received::default()
             };
         }
     }
@@ -260,7 +257,7 @@ impl Whole {
     /// Runs past the last deadline and returns the delivery counts of each sink.
     pub(super) fn sinks(&mut self, totals: &mut Totals) -> Vec<SinkRow> {
         self.run_for(2 * self.deadline);
-        self.tell(totals);
+        self.add_to(totals);
         let rows = (0..self.driver.len()).filter_map(|node| {
             let others = self.sent.iter().filter(|&(&sender, _)| sender != node);
             let (mut row, mut sources) = (SinkRow::default(), 0);
@@ -290,8 +287,7 @@ impl Whole {
             .map_or_else(Vec::new, |plan| plan.hot)
     }
 
-    // RENAME tell add_to
-    fn tell(&self, totals: &mut Totals) {
+    fn add_to(&self, totals: &mut Totals) {
         let counts = self.driver.network().counts();
         totals.micros += self.driver.now().0;
         totals.events += self.driver.trace.events();

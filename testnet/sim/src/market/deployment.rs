@@ -25,7 +25,7 @@ use opus_probe as probe;
 use opus_stack::{MachineCommand, MarketNode, NodeEvent};
 use rand::RngExt;
 
-use super::{best::Leased, ledgers::Ledgers};
+use super::{ledgers::Ledgers, optimum::Leased};
 use crate::driver::{Driver, Options, id_of};
 
 /// Reserve price, below which slots stay idle.
@@ -35,15 +35,14 @@ pub(super) const LATENCY_MS: u32 = 250;
 /// Notice period before a slot is withdrawn.
 const NOTICE: Duration = Duration::from_secs(1);
 /// The applications, demand and topology shared by all nodes.
-// RENAME Town Deployment
-pub(super) struct Town {
+pub(super) struct Deployment {
     pub(super) apps: Vec<AppTerms>,
     /// Demand in slots, per node and application.
     pub(super) demand: Vec<Vec<(usize, f64)>>,
     pub(super) topology: Topology,
 }
 
-impl Town {
+impl Deployment {
     /// Generates `apps` applications and gives each node demand for two of them. Total demand is
     /// the fraction `load` of all slots.
     pub(super) fn new(
@@ -105,7 +104,12 @@ pub(super) fn introduce(driver: &mut Driver<MarketNode>, node: usize, among: usi
 }
 
 /// Starts all nodes within ten seconds.
-pub(super) fn start(town: &Town, slots: u32, seed: Seed, rng: &mut Rng) -> Driver<MarketNode> {
+pub(super) fn start(
+    town: &Deployment,
+    slots: u32,
+    seed: Seed,
+    rng: &mut Rng,
+) -> Driver<MarketNode> {
     let network = Network::new(town.topology.clone(), Conditions::default(), seed);
     let network = network.expect("the default conditions are valid");
     let options = Options {
@@ -152,8 +156,7 @@ fn overlay(app: usize) -> OverlayId {
 }
 
 /// Registers all applications at a node and sets its demand.
-// RENAME tell register_apps
-pub(super) fn tell(
+pub(super) fn register_apps(
     driver: &mut Driver<MarketNode>,
     node: usize,
     apps: &[AppTerms],
@@ -164,12 +167,11 @@ pub(super) fn tell(
         let app = overlay(app);
         driver.command(node, MachineCommand::Trader(Command::App { app, terms }));
     }
-    want(driver, node, demand);
+    set_demand(driver, node, demand);
 }
 
 /// Sets the demand of a node.
-// RENAME want set_demand
-pub(super) fn want(driver: &mut Driver<MarketNode>, node: usize, demand: &[(usize, f64)]) {
+pub(super) fn set_demand(driver: &mut Driver<MarketNode>, node: usize, demand: &[(usize, f64)]) {
     let mut sums: BTreeMap<usize, f64> = BTreeMap::new();
     for &(app, slots) in demand {
         *sums.entry(app).or_default() += slots;
@@ -183,24 +185,21 @@ pub(super) fn want(driver: &mut Driver<MarketNode>, node: usize, demand: &[(usiz
 
 /// Observes the events and leases of all nodes.
 #[derive(Default)]
-// RENAME Look Observer
-pub(super) struct Look {
+pub(super) struct Observer {
     /// Last known members of each cell. A dissolved cell is kept while any slot still runs for it.
     named: BTreeMap<Cell, Vec<usize>>,
     pub(super) oversold: u64,
-    // RENAME short late_notices
-    pub(super) short: u64,
+    pub(super) late_notices: u64,
     pub(super) moves: u64,
     pub(super) ledgers: Ledgers,
 }
 
-impl Look {
-    // RENAME hear drain_events
-    pub(super) fn hear(&mut self, driver: &mut Driver<MarketNode>, of_node: u32) {
+impl Observer {
+    pub(super) fn drain_events(&mut self, driver: &mut Driver<MarketNode>, of_node: u32) {
         while let Some((node, event)) = driver.poll_event() {
             match event {
                 NodeEvent::Trader(Event::Notice { slots, after, .. }) => {
-                    self.short += u64::from(after < NOTICE);
+                    self.late_notices += u64::from(after < NOTICE);
                     self.moves += u64::from(slots);
                 }
                 NodeEvent::Trader(Event::Billed(used)) => {
@@ -216,8 +215,12 @@ impl Look {
     }
 
     /// Takes a snapshot of all cells with their demand and running slots.
-    // RENAME see snapshot
-    pub(super) fn see(&mut self, driver: &Driver<MarketNode>, town: &Town, slots: u32) -> Leased {
+    pub(super) fn snapshot(
+        &mut self,
+        driver: &Driver<MarketNode>,
+        town: &Deployment,
+        slots: u32,
+    ) -> Leased {
         for (_, host) in driver.hosts() {
             let (all, taken) = host.trader().slots();
             self.oversold += u64::from(taken > all);
@@ -297,7 +300,10 @@ impl Look {
                 *count.entry(*at).or_default() += 1;
             }
             let majority = count.into_iter().max_by_key(|&(_, count)| count);
-            Some((cell, leads.get(&cell).copied().or(majority.map(|(at, _)| at))?))
+            Some((
+                cell,
+                leads.get(&cell).copied().or(majority.map(|(at, _)| at))?,
+            ))
         });
         places.collect()
     }

@@ -4,7 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use opus_core::Time;
 
-use super::{account::Traffic, clock::Clock, links::Links, parcels::Ticket, settings::Tallies};
+use super::{
+    account::Traffic, clock::Clock, connection_table::ConnectionTable, packets::PacketKey,
+    settings::SendCounters,
+};
 
 /// A node index stored in 32 bits, which keeps queue entries small.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,8 +24,7 @@ impl Index {
 }
 
 #[derive(Clone, Copy, Debug)]
-// RENAME Happening Scheduled
-pub(super) enum Happening {
+pub(super) enum Scheduled {
     Timeout {
         node: Index,
     },
@@ -30,7 +32,7 @@ pub(super) enum Happening {
         from: Index,
         to: Index,
         connection: u32,
-        parcel: Ticket,
+        parcel: PacketKey,
     },
     /// The answer to a dial, or its timeout.
     Dialled {
@@ -81,12 +83,11 @@ pub(super) enum Happening {
 }
 
 #[derive(Debug)]
-// RENAME Node NodeState
-pub(super) struct Node<H> {
+pub(super) struct NodeState<H> {
     pub(super) host: Option<H>,
     /// The queued timeout that is still valid. It is never later than the host's deadline.
     pub(super) armed: Option<Time>,
-    pub(super) links: Links,
+    pub(super) links: ConnectionTable,
     /// Peers that the host dialled and did not release.
     pub(super) wanted: BTreeSet<usize>,
     /// Bootstrap contacts that the node itself keeps connected.
@@ -98,31 +99,30 @@ pub(super) struct Node<H> {
     /// Whether the node is paused; see `Driver::pause`.
     pub(super) stalled: bool,
     pub(super) clock: Clock,
-    pub(super) tallies: Tallies,
+    pub(super) tallies: SendCounters,
     pub(super) traffic: Traffic,
     /// When each peer was last pinged; bounded by the nodes.
     pub(super) pinged: BTreeMap<usize, Time>,
     /// When a hidden node last sent a datagram to each peer; bounded by the nodes.
-    // RENAME thrown nat_mappings
-    pub(super) thrown: BTreeMap<usize, Time>,
+    pub(super) nat_mappings: BTreeMap<usize, Time>,
 }
 
-impl<H> Node<H> {
+impl<H> NodeState<H> {
     pub(super) fn new() -> Self {
         Self {
             host: None,
             armed: None,
-            links: Links::default(),
+            links: ConnectionTable::default(),
             wanted: BTreeSet::new(),
             kept: BTreeSet::new(),
             silent: false,
             hidden: false,
             stalled: false,
             clock: Clock::default(),
-            tallies: Tallies::default(),
+            tallies: SendCounters::default(),
             traffic: Traffic::default(),
             pinged: BTreeMap::new(),
-            thrown: BTreeMap::new(),
+            nat_mappings: BTreeMap::new(),
         }
     }
 }

@@ -7,8 +7,8 @@ use opus_stack::OverlayNode;
 
 use crate::{
     driver::Driver,
-    outcome::Turn,
-    tree::{Claims, Truth},
+    outcome::KnobChange,
+    tree::{ReportedPositions, TreeMetrics},
 };
 
 /// Period after a knob change in which work is counted: six ticks.
@@ -26,14 +26,13 @@ pub(super) struct Effort {
 /// All knob changes of a run.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Turns {
-    over: Vec<Turn>,
-    last: Option<Last>,
+    over: Vec<KnobChange>,
+    last: Option<CurrentTurn>,
 }
 
 /// The most recent knob change, which is still being measured.
 #[derive(Clone, Debug)]
-// RENAME Last CurrentTurn
-struct Last {
+struct CurrentTurn {
     at: Time,
     alpha: f64,
     before: Effort,
@@ -43,7 +42,7 @@ struct Last {
 }
 
 impl Effort {
-    pub(super) fn of(driver: &Driver<OverlayNode>, claims: &Claims) -> Self {
+    pub(super) fn of(driver: &Driver<OverlayNode>, claims: &ReportedPositions) -> Self {
         let moves = claims
             .iter()
             .map(|claim| claim.as_ref().map_or(0, |claim| claim.moves));
@@ -73,7 +72,7 @@ impl Turns {
     /// Records a knob change to `alpha`. `effort` is the cumulative work up to now.
     pub(super) fn begin(&mut self, at: Time, alpha: f64, effort: Effort) {
         self.over = self.all(&effort);
-        self.last = Some(Last {
+        self.last = Some(CurrentTurn {
             at,
             alpha,
             before: effort,
@@ -91,7 +90,12 @@ impl Turns {
 
     /// Checks whether all members know the new bound and satisfy it. Returns true if they do not
     /// yet.
-    pub(super) fn watch(&mut self, now: Time, claims: &Claims, truth: &Truth) -> bool {
+    pub(super) fn watch(
+        &mut self,
+        now: Time,
+        claims: &ReportedPositions,
+        truth: &TreeMetrics,
+    ) -> bool {
         let Some(last) = self.last.as_mut().filter(|last| last.settled.is_none()) else {
             return false;
         };
@@ -117,12 +121,12 @@ impl Turns {
     }
 
     /// Returns all knob changes, with the last one measured up to now.
-    pub(super) fn all(&self, effort: &Effort) -> Vec<Turn> {
+    pub(super) fn all(&self, effort: &Effort) -> Vec<KnobChange> {
         let seconds = |time: Time| time.as_micros() as f64 / 1e6;
         let last = self.last.iter().map(|last| {
             let after = last.after.as_ref().unwrap_or(effort);
             let (moves, probes) = after.since(&last.before);
-            Turn {
+            KnobChange {
                 at_s: seconds(last.at),
                 alpha: last.alpha,
                 settled_s: last.settled.map(|at| seconds(at) - seconds(last.at)),
@@ -135,7 +139,10 @@ impl Turns {
 }
 
 /// Returns the largest value, or `None` if `turns` is empty or any value is missing.
-pub(super) fn worst(turns: &[Turn], value: impl Fn(&Turn) -> Option<f64>) -> Option<f64> {
+pub(super) fn worst(
+    turns: &[KnobChange],
+    value: impl Fn(&KnobChange) -> Option<f64>,
+) -> Option<f64> {
     let values: Option<Vec<f64>> = turns.iter().map(value).collect();
     values?.into_iter().reduce(f64::max)
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use opus_dicast::label::Label;
 use opus_stack::DicastNode;
 
-use super::Watch;
+use super::Monitor;
 use crate::{driver::Driver, hierarchy::Hierarchy};
 
 /// Second from which co-location is checked.
@@ -14,8 +14,7 @@ const FROM: u64 = 30;
 const WITHIN: u64 = 20;
 
 /// Co-location state of all sites.
-// RENAME Together Colocation
-pub(super) struct Together {
+pub(super) struct Colocation {
     /// Site label of each node.
     labels: Vec<Option<Label>>,
     /// Start of each current violation.
@@ -23,7 +22,7 @@ pub(super) struct Together {
     pub(super) violations: u64,
 }
 
-impl Together {
+impl Colocation {
     pub(super) fn new(labels: Vec<Option<Label>>) -> Self {
         Self {
             labels,
@@ -33,14 +32,13 @@ impl Together {
     }
 
     /// Returns the number of violations, or `None` if there are no sites.
-    // RENAME told violation_count
-    pub(super) fn told(&self) -> Option<u64> {
+    pub(super) fn violation_count(&self) -> Option<u64> {
         let any = self.labels.iter().any(Option::is_some);
         any.then_some(self.violations)
     }
 }
 
-impl Watch {
+impl Monitor {
     pub(super) fn check_sites(
         &mut self,
         driver: &Driver<DicastNode>,
@@ -48,8 +46,8 @@ impl Watch {
         second: u64,
         size_min: usize,
     ) {
-        let sites = &mut self.together;
-        if sites.told().is_none() {
+        let sites = &mut self.colocation;
+        if sites.violation_count().is_none() {
             return;
         }
         let now = hierarchy.misplaced(driver, &sites.labels, size_min);

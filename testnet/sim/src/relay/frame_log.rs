@@ -5,8 +5,7 @@ use std::time::Duration;
 use opus_core::Time;
 
 /// The frame reached the destination node.
-// RENAME CAME ARRIVED
-const CAME: u8 = 1;
+const ARRIVED: u8 = 1;
 /// The frame was delivered within the deadline.
 const ON_TIME: u8 = 2;
 /// The frame was delivered after the deadline.
@@ -23,8 +22,7 @@ pub(super) struct Join {
 
 /// The per-frame results of one flow.
 #[derive(Debug)]
-// RENAME Ledger FrameLog
-pub(super) struct Ledger {
+pub(super) struct FrameLog {
     /// Sequence of the first frame.
     first: u64,
     deadline: Duration,
@@ -35,14 +33,12 @@ pub(super) struct Ledger {
     /// Frames delivered more than once.
     pub(super) duplicates: u64,
     /// On-time frames that were counted without being simulated.
-    // RENAME passed skipped
-    passed: u64,
+    skipped: u64,
 }
 
 /// Frame counts by result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-// RENAME Counts FrameCounts
-pub(super) struct Counts {
+pub(super) struct FrameCounts {
     pub(super) offered: u64,
     pub(super) on_time: u64,
     /// Frames that arrived after their deadline.
@@ -55,7 +51,7 @@ pub(super) struct Counts {
     pub(super) both_at_join: u64,
 }
 
-impl Ledger {
+impl FrameLog {
     pub(super) const fn new(
         first: u64,
         deadline: Duration,
@@ -69,7 +65,7 @@ impl Ledger {
             join,
             frames: Vec::new(),
             duplicates: 0,
-            passed: 0,
+            skipped: 0,
         }
     }
 
@@ -91,14 +87,13 @@ impl Ledger {
     }
 
     /// Counts skipped frames as on time.
-    // RENAME pass skip
-    pub(super) const fn pass(&mut self, frames: u64) {
-        self.passed += frames;
+    pub(super) const fn skip(&mut self, frames: u64) {
+        self.skipped += frames;
     }
 
     /// Records the arrival of a copy at a node.
     pub(super) fn on_arrival(&mut self, seq: u64, from: usize, to: usize) {
-        let mut marks = if to == self.destination { CAME } else { 0 };
+        let mut marks = if to == self.destination { ARRIVED } else { 0 };
         if let Some(join) = self.join.filter(|join| join.node == to) {
             let predecessors = join.from.iter().zip(JOINED);
             marks |= predecessors
@@ -121,17 +116,17 @@ impl Ledger {
         *marks |= if is_on_time { ON_TIME } else { LATE };
     }
 
-    pub(super) fn counts(&self) -> Counts {
+    pub(super) fn counts(&self) -> FrameCounts {
         let with = |marks: u8| {
             let with = self.frames.iter().filter(|&&frame| frame & marks == marks);
             with.count() as u64
         };
-        let offered = self.frames.len() as u64 + self.passed;
-        let on_time = with(ON_TIME) + self.passed;
-        let late = with(CAME) - with(ON_TIME);
+        let offered = self.frames.len() as u64 + self.skipped;
+        let on_time = with(ON_TIME) + self.skipped;
+        let late = with(ARRIVED) - with(ON_TIME);
         let [one, other] = JOINED;
         let both_at_join = with(one | other);
-        Counts {
+        FrameCounts {
             offered,
             on_time,
             late,
@@ -159,7 +154,7 @@ mod tests {
             node: 3,
             from: [1, 2],
         };
-        let mut ledger = Ledger::new(10, Duration::from_millis(5), 4, Some(join));
+        let mut ledger = FrameLog::new(10, Duration::from_millis(5), 4, Some(join));
         for _ in 0..5 {
             ledger.offer();
         }
@@ -171,7 +166,7 @@ mod tests {
         ledger.on_delivery(Time(5_000), 10, Time(0));
         ledger.on_delivery(Time(5_001), 11, Time(0));
         ledger.on_delivery(Time(5_001), 10, Time(0));
-        let expected = Counts {
+        let expected = FrameCounts {
             offered: 5,
             on_time: 1,
             late: 2,

@@ -8,12 +8,12 @@ use opus_dicast::{
 };
 use opus_stack::DicastNode;
 
-use super::{PAST_MAX, Watch, Workload};
+use super::{Monitor, PAST_MAX, Workload};
 use crate::{
     dicast::{
         LOAD, Moment,
-        history::middle_and_most,
-        oracle::{Oracle, Part},
+        history::median_and_p99,
+        oracle::{Oracle, Participation},
         workload::RANGE,
     },
     driver::Driver,
@@ -21,8 +21,7 @@ use crate::{
 
 /// Statistics of the load aggregates in one second.
 #[derive(Default)]
-// RENAME Seen AnswerStats
-struct Seen {
+struct AnswerStats {
     ages: Vec<f64>,
     halves: Vec<f64>,
     errors: Vec<f64>,
@@ -30,9 +29,8 @@ struct Seen {
     shift: f64,
 }
 
-impl Watch {
-    // RENAME judge check_answers
-    pub(super) fn judge(
+impl Monitor {
+    pub(super) fn check_answers(
         &mut self,
         driver: &Driver<DicastNode>,
         second: u64,
@@ -44,7 +42,7 @@ impl Watch {
         let sum: f64 = driver.hosts().map(|(node, _)| workload.load(node)).sum();
         let truth = sum / alive.max(1) as f64;
         let eps = f64::from(self.scenario.eps);
-        let mut seen = Seen::default();
+        let mut seen = AnswerStats::default();
         let mut honest = steady.then(|| self.honest(workload)).flatten();
         for side in self.sides() {
             let mut oracle = Oracle::new(&workload.past, self.parts_of(side));
@@ -56,7 +54,7 @@ impl Watch {
                 let now = driver.local_time(node);
                 if let Some(answer) = host.dicast().view(now, LOAD, Scope::Root) {
                     self.out.answer_samples += 1;
-                    self.out.bound_violations += u64::from(!is_lawful_mean(&mut oracle, &answer));
+                    self.out.bound_violations += u64::from(!is_valid_mean(&mut oracle, &answer));
                     seen.ages.push(answer.age.as_secs_f64());
                     seen.halves.push((answer.hi - answer.lo) / 2.0 / eps);
                     if let Value::Number(value) = answer.value {
@@ -68,18 +66,18 @@ impl Watch {
                 }
                 if let Some(answer) = host.dicast().view(now, KeyId::MEMBERS, Scope::Root) {
                     self.out.answer_samples += 1;
-                    self.out.count_violations += u64::from(!is_lawful_count(&mut oracle, &answer));
+                    self.out.count_violations += u64::from(!is_valid_count(&mut oracle, &answer));
                 }
             }
         }
         if steady {
-            self.halves.extend_from_slice(&seen.halves);
+            self.half_widths.extend_from_slice(&seen.halves);
             self.errors.extend_from_slice(&seen.errors);
             self.measure_shift(seen.shift, alive);
         }
-        sample.age_s = middle_and_most(&mut seen.ages);
-        sample.half_width_over_eps = middle_and_most(&mut seen.halves);
-        sample.error_over_eps = middle_and_most(&mut seen.errors);
+        sample.age_s = median_and_p99(&mut seen.ages);
+        sample.half_width_over_eps = median_and_p99(&mut seen.halves);
+        sample.error_over_eps = median_and_p99(&mut seen.errors);
     }
 
     /// Records the shift of the mean, relative to the shift possible with values inside the range.
@@ -99,9 +97,13 @@ impl Watch {
         if !self.liars.contains(&true) {
             return None;
         }
-        let absent = |part: &Part| Part {
-            seated_s: part.seated_s.filter(|_| !part.lies),
-            gone_s: if part.lies { u64::MAX } else { part.gone_s },
+        let absent = |part: &Participation| Participation {
+            member_s: part.member_s.filter(|_| !part.misreports),
+            gone_s: if part.misreports {
+                u64::MAX
+            } else {
+                part.gone_s
+            },
             ..*part
         };
         let parts = self.parts.iter().map(absent).collect();
@@ -122,9 +124,9 @@ impl Watch {
         side.is_none_or(|side| cut.is_none_or(|cut| cut.sides[node] == side))
     }
 
-    fn parts_of(&self, side: Option<bool>) -> Vec<Part> {
+    fn parts_of(&self, side: Option<bool>) -> Vec<Participation> {
         let parts = self.parts.iter().enumerate();
-        let of = |(node, part): (usize, &Part)| Part {
+        let of = |(node, part): (usize, &Participation)| Participation {
             here: self.is_on(side, node),
             ..*part
         };
@@ -134,27 +136,24 @@ impl Watch {
 
 /// Returns the distance of `value` from the means that honest nodes had within the aggregate's age.
 fn shift(honest: &mut Oracle<'_>, value: f64, answer: &Answer) -> f64 {
-    let (least, most) = honest.mean(whole(answer.age), 0, 0);
+    let (least, most) = honest.mean(whole_seconds(answer.age), 0, 0);
     (value - most).max(least - value)
 }
 
-// RENAME is_lawful_mean is_valid_mean
-fn is_lawful_mean(oracle: &mut Oracle<'_>, answer: &Answer) -> bool {
-    let seconds = whole(answer.age);
+fn is_valid_mean(oracle: &mut Oracle<'_>, answer: &Answer) -> bool {
+    let seconds = whole_seconds(answer.age);
     let (least, most) = oracle.mean(seconds, answer.missing_max, answer.double_max);
     answer.lo <= most + 1e-9 && answer.hi >= least - 1e-9
 }
 
-// RENAME is_lawful_count is_valid_count
-fn is_lawful_count(oracle: &mut Oracle<'_>, answer: &Answer) -> bool {
-    let seconds = whole(answer.age);
+fn is_valid_count(oracle: &mut Oracle<'_>, answer: &Answer) -> bool {
+    let seconds = whole_seconds(answer.age);
     let (least, most) = oracle.count(seconds, answer.missing_max, answer.double_max);
     answer.lo <= most && answer.hi >= least
 }
 
 /// Rounds an age up to whole seconds, which is the number of past values that it covers.
-// RENAME whole whole_seconds
-fn whole(age: Duration) -> u64 {
+fn whole_seconds(age: Duration) -> u64 {
     let micros = age.as_micros();
     let seconds = u64::try_from(micros.div_ceil(1_000_000)).unwrap_or(u64::MAX);
     seconds.clamp(1, PAST_MAX as u64)

@@ -17,7 +17,7 @@ use opus_probe::{
 };
 use opus_relay::Install;
 
-use super::{carry::told, line::Lines};
+use super::{flow_run::plan_parts, link::DirectedLinks};
 use crate::{driver::id_of, queue::Queue};
 
 /// Duration of a probe slot. Slots are aligned across nodes.
@@ -30,16 +30,15 @@ const PRIOR_EVERY: Duration = Duration::from_secs(30);
 /// A link measurement in progress.
 pub(super) struct Survey {
     now: Time,
-    lines: Lines,
+    lines: DirectedLinks,
     probes: Vec<Probe>,
     /// Next scheduled wake-up of each node.
     woken_at: Vec<Option<Time>>,
-    queue: Queue<Happening>,
+    queue: Queue<SurveyEvent>,
     map: LinkMap,
 }
 
-// RENAME Happening SurveyEvent
-enum Happening {
+enum SurveyEvent {
     Message { line: usize, message: Message },
     Wake(usize),
 }
@@ -58,7 +57,7 @@ impl Survey {
         let nodes = 0..network.nodes();
         let mut survey = Self {
             now: Time::from_millis(1),
-            lines: Lines::new(network, outage, seed),
+            lines: DirectedLinks::new(network, outage, seed),
             probes: nodes
                 .clone()
                 .map(|node| Probe::new(Config::default(), seed.derive("probe", node as u64).rng()))
@@ -103,12 +102,12 @@ impl Survey {
         while let Some((at, what)) = self.queue.pop(until) {
             self.now = at;
             match what {
-                Happening::Message { line, message } => {
+                SurveyEvent::Message { line, message } => {
                     let (from, to) = (self.lines.get(line).from, self.lines.get(line).to);
                     let from = id_of(from);
                     self.handle(to, Input::Received { from, message });
                 }
-                Happening::Wake(node) => {
+                SurveyEvent::Wake(node) => {
                     self.woken_at[node].take_if(|woken| *woken == at);
                     self.probes[node].handle_timeout(at);
                     self.drain(node);
@@ -142,7 +141,7 @@ impl Survey {
             && self.woken_at[node].is_none_or(|woken| at < woken)
         {
             self.woken_at[node] = Some(at);
-            self.queue.push(at, Happening::Wake(node));
+            self.queue.push(at, SurveyEvent::Wake(node));
         }
     }
 
@@ -151,7 +150,7 @@ impl Survey {
         let line = line.expect("probes are sent only between neighbours");
         if !self.lines.loses(line, self.now) {
             let at = self.now + self.lines.get(line).delay;
-            self.queue.push(at, Happening::Message { line, message });
+            self.queue.push(at, SurveyEvent::Message { line, message });
         }
     }
 }
@@ -169,5 +168,5 @@ pub(super) fn planned(overlay: &Overlay, flow: Flow, goal: Goal) -> Vec<(usize, 
         ..flow
     };
     let reach = Reach::new(&overlay.network, flow);
-    told(&reach, &plan(&reach, goal), &overlay.nodes)
+    plan_parts(&reach, &plan(&reach, goal), &overlay.nodes)
 }

@@ -63,8 +63,7 @@ impl Experiment<'_> {
     }
 
     /// Returns a violation for each public node that helps more overlays than its limit.
-    // RENAME overburdened overloaded_helpers
-    pub(super) fn overburdened(&self) -> Vec<Broken> {
+    pub(super) fn overloaded_helpers(&self) -> Vec<Broken> {
         let Some(homes) = self.scenario.homes else {
             return Vec::new();
         };

@@ -5,8 +5,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 /// Overrides that reduce a scenario for CI.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-// RENAME Small CiOverrides
-pub struct Small {
+pub struct CiOverrides {
     /// Nodes.
     pub nodes: Option<usize>,
     /// Network sizes. Dicast scenarios only.
@@ -19,7 +18,7 @@ pub struct Small {
     pub without: Vec<String>,
 }
 
-impl Small {
+impl CiOverrides {
     /// Replaces the seeds, removes expectations and returns a description of each change.
     ///
     /// Errors: `without` names an expectation that the scenario does not have.
@@ -34,7 +33,7 @@ impl Small {
             seeds.clone_from(few);
         }
         for name in &self.without {
-            forget(expect, name)?;
+            remove_expectation(expect, name)?;
             changes.push(format!("{name} not checked"));
         }
         Ok(changes)
@@ -43,8 +42,7 @@ impl Small {
 
 /// Overrides values in the nested table of a trial and returns a description of each change.
 /// Errors: a key is unknown or a value is invalid.
-// RENAME change override_trial
-pub(crate) fn change<T: Serialize + DeserializeOwned>(
+pub(crate) fn override_trial<T: Serialize + DeserializeOwned>(
     trial: &mut T,
     to: &toml::Table,
 ) -> Result<Vec<String>, String> {
@@ -65,8 +63,10 @@ pub(crate) fn change<T: Serialize + DeserializeOwned>(
 }
 
 /// Removes one expectation. Errors: there is none with this name.
-// RENAME forget remove_expectation
-fn forget<E: Serialize + DeserializeOwned>(expect: &mut E, name: &str) -> Result<(), String> {
+fn remove_expectation<E: Serialize + DeserializeOwned>(
+    expect: &mut E,
+    name: &str,
+) -> Result<(), String> {
     let mut table = toml::Table::try_from(&*expect).map_err(|error| error.to_string())?;
     if table.remove(name).is_none() {
         return Err(format!("{name} is not expected"));
@@ -84,10 +84,10 @@ mod tests {
 
     #[test]
     fn removes_an_expectation_only_once() {
-        let small = Small {
+        let small = CiOverrides {
             seeds: Some(vec![1]),
             without: vec!["rdp_max".to_owned()],
-            ..Small::default()
+            ..CiOverrides::default()
         };
         let mut expect = Expect {
             rdp_max: Some(1.5),
@@ -96,7 +96,10 @@ mod tests {
         };
         let mut seeds = vec![1, 2];
         let changes = small.apply(&mut seeds, &mut expect).unwrap();
-        assert_eq!(changes, ["seeds [1] instead of [1, 2]", "rdp_max not checked"]);
+        assert_eq!(
+            changes,
+            ["seeds [1] instead of [1, 2]", "rdp_max not checked"]
+        );
         assert_eq!((expect.rdp_max, expect.delivered), (None, Some(1.0)));
         let again = small.apply(&mut seeds, &mut expect);
         assert_eq!(again, Err("rdp_max is not expected".to_owned()));
@@ -104,7 +107,7 @@ mod tests {
             one_tree_s_max: Some(15),
             ..DicastExpect::default()
         };
-        forget(&mut expect, "one_tree_s_max").unwrap();
+        remove_expectation(&mut expect, "one_tree_s_max").unwrap();
         assert_eq!(expect, DicastExpect::default());
     }
 }
