@@ -5,14 +5,18 @@
 //! document, and returns an `exit::Exit`. Subcommands use only the public socket API, so programs
 //! can obtain everything that they show.
 
+mod app_args;
 mod apps;
 mod args;
 mod call;
+mod command;
 mod components;
 mod configure;
 mod connect;
+mod deploy;
 mod dicast;
 mod doctor;
+mod executor;
 mod exit;
 mod find;
 mod identify;
@@ -21,7 +25,6 @@ mod join;
 mod keys;
 mod limit;
 mod market;
-mod market_args;
 mod output;
 mod overlays;
 mod prices;
@@ -30,6 +33,7 @@ mod resolve;
 mod run;
 mod service;
 mod show;
+mod sources;
 mod status;
 mod subscribe;
 mod tune;
@@ -42,7 +46,8 @@ use serde_json::json;
 use tracing::Level;
 
 use self::{
-    args::{Cli, Command},
+    command::{Cli, Command},
+    executor::blocking,
     exit::{Exit, Failure},
     output::Output,
 };
@@ -113,23 +118,6 @@ fn dispatch(cli: &Cli, output: &mut Output) -> Result<Exit, Failure> {
     }
 }
 
-/// Runs the future of a subcommand on the current thread.
-fn blocking<T>(command: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    let runtime = builder.enable_all().build().map_err(|error| {
-        Failure::new(Exit::Failed, format!("cannot start the runtime: {error}"))
-    })?;
-    let done = runtime.block_on(async {
-        tokio::select! {
-            done = command => done,
-            _ = tokio::signal::ctrl_c() => Err(Failure::new(Exit::Failed, "interrupted")),
-        }
-    });
-    // A blocked read of standard input must not delay the exit.
-    runtime.shutdown_background();
-    done
-}
-
 /// Prints a message from clap. Help and version exit with 0, everything else is a usage error.
 fn report_parse_error(error: &clap::Error) -> ExitCode {
     let exit = if error.use_stderr() {
@@ -146,24 +134,4 @@ fn report_parse_error(error: &clap::Error) -> ExitCode {
         Ok(()) => exit.into(),
         Err(_) => Exit::Failed.into(),
     }
-}
-
-/// Writes one line to standard error, ignoring write errors.
-fn print_error(text: &str) {
-    write_stderr(
-        Level::ERROR,
-        &format!("opus-node: {text}"),
-        &json!({"message": text}),
-    );
-}
-
-/// Writes a warning to standard error.
-fn warn(text: &str) {
-    let line = format!("opus-node: warning: {text}");
-    write_stderr(Level::WARN, &line, &json!({"message": text}));
-}
-
-/// Writes an informational line to standard error.
-fn note(text: &str) {
-    write_stderr(Level::INFO, text, &json!({"message": text}));
 }

@@ -10,10 +10,14 @@
 mod build;
 mod directories;
 mod document;
+mod error;
 pub mod filter;
+mod frontends;
 pub mod keys;
 mod kind;
 pub mod layers;
+mod net;
+mod origin;
 pub mod owner;
 mod paths;
 pub mod preflight;
@@ -26,106 +30,65 @@ mod tests;
 pub(crate) mod text;
 pub mod units;
 
-use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf, time::Duration};
+use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
 use libp2p::{Multiaddr, PeerId, multiaddr::Protocol};
 
 pub use self::{
     directories::{BaseDirectories, JOINED_FILE, SYSTEM_CONFIG_DIR, socket_in},
-    layers::{Layers, Origin, Settled, Sources},
+    error::ConfigError,
+    frontends::{DnsConfig, Frontends, Gate, Metrics},
+    layers::{Layers, Settled, Sources},
+    net::{Kademlia, NatConfig, NetConfig, PrivateAddresses},
+    origin::Origin,
     prices::LinkPrices,
     profile::Profile,
     programs::{Apps, Program, RunPolicy, Trusted},
     rule::{Block, Rule},
 };
-use crate::{gateway::Gate, names};
 
 /// The typed configuration of the daemon, created by [`Config::load`].
-#[expect(
-    clippy::struct_excessive_bools,
-    reason = "each is one switch that an operator may turn"
-)]
 #[derive(Clone, Debug, PartialEq)]
 pub struct Config {
     /// Name of the network. Nodes of different networks do not connect. `main` unless set.
     pub network: String,
-    /// The site that the node is of, if the operator named one. Nodes of one site share clusters
-    /// of the hierarchy, whatever the delays.
+    /// Name of the node's site. Nodes of one site share clusters, regardless of delays.
     pub site: Option<String>,
-    /// Identity and state; exclusively this node's.
+    /// Directory of the identity and the state. No other node may use it.
     pub data_dir: PathBuf,
     /// The Unix socket of opus-ipc.
     pub socket: PathBuf,
     /// Set of defaults.
     pub profile: Profile,
-    /// Listen addresses; at least one.
-    pub listen: Vec<Multiaddr>,
-    /// Whether `listen` has its default value. The node skips default addresses that are unusable.
-    pub listen_is_default: bool,
-    /// UDP port for measurements between unconnected nodes; 0 is any free port. `None`: nodes dial
-    /// to measure.
-    pub ping_port: Option<u16>,
-    /// Addresses to dial first, with or without a final `/p2p/ID`.
-    pub bootstrap: Vec<Multiaddr>,
-    /// Find neighbours in the local network.
-    pub mdns: bool,
-    /// Ask the router for a port.
-    pub upnp: bool,
-    /// Peer discovery by a distributed hash table.
-    pub kademlia: Kademlia,
-    /// Ask others whether this node can be reached.
-    pub autonat_client: bool,
-    /// Test for other nodes whether they can be reached.
-    pub autonat_server: bool,
-    /// Accept connections through circuit relays, and hole punching (`DCUtR`).
-    pub relay_client: bool,
-    /// Serve as a circuit relay while strangers can dial this node.
-    pub relay_server: bool,
-    /// Private addresses from other nodes that this node dials and passes on.
-    pub private_addresses: PrivateAddresses,
-    /// The knobs.
+    /// Listeners, discovery and access to other nodes.
+    pub net: NetConfig,
+    /// Resource limits.
     pub limits: Limits,
     /// Costs of overlay links, added to their round trips.
     pub prices: LinkPrices,
-    /// Price of a millisecond of an overlay's links, a second; 0: knobs keep their defaults.
+    /// Price per second of a millisecond of link cost. At 0, knobs keep their defaults.
     pub cost_price: f64,
-    /// Offer to applications.
+    /// The node's offer in the market.
     pub market: Offer,
     /// Programs that run in slots.
     pub apps: Apps,
-    /// Only these peers and address blocks, if any are named.
-    pub allow: Vec<Rule>,
-    /// Never these peers and address blocks.
-    pub deny: Vec<Rule>,
-    /// A 32-byte private network key in libp2p's key file format; QUIC is off then.
-    pub psk_file: Option<PathBuf>,
-    /// Where names of services are answered; `None`: nowhere.
-    pub names: Option<names::Config>,
-    /// Ports behind which services are.
-    pub gateway: Vec<Gate>,
-    /// Where the page and the metrics are served.
-    pub metrics: Metrics,
-    /// Addresses that may read `/metrics` from a listener on a network address.
-    pub metrics_allow: Vec<Block>,
-    /// The applications that the node works for.
-    pub carry: opus_site::Carry,
-    /// Owners that `carry = "own"` covers. `None`: the owners of specs deployed through this node.
-    pub carry_owners: Option<BTreeSet<[u8; 32]>>,
+    /// Listeners for clients that are not nodes.
+    pub frontends: Frontends,
+    /// The applications that the node forwards traffic for.
+    pub carry: CarryConfig,
     /// Filter and format of the log.
     pub log: Log,
-    /// Longest time for a drain.
+    /// Time limit of a drain.
     pub drain: Duration,
 }
 
-/// Where the page and the metrics are served.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Metrics {
-    /// Disabled.
-    Off,
-    /// On `127.0.0.1`, at the first free port from 4880 to 4889.
-    Default,
-    /// At this address. One outside loopback serves only `/metrics`.
-    At(SocketAddr),
+/// The applications that a node forwards traffic for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CarryConfig {
+    /// The value of `carry`.
+    pub policy: opus_site::Carry,
+    /// Owners that `carry = "own"` covers. `None`: the owners of specs deployed through this node.
+    pub owners: Option<BTreeSet<[u8; 32]>>,
 }
 
 /// A node's offer in the market.
@@ -138,30 +101,6 @@ pub struct Offer {
     pub reserve: f64,
     /// Public key of the authority that grants weight to applications; `None`: all weigh the same.
     pub authority: Option<[u8; 32]>,
-}
-
-/// Whether and how the node takes part in the hash table.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kademlia {
-    /// Disabled.
-    Off,
-    /// As a client until the node is known to be reachable, then as a server.
-    Auto,
-    /// Sends queries only.
-    Client,
-    /// Also answers queries.
-    Server,
-}
-
-/// Private addresses (RFC 1918, CGNAT, ULA) that the node dials and passes on; never loopback.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PrivateAddresses {
-    /// Addresses in the node's own subnets.
-    Own,
-    /// No private addresses.
-    Never,
-    /// All private addresses, as in a company network or a lab.
-    Any,
 }
 
 /// Resource limits; `None` is no limit.
@@ -227,50 +166,6 @@ pub enum LogFormat {
     Json,
 }
 
-/// The configuration is invalid. Nothing was started.
-#[derive(Debug, thiserror::Error)]
-pub enum ConfigError {
-    /// A configuration file cannot be read.
-    #[error("cannot read {path}: {error}")]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// The error of the system.
-        error: std::io::Error,
-    },
-    /// A configuration file is not TOML.
-    #[error("{path} is not TOML: line {line}: {problem}")]
-    Toml {
-        /// The file.
-        path: PathBuf,
-        /// The line, from 1.
-        line: usize,
-        /// The cause and the remedy.
-        problem: String,
-    },
-    /// A value is invalid for its key.
-    #[error(
-        "{key} ({origin}{}): {problem}",
-        line.map(|n| format!(", line {n}")).unwrap_or_default()
-    )]
-    Value {
-        /// The key.
-        key: String,
-        /// Origin of the value.
-        origin: Origin,
-        /// The line, if the origin is a file.
-        line: Option<usize>,
-        /// The value, and the valid ones.
-        problem: String,
-    },
-    /// A warning under `--strict`.
-    #[error("refused by --strict: {0}")]
-    Strict(String),
-    /// Neither a home directory nor a flag names a directory for the state.
-    #[error("there is no home directory for the node's state; give --data-dir DIR")]
-    NoHome,
-}
-
 impl Config {
     /// Merges all sources. Also gives the merged values with their origins, and the warnings.
     ///
@@ -308,17 +203,17 @@ impl Config {
 
     /// Whether every listener is on loopback: such a node sends nothing elsewhere.
     pub fn is_loopback_only(&self) -> bool {
-        self.listen.iter().all(is_loopback)
+        self.net.listen.iter().all(is_loopback)
     }
 
     /// The peers among `allow`.
     pub fn allowed_peers(&self) -> BTreeSet<PeerId> {
-        self.allow.iter().filter_map(Rule::peer).collect()
+        self.net.allow.iter().filter_map(Rule::peer).collect()
     }
 
     /// The peers among `deny`.
     pub fn denied_peers(&self) -> BTreeSet<PeerId> {
-        self.deny.iter().filter_map(Rule::peer).collect()
+        self.net.deny.iter().filter_map(Rule::peer).collect()
     }
 }
 

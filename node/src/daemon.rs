@@ -8,6 +8,7 @@
 
 mod anchors;
 mod clock;
+mod error;
 mod files;
 mod frontends;
 mod greeting;
@@ -18,85 +19,31 @@ mod parts;
 mod reach;
 mod socket;
 
-use std::{
-    process::ExitCode,
-    sync::Arc,
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use std::{process::ExitCode, sync::Arc, time::Duration};
 
-use opus_ipc::{
-    bind::BindError,
-    serve::{self, About, Budget, Roles, Server},
-};
+use opus_ipc::serve::{self, About, Budget, Roles, Server};
 use tokio::signal::unix::{SignalKind, signal};
 
-use self::{anchors::Anchors, files::Files};
+use self::{anchors::Anchors, error::system, files::Files};
 use crate::{
-    config::{Config, ConfigError},
-    identity::{Identity, IdentityError},
+    config::Config,
+    identity::Identity,
     limits::{Limiter, share_for_buffers},
-    net::transport,
     runner::Runner,
-    runtime::{Handle, StartError},
+    runtime::Handle,
     service::{Facts, LogControl, NodeService},
     settings::Settings,
     specs::Specs,
-    state::{StateDir, StateError},
+    state::StateDir,
     systemd::Notifier,
+    wall_clock::since_1970,
 };
 
 pub use self::{
+    error::RunError,
     listen::ListenError,
     log::{FilterHandle, flush_log, set_log_format, start_log, write_stderr},
 };
-
-/// Why the node failed to start or stopped.
-#[derive(Debug, thiserror::Error)]
-pub enum RunError {
-    /// The configuration.
-    #[error(transparent)]
-    Config(#[from] ConfigError),
-    /// The identity.
-    #[error(transparent)]
-    Identity(#[from] IdentityError),
-    /// A state file.
-    #[error(transparent)]
-    State(#[from] StateError),
-    /// The socket, or another node has it.
-    #[error(transparent)]
-    Bind(#[from] BindError),
-    /// The network.
-    #[error(transparent)]
-    Start(#[from] StartError),
-    /// The transports.
-    #[error(transparent)]
-    Transport(#[from] transport::TransportFailure),
-    /// A listen address.
-    #[error(transparent)]
-    Listen(#[from] ListenError),
-    /// The private network key.
-    #[error(
-        "cannot use {path} as the private network key: {why}; copy the key file of another node, \
-         or create a key with: opus-node id new --psk --out FILE"
-    )]
-    Psk {
-        /// Path of the key file.
-        path: String,
-        /// The cause.
-        why: String,
-    },
-    /// The node's event loop ended unexpectedly, which is a bug.
-    #[error("the node stopped because of a defect ({0}); please report it with the end of the log")]
-    Ended(String),
-    /// A system call failed.
-    #[error("cannot {action}: {error}")]
-    System {
-        /// The attempted action.
-        action: &'static str,
-        /// The system's error.
-        error: std::io::Error,
-    },
-}
 
 /// Runs a node until a signal or a client ends it. Start the log first.
 pub(crate) async fn run(
@@ -221,17 +168,6 @@ fn about(config: &Config, identity: &Identity) -> About {
     }
 }
 
-/// The system's clock, since 1970.
-pub(crate) fn since_1970() -> Duration {
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "nodes share no other clock; corrections are followed in clock.rs"
-    )]
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    // A clock before 1970 is wrong, and `doctor` reports it.
-    since.unwrap_or_default()
-}
-
 /// Leaves programs and overlays, within `limit`.
 async fn drain(handle: &Handle, server: &Server, anchors: &mut Anchors, limit: Duration) {
     let drain_ms = u64::try_from(limit.as_millis()).unwrap_or(u64::MAX);
@@ -258,10 +194,6 @@ async fn drain(handle: &Handle, server: &Server, anchors: &mut Anchors, limit: D
         tracing::warn!("drain timed out, closing remaining connections");
     }
     server.close();
-}
-
-fn system(action: &'static str) -> impl FnOnce(std::io::Error) -> RunError {
-    move |error| RunError::System { action, error }
 }
 
 /// SIGTERM and Ctrl-C.

@@ -6,6 +6,7 @@
 //! which the core bounds to 4 MiB per sink. Events wait in a bounded queue for the node's loop.
 
 mod plane;
+mod queue;
 mod sink;
 mod source;
 
@@ -20,7 +21,7 @@ use opus_relay::{Command, Event, Forward};
 use opus_swarm::{Clock, frames::Wake};
 use tokio::sync::Notify;
 
-use self::sink::SinkQueue;
+use self::queue::SinkQueue;
 pub use self::{
     sink::{Batch, Deliveries},
     source::{SendError, Sending},

@@ -6,7 +6,7 @@
 //! ones directly. Bytes and half-closes are forwarded as they arrive. There are no retries after a
 //! replica has accepted: its close also closes the client.
 
-use std::{io, net::SocketAddr, str::FromStr, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream::FuturesUnordered};
 use opus_apps::AppRef;
@@ -19,6 +19,7 @@ use tokio::{
 use tokio_util::compat::FuturesAsyncReadCompatExt;
 
 use crate::{
+    config::Gate,
     runtime::{Followed, Handle},
     traffic::{Admission, Counted, Payload, Why, metered_socket},
     tunnel::{Reached, Tunnels, descriptor_permits, proxy},
@@ -37,29 +38,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const FIRST_WAIT: Duration = Duration::from_secs(5);
 /// Delay after a failed `accept`, and between two checks for a spec or a replica.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-
-/// A gateway's port and its service: `APP=IP:PORT`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Gate {
-    /// The service.
-    pub app: AppRef,
-    /// Listen address for clients.
-    pub listen: SocketAddr,
-}
-
-impl FromStr for Gate {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let (app, listen) = text.split_once('=').ok_or("must be APP=IP:PORT")?;
-        Ok(Self {
-            app: app.parse().map_err(|error| format!("{app:?}: {error}"))?,
-            listen: listen
-                .parse()
-                .map_err(|_| format!("{listen:?} is not an address and port"))?,
-        })
-    }
-}
 
 /// Listens for clients. Errors: the address cannot be bound.
 pub(crate) async fn bind(gate: &Gate) -> io::Result<TcpListener> {
@@ -224,21 +202,4 @@ async fn connect(service: &Followed, tunnels: &Tunnels) -> io::Result<Reached> {
         }
     };
     timeout(CONNECT_TIMEOUT, tries).await?
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn parses_service_and_listen_address() {
-        let gate: Gate = "kv=127.0.0.1:80".parse().unwrap();
-        assert_eq!(
-            (gate.app.to_string().as_str(), gate.listen.port()),
-            ("kv", 80)
-        );
-        for wrong in ["kv", "kv=80", "K=127.0.0.1:80"] {
-            assert!(wrong.parse::<Gate>().is_err(), "{wrong}");
-        }
-    }
 }

@@ -7,6 +7,7 @@
 //!
 //! [`opus_market::ledger`] defines the records and their rules.
 
+mod format;
 mod open;
 #[cfg(test)]
 mod tests;
@@ -15,22 +16,15 @@ mod writer;
 
 use std::{sync::PoisonError, thread};
 
-use opus_market::ledger::{Head, RECORD_BYTES_MAX, Seal, Signer, Used};
+use opus_market::ledger::{Head, Seal, Signer, Used};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use self::writer::{WriteFailure, Writer};
+use crate::state::StateDir;
+
 pub use self::{
     open::OpenReport,
     usage::{By, Filter, ROWS_MAX, Row},
-};
-use crate::state::{FileKind, StateDir};
-
-/// The file holds one record in each envelope.
-const KIND: FileKind = FileKind {
-    name: "ledger",
-    tag: *b"LEDG",
-    version: 1,
-    bytes_max: RECORD_BYTES_MAX,
 };
 
 /// Maximum queued jobs. Overflow: [`Ledger::append`] fails. With one append per epoch, this covers

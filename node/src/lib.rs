@@ -28,3 +28,4 @@ pub mod state;
 pub mod systemd;
 pub mod traffic;
 pub mod tunnel;
+mod wall_clock;

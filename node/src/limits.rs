@@ -19,17 +19,18 @@ use opus_swarm::meter::{Direction, Meter, RateLimit};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-pub use self::memory::share_for_buffers;
 use self::{month::BudgetStage, record::Record};
 use crate::{
     config::{Config, Limits, units},
-    daemon::since_1970,
     runtime::{Handle, Level, Permits},
     settings::Settings,
     specs::Specs,
     state::StateDir,
     traffic::Admission,
+    wall_clock::since_1970,
 };
+
+pub use self::memory::share_for_buffers;
 
 /// Interval at which the loop learns the state of the limits.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -296,11 +297,11 @@ fn admission(limits: &Limits, stage: BudgetStage, memory: Restraint) -> Admissio
 }
 
 fn permits(config: &Config, specs: &Specs, stage: BudgetStage, memory: Restraint) -> Permits {
-    let owners = config.carry_owners.clone();
+    let owners = config.carry.owners.clone();
     let ring_bytes = share_for_buffers(config.limits.memory_bytes);
     Permits {
         lending: Lending {
-            carry: config.carry,
+            carry: config.carry.policy,
             owners: owners.unwrap_or_else(|| specs.local_owners()),
             restraint: stage.restraint().max(memory),
             ..Lending::default()

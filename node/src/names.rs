@@ -14,7 +14,6 @@ mod serve;
 use std::{
     collections::BTreeMap,
     io,
-    net::SocketAddr,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
@@ -23,7 +22,10 @@ use hickory_proto::rr::Name;
 use opus_apps::AppRef;
 use opus_core::Time;
 
-use crate::runtime::{Followed, Handle};
+use crate::{
+    config::DnsConfig,
+    runtime::{Followed, Handle},
+};
 
 pub use self::serve::Server;
 
@@ -35,17 +37,6 @@ const CACHE_MAX: usize = 4_096;
 const UNKNOWN_TTL: Duration = Duration::from_secs(5);
 /// How long the first query for a service waits for a replica.
 const FIRST_WAIT: Duration = Duration::from_secs(2);
-
-/// Settings of the DNS responder.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Config {
-    /// Listen address, for UDP and TCP.
-    pub listen: SocketAddr,
-    /// The zone that this node has authority over, such as `opus.`.
-    pub zone: Name,
-    /// Responses per second for each address block. Loopback is exempt.
-    pub rate: u32,
-}
 
 /// The services behind the names of a zone.
 #[derive(Debug)]
@@ -64,7 +55,7 @@ enum Lookup {
 }
 
 /// Starts the responder, which runs until dropped. Errors: the address cannot be bound.
-pub(crate) async fn start(config: Config, handle: Handle) -> io::Result<Server> {
+pub(crate) async fn start(config: DnsConfig, handle: Handle) -> io::Result<Server> {
     let names = Names {
         handle,
         zone: config.zone,

@@ -51,7 +51,7 @@ impl Programs {
         let dir = self.dir();
         let path = dir.join(HEXLOWER.encode(&Digest::of(program).0));
         if fs::read(&path).is_ok_and(|stored| stored == program) {
-            let given = SystemTime::UNIX_EPOCH + crate::daemon::since_1970();
+            let given = SystemTime::UNIX_EPOCH + crate::wall_clock::since_1970();
             return File::options().write(true).open(path)?.set_modified(given);
         }
         self.0.with_room(program.len(), Priority::Ordinary, || {

@@ -14,7 +14,6 @@
 //!
 //! Source: Opus 2 (the site manager starts replicas); `docs/operations.md`.
 
-#[cfg(target_os = "linux")]
 pub mod confine;
 #[cfg(not(target_os = "linux"))]
 #[path = "runner/confine_elsewhere.rs"]
@@ -29,6 +28,8 @@ mod logs;
 mod ports;
 mod process;
 mod rate_limit;
+#[cfg(target_os = "linux")]
+mod slot;
 mod supervise;
 mod usage;
 
@@ -41,31 +42,25 @@ use std::{
 };
 
 use opus_core::{OverlayId, Time};
-use opus_ipc::serve::{About, Barred};
+use opus_ipc::serve::Barred;
 use opus_swarm::Clock;
-use tokio::{sync::watch, task::JoinHandle};
+use tokio::sync::watch;
 
-pub use self::logs::{Log, LogPage};
 use self::{
     health::{Health, STABLE_AFTER},
     process::Spawner,
-    supervise::Supervisor,
 };
 use crate::{
     runtime::{Handle, Level},
-    service::NodeService,
     settings::Settings,
     state::{COMPONENTS_DIR, StateDir},
 };
 
-/// Private memory of a component for each slot, bytes.
-pub const MEMORY_PER_SLOT: u64 = 128 << 20;
-/// Disk space for each slot, bytes.
-pub const DISK_PER_SLOT: u64 = 16 << 20;
-/// Threads for each slot, in addition to the main thread.
-pub const THREADS_PER_SLOT: u64 = 64;
-/// The usual size of a stack, bytes. Only the pages that a thread touches count as memory.
-pub const STACK_BYTES: u64 = 8 << 20;
+pub use self::{
+    launch::digest,
+    logs::{Log, LogPage},
+    slot::{DISK_PER_SLOT, MEMORY_PER_SLOT, STACK_BYTES, THREADS_PER_SLOT},
+};
 
 /// Consecutive failures after which a component is reported as failing.
 const FAILURES_REPORTED: u64 = 2;
@@ -141,12 +136,6 @@ impl Runner {
             missing: Mutex::default(),
             stop: watch::channel(false).0,
         }))
-    }
-
-    /// Removes the files that a killed node left, and runs the components that the owner approves.
-    /// The task ends after [`Runner::stop`], when no component is left.
-    pub fn start(&self, service: NodeService, about: About) -> JoinHandle<()> {
-        tokio::spawn(Supervisor::new(self.clone(), service, about).run())
     }
 
     /// Stops all components gracefully.
@@ -313,11 +302,4 @@ impl ComponentStatus {
 
 fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
     of.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Computes the BLAKE3 digest of a file.
-pub fn digest(file: &std::fs::File) -> io::Result<[u8; 32]> {
-    let mut hasher = blake3::Hasher::new();
-    hasher.update_reader(file)?;
-    Ok(*hasher.finalize().as_bytes())
 }

@@ -19,11 +19,10 @@ use tokio::{
 
 use crate::{
     config::{
-        Config, ConfigError, Origin, Settled, Sources,
+        Config, ConfigError, Gate, Origin, Settled, Sources,
         keys::{KEYS, Key},
         owner::{self, Change},
     },
-    gateway::Gate,
     state::{StateDir, StateError},
 };
 
@@ -241,10 +240,15 @@ fn keys(select: impl Fn(&str) -> bool) -> Vec<String> {
 /// Checks that the new gateways can listen, once the removed ones have closed.
 fn probe_gateways(old: &Config, new: &Config, settled: &Settled) -> Result<(), ConfigError> {
     let mut probes = Vec::new();
-    for gate in new.gateway.iter().filter(|it| !old.gateway.contains(it)) {
+    for gate in new
+        .frontends
+        .gateway
+        .iter()
+        .filter(|it| !old.frontends.gateway.contains(it))
+    {
         let is_in_the_way = |other: &Gate| other != gate && overlap(other.listen, gate.listen);
-        let is_vacated =
-            old.gateway.iter().any(is_in_the_way) && !new.gateway.iter().any(is_in_the_way);
+        let is_vacated = old.frontends.gateway.iter().any(is_in_the_way)
+            && !new.frontends.gateway.iter().any(is_in_the_way);
         // The port is still ours, but the machine may lack the address.
         let port = if is_vacated { 0 } else { gate.listen.port() };
         let mut address = gate.listen;

@@ -16,6 +16,7 @@ use std::{
 use opus_core::OverlayId;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
+pub use self::file::Trouble;
 use self::file::{Signed, SpecFile, SpecSummary};
 use crate::{
     runtime::{Core, Handle, Level, Stopped},
@@ -46,15 +47,6 @@ struct SpecStore {
     file: Option<Arc<tokio::sync::Mutex<SpecFile>>>,
     local_owners: Mutex<BTreeSet<[u8; 32]>>,
     trouble: Mutex<Option<Trouble>>,
-}
-
-/// Why some specs are not on disk.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Trouble {
-    /// The cause.
-    pub cause: String,
-    /// The remedy.
-    pub fix: &'static str,
 }
 
 impl Specs {

@@ -14,6 +14,7 @@
 mod boots;
 mod envelope;
 mod journal;
+mod layout;
 mod probe;
 mod space;
 #[cfg(test)]
@@ -28,23 +29,19 @@ use std::{
     sync::{Arc, atomic::AtomicU32},
 };
 
+use self::{
+    layout::CORRUPT_DIR,
+    space::{BLOCK_BYTES, Space},
+};
+
 pub(crate) use self::space::size;
-use self::space::{BLOCK_BYTES, Space};
 pub use self::{
     boots::{BOOTS_MAX, Boots, next_boot},
     envelope::{Damage, FileKind},
     journal::{Frames, Journal},
+    layout::{COMPONENTS_DIR, PROGRAMS_DIR},
     space::Priority,
 };
-
-/// Directory of stored programs, below the data directory.
-pub const PROGRAMS_DIR: &str = "programs";
-
-/// Directory of running components, below the data directory.
-pub const COMPONENTS_DIR: &str = "apps";
-
-/// Directory of corrupt files, below the data directory.
-const CORRUPT_DIR: &str = "corrupt";
 
 /// Attempts of one write on a full disk. Another program may take the released blocks first.
 const ATTEMPTS_MAX: u32 = 4;

@@ -25,6 +25,7 @@
 //! delays both. Each client that never reads costs 256 KiB.
 
 mod muxer;
+mod protocol;
 mod proxy;
 mod serve;
 mod verify;
@@ -36,7 +37,6 @@ use std::{
 };
 
 use opus_core::{Contact, NodeId, OverlayId};
-use rustix::process::{Resource, getrlimit};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -44,30 +44,18 @@ use tokio::{
 };
 use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt};
 
-use self::{muxer::StreamRequest, serve::reach};
-pub(crate) use self::{proxy::proxy, serve::serve, verify::verify};
+use self::{muxer::StreamRequest, protocol::CLIENTS_MAX, serve::reach};
 use crate::{
     runtime::Handle,
     traffic::{Counted, Payload, Why},
 };
 
-/// The libp2p protocol name.
-pub const PROTOCOL: &str = "/opus/tunnel/1";
-
-/// Reply: the program accepted the connection.
-pub const ACCEPTED: u8 = 1;
-/// Reply: there is no such program, or it does not respond.
-pub const REFUSED: u8 = 0;
-
-/// Maximum clients in one tunnel. Overflow: further clients wait, or go to another replica.
-const CLIENTS_MAX: usize = 512;
-
-/// Creates one permit for every `files` file descriptors that the process may open, up to `max`.
-pub(crate) fn descriptor_permits(files: u64, max: u64) -> Arc<Semaphore> {
-    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    let permits = (limit / files).clamp(1, max);
-    Arc::new(Semaphore::new(usize::try_from(permits).unwrap_or(1)))
-}
+pub use self::protocol::{ACCEPTED, PROTOCOL, REFUSED};
+pub(crate) use self::{
+    proxy::proxy,
+    serve::{descriptor_permits, serve},
+    verify::verify,
+};
 
 /// A connection to a replica.
 pub(crate) enum Reached {

@@ -9,25 +9,25 @@ use std::{
 
 use data_encoding::BASE32_NOPAD;
 use opus_apps::{AppRef, Claim, SignedApp, SignedGrant, Spec, overlay_of};
-use opus_core::codec;
 use opus_ipc::{
     Raw,
-    client::Client,
-    message::{AppDeploy, AppLine, AppList, AppRetire, AppShow, AppUpdate, Deployed},
+    message::{AppDeploy, AppLine, AppList, AppRetire, AppShow, AppUpdate},
 };
 use serde_json::json;
 
 use super::{
-    args::{AppArgs, AppCommand, AppKind, Global, SignedArgs},
-    blocking, components,
+    app_args::{AppArgs, AppCommand, AppKind, GrantArgs, SignedArgs},
+    args::Global,
+    components,
     connect::{connect, network},
+    deploy::{current_spec, deployed, sign_next, unreadable},
+    executor::blocking,
     exit::{Exit, Failure},
     market,
-    market_args::GrantArgs,
     output::{Output, table},
     show, tune,
 };
-use crate::{daemon::since_1970, identity::Identity, service::clock};
+use crate::{identity::Identity, service::clock, wall_clock::since_1970};
 
 /// Runs a subcommand of `app`.
 pub(super) fn app(global: &Global, args: &AppArgs, output: &mut Output) -> Result<Exit, Failure> {
@@ -203,37 +203,6 @@ async fn retire(
     deployed(&client.call(&params).await?, dry_run, output)
 }
 
-/// Fetches the current spec of an application, and checks that `owner` owns it. `key` is the
-/// owner's key file, for the error message.
-pub(super) async fn current_spec(
-    client: &Client,
-    app: &str,
-    owner: &Identity,
-    key: &Path,
-) -> Result<Spec, Failure> {
-    let app = app.to_owned();
-    let view = client.call(&AppShow { app }).await?;
-    let spec = Spec::from_cbor(&codec::encode(&view.spec)).map_err(unreadable)?;
-    let full = AppRef::new(&spec.name, *owner.public()).to_string();
-    if full != view.app {
-        let message = format!("{} is not owned by the key in {}", view.app, key.display());
-        return Err(Failure::new(Exit::Denied, message));
-    }
-    Ok(spec)
-}
-
-/// Signs `spec` as the next version, for the node's network.
-pub(super) fn sign_next(
-    client: &Client,
-    mut spec: Spec,
-    owner: &Identity,
-) -> Result<Vec<u8>, Failure> {
-    spec.version = spec.version.saturating_add(1);
-    let network = client.welcome().network;
-    let signed = SignedApp::sign(&spec, &network, owner.secret()).map_err(unreadable)?;
-    Ok(signed.encode())
-}
-
 async fn list(global: &Global, output: &mut Output) -> Result<Exit, Failure> {
     let client = connect(global).await?;
     let apps = client.call(&AppList::default()).await?;
@@ -251,40 +220,6 @@ async fn show(global: &Global, app: &str, output: &mut Output) -> Result<Exit, F
     let document = opus_ipc::json::from_raw(&Raw::of(&view)).map_err(unreadable)?;
     output.result(&document, |to| show::view(to, &view))?;
     Ok(Exit::Done)
-}
-
-pub(super) fn deployed(
-    deployed: &Deployed,
-    dry_run: bool,
-    output: &mut Output,
-) -> Result<Exit, Failure> {
-    output.result(deployed, |to| {
-        let Deployed {
-            app,
-            version,
-            quote,
-        } = deployed;
-        let done = if dry_run { "would be" } else { "is" };
-        writeln!(to, "{app}  version {version} {done} in force")?;
-        if quote.slots > 0.0 || quote.price > 0.0 {
-            writeln!(
-                to,
-                "  {} slots at {} would serve {:.0} %",
-                quote.slots,
-                quote.price,
-                quote.served * 100.0
-            )?;
-        }
-        match &quote.why {
-            Some(why) => writeln!(to, "  {why}"),
-            None => Ok(()),
-        }
-    })?;
-    Ok(if deployed.quote.admitted {
-        Exit::Done
-    } else {
-        Exit::Failed
-    })
 }
 
 fn show_list(to: &mut dyn Write, apps: &[AppLine]) -> io::Result<()> {
@@ -334,13 +269,6 @@ fn failed(action: &str, path: &Path, error: &io::Error) -> Failure {
     Failure::new(
         Exit::Failed,
         format!("cannot {action} {}: {error}", path.display()),
-    )
-}
-
-fn unreadable(error: impl std::fmt::Display) -> Failure {
-    Failure::new(
-        Exit::Failed,
-        format!("cannot decode the spec from the node: {error}"),
     )
 }
 

@@ -1,36 +1,8 @@
-//! Subcommands and flags. Scripts rely on their spelling (docs/operations.md).
+//! Options that several subcommands share, and those of the basic subcommands.
 
 use std::path::PathBuf;
 
-use clap::{Args, Parser, Subcommand, ValueEnum};
-
-use super::{
-    components::{ComponentArgs, LogsArgs},
-    invite::{InviteArgs, JoinArgs},
-    limit::LimitArgs,
-    market_args::{GrantArgs, MarketArgs},
-    prices::PricesArgs,
-    publish::PublishArgs,
-    resolve::ResolveArgs,
-    subscribe::SubscribeArgs,
-    tune::TuneArgs,
-    usage::UsageArgs,
-};
-
-/// The Opus node: a shared utility that hosts the overlays of many applications.
-#[derive(Debug, Parser)]
-#[command(name = "opus-node", version, about, max_term_width = 100)]
-#[command(
-    after_help = "Exit codes: 0 ok, 1 failed, 2 usage, 3 no node, 4 denied, 5 unhealthy, 6 timed out."
-)]
-pub(super) struct Cli {
-    /// Options of all subcommands.
-    #[command(flatten)]
-    pub(super) global: Global,
-    /// The subcommand.
-    #[command(subcommand)]
-    pub(super) command: Command,
-}
+use clap::{Args, Subcommand, ValueEnum};
 
 /// Options of all subcommands.
 #[derive(Args, Clone, Debug, Default)]
@@ -62,67 +34,6 @@ pub(super) struct Global {
     /// Print the result as one JSON document
     #[arg(long, global = true)]
     pub(super) json: bool,
-}
-
-/// The subcommands of `opus-node`.
-#[derive(Debug, Subcommand)]
-pub(super) enum Command {
-    /// Run a node in the foreground
-    Run(RunArgs),
-    /// Join a network with an invitation code, and run a node
-    Join(JoinArgs),
-    /// Print an invitation code for this node's network
-    Invite(InviteArgs),
-    /// Show node status
-    Status(StatusArgs),
-    /// Show or change resource limits
-    Limit(LimitArgs),
-    /// Reload the configuration, like SIGHUP
-    Reload,
-    /// List connected peers
-    Peers,
-    /// Show the cluster hierarchy and network-wide aggregates
-    Dicast(DicastArgs),
-    /// Show slot prices, leases and the optimality gap
-    Market(MarketArgs),
-    /// List the node's overlays and their costs, or show one
-    Overlays(OverlaysArgs),
-    /// Show link prices, or override them until the node stops
-    Prices(PricesArgs),
-    /// Show slot usage and charges by application
-    Usage(UsageArgs),
-    /// Print events as they happen
-    Events(EventsArgs),
-    /// Show or create identities
-    Id(IdArgs),
-    /// Show or check the configuration
-    Config(ConfigArgs),
-    /// Create, sign, deploy and inspect applications
-    App(AppArgs),
-    /// Send a file or standard input to an application
-    Publish(PublishArgs),
-    /// Receive frames from an application
-    Subscribe(SubscribeArgs),
-    /// Find replicas of a service
-    Resolve(ResolveArgs),
-    /// Call an opus-ipc method by name
-    Call(CallArgs),
-    /// Enter the sandbox and run a component (internal)
-    #[command(hide = true)]
-    Component(ComponentArgs),
-    /// Install or remove the system service
-    Service(super::service::ServiceArgs),
-    /// List the environment variables
-    Env,
-    /// Diagnose problems
-    Doctor(NodeArgs),
-    /// Leave all overlays gracefully, then stop
-    Drain(DrainArgs),
-    /// Print a shell completion script
-    Completions {
-        /// Target shell
-        shell: clap_complete::Shell,
-    },
 }
 
 /// Settings on the command line.
@@ -382,105 +293,6 @@ pub(super) enum ConfigCommand {
     },
 }
 
-/// Options of `app`.
-#[derive(Args, Debug)]
-pub(super) struct AppArgs {
-    /// The subcommand.
-    #[command(subcommand)]
-    pub(super) command: AppCommand,
-}
-
-/// The subcommands of `app`.
-#[derive(Debug, Subcommand)]
-pub(super) enum AppCommand {
-    /// Create a commented template spec
-    Init {
-        /// Spec file to create
-        file: PathBuf,
-        /// Communication pattern
-        #[arg(long, default_value = "multicast")]
-        kind: AppKind,
-        /// Application name [default: the file name]
-        #[arg(long)]
-        name: Option<String>,
-    },
-    /// Sign a spec with its owner's key; works offline
-    Sign {
-        /// Spec file
-        file: PathBuf,
-        /// Key file of the owner
-        #[arg(long, value_name = "FILE")]
-        key: PathBuf,
-        /// Output file for the signed spec
-        #[arg(long, value_name = "FILE")]
-        out: PathBuf,
-    },
-    /// Deploy a signed spec
-    Deploy(SignedArgs),
-    /// Deploy a newer version of a signed spec
-    Update(SignedArgs),
-    /// Change the knob of a running application
-    Tune(TuneArgs),
-    /// Retire an application
-    Retire {
-        /// Application, as name or name.owner
-        app: String,
-        /// Key file of the owner
-        #[arg(long, value_name = "FILE")]
-        key: PathBuf,
-        /// Show the result without applying it
-        #[arg(long)]
-        dry_run: bool,
-    },
-    /// Print the output of an application's component at this node
-    Logs(LogsArgs),
-    /// Print the digest of a program, for specs and for apps.approved
-    Digest {
-        /// Program file
-        file: PathBuf,
-    },
-    /// List known applications
-    List,
-    /// Grant weight to an application, as the network's authority
-    Grant(GrantArgs),
-    /// Explain an application's slots, and the price of more
-    Why {
-        /// Application, as name or name.owner
-        app: String,
-    },
-    /// Show an application and its overlay
-    Show {
-        /// Application, as name or name.owner
-        app: String,
-    },
-}
-
-/// Options of `app deploy` and `app update`.
-#[derive(Args, Clone, Debug)]
-pub(super) struct SignedArgs {
-    /// Signed spec file
-    pub(super) file: PathBuf,
-    /// WebAssembly program to upload; other nodes fetch it from this one
-    #[arg(long)]
-    pub(super) program: Option<PathBuf>,
-    /// Show the result without applying it
-    #[arg(long)]
-    pub(super) dry_run: bool,
-}
-
-/// The kinds of applications.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum AppKind {
-    /// One source, many sinks
-    Multicast,
-    /// Every member sends to all others
-    MultiSender,
-    /// One source, one sink
-    Unicast,
-    /// Replicas answer requests
-    Service,
-}
-
 /// Options of `call`.
 #[derive(Args, Clone, Debug)]
 pub(super) struct CallArgs {
@@ -496,6 +308,3 @@ pub(super) struct CallArgs {
     #[arg(long, value_name = "MS")]
     pub(super) timeout: Option<u64>,
 }
-
-#[cfg(test)]
-mod tests;

@@ -16,7 +16,8 @@ use opus_ipc::{
 use serde_json::json;
 
 use super::{
-    args::{Global, SignedArgs},
+    app_args::{LogsArgs, SignedArgs},
+    args::Global,
     connect::connect,
     exit::{Exit, Failure},
     output::Output,
@@ -26,16 +27,6 @@ use crate::{
     programs,
     runner::{self, confine, launch::Launch},
 };
-
-/// Options of `app logs`.
-#[derive(Args, Clone, Debug)]
-pub(super) struct LogsArgs {
-    /// Application, as name or name.owner
-    pub(super) app: String,
-    /// Keep printing new lines until interrupted
-    #[arg(short, long)]
-    pub(super) follow: bool,
-}
 
 /// Options of `component`, which the node passes to a new component process.
 #[derive(Args, Clone, Debug)]

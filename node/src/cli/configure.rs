@@ -9,11 +9,13 @@ use opus_ipc::{
 use serde_json::{Map, Value, json};
 
 use super::{
-    args::{Cli, ConfigArgs, ConfigCommand, Global, RunArgs},
-    blocking,
-    connect::{connect, is_for_next_start, load_config, names_node, run_flags},
+    args::{ConfigArgs, ConfigCommand, Global, RunArgs},
+    command::Cli,
+    connect::{connect, is_for_next_start, names_node},
+    executor::blocking,
     exit::{Exit, Failure},
     output::{Output, table},
+    sources::{load_config, run_flags},
 };
 use crate::config::{Settled, keys::KEYS};
 
@@ -88,7 +90,7 @@ fn of_running_node(global: &Global, run: &RunArgs) -> Result<Option<Vec<Setting>
 fn settings_of(answer: Result<ConfigView, CallError>) -> Result<Option<Vec<Setting>>, Failure> {
     match answer {
         Err(CallError::Fault(fault)) if fault.code == Code::Unsupported => {
-            super::warn(
+            super::output::warn(
                 "the running node is too old to report its settings; \
                  this describes your own node's next start",
             );
@@ -111,7 +113,7 @@ fn check(global: &Global, run: &RunArgs, output: &mut Output) -> Result<Exit, Fa
 
 fn warn(settled: &Settled) {
     for warning in &settled.warnings {
-        super::warn(warning);
+        super::output::warn(warning);
     }
 }
 

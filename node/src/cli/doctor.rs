@@ -13,9 +13,10 @@ use opus_ipc::{
 
 use super::{
     args::{Global, NodeArgs},
-    connect::{connect, sources},
+    connect::connect,
     exit::{Exit, Failure},
     output::Output,
+    sources::sources,
 };
 use crate::{
     config::{

@@ -18,8 +18,8 @@ use opus_ipc::{
 
 use super::{
     args::{Global, NodeArgs},
-    connect::sources,
     exit::Failure,
+    sources::sources,
 };
 use crate::{
     config::{self, ConfigError, Origin, Settled, layers::Values, socket_in},

@@ -9,10 +9,11 @@ use serde_json::json;
 
 use super::{
     args::{Global, IdArgs, IdCommand},
-    blocking,
-    connect::{connect, is_for_next_start, load_config, names_node},
+    connect::{connect, is_for_next_start, names_node},
+    executor::blocking,
     exit::{Exit, Failure},
     output::Output,
+    sources::load_config,
 };
 use crate::{
     config::layers::Values,

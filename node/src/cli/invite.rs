@@ -17,13 +17,13 @@ use super::{
     args::{Global, RunArgs},
     connect::connect,
     exit::{Exit, Failure},
-    join, note,
-    output::Output,
-    run, warn,
+    join::{self, without_invitations},
+    output::{Output, note, warn},
+    run,
 };
 use crate::{
     config::{self, Config, Settled, Sources, keys::public_key, layers::Values},
-    invite::{ADDRESSES_MAX, Access, CodeError, Invite, JOINED_FILE, Proposal, addresses},
+    invite::{ADDRESSES_MAX, Access, CodeError, Invite, Proposal, addresses},
     net::addr::{Reach, peer_of, reach_of},
 };
 
@@ -247,12 +247,6 @@ fn parse(code: &str) -> Result<Invite, Failure> {
         }
     }
     Ok(parsed?)
-}
-
-/// The sources without any stored invitation, and without a pipe.
-pub(super) fn without_invitations(mut sources: Sources) -> Sources {
-    sources.files.retain(|path| !path.ends_with(JOINED_FILE));
-    sources.without_pipe()
 }
 
 /// The settings that a proposal would replace. Flags and variables last for one run only.

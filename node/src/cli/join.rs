@@ -9,11 +9,11 @@ use rustix::fs::{FlockOperation, flock};
 
 use super::{
     exit::{Exit, Failure},
-    note,
+    output::note,
 };
 use crate::{
     config::{self, Sources, owner},
-    invite::Invite,
+    invite::{Invite, JOINED_FILE},
     state::StateDir,
 };
 
@@ -93,7 +93,7 @@ impl NodePaths {
     fn of(sources: &Sources, invite: Option<&Invite>) -> Self {
         let mut sources = sources.clone().without_pipe();
         if let Some(invite) = invite {
-            sources = super::invite::without_invitations(sources);
+            sources = without_invitations(sources);
             // Only the network's name affects the paths, and the owner's sources override it.
             let (own, _) = config::load_leniently(&sources);
             if own.layers.value("network").is_none() {
@@ -122,4 +122,10 @@ impl NodePaths {
             flock(file, FlockOperation::NonBlockingLockShared) == Err(rustix::io::Errno::WOULDBLOCK)
         })
     }
+}
+
+/// The sources without any stored invitation, and without a pipe.
+pub(super) fn without_invitations(mut sources: Sources) -> Sources {
+    sources.files.retain(|path| !path.ends_with(JOINED_FILE));
+    sources.without_pipe()
 }

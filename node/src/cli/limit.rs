@@ -10,8 +10,7 @@ use super::{
     args::Global,
     connect::connect,
     exit::{Exit, Failure},
-    output::{Output, table},
-    warn,
+    output::{Output, table, warn},
 };
 use crate::config::{keys::NONE, owner, units};
 

@@ -2,6 +2,7 @@
 
 use std::io::{self, Write};
 
+use clap::{Args, Subcommand};
 use opus_ipc::{
     client::Client,
     message::{
@@ -12,12 +13,38 @@ use opus_ipc::{
 use serde_json::json;
 
 use super::{
-    args::Global,
+    args::{Global, finite},
     connect::connect,
     exit::{Exit, Failure},
-    market_args::{MarketArgs, MarketCommand},
     output::{Output, table},
 };
+
+/// Options of `market`.
+#[derive(Args, Clone, Debug, Default)]
+pub(super) struct MarketArgs {
+    /// Without a subcommand, shows the market.
+    #[command(subcommand)]
+    pub(super) command: Option<MarketCommand>,
+}
+
+/// The subcommands of `market`.
+#[derive(Clone, Debug, Subcommand)]
+pub(super) enum MarketCommand {
+    /// Print a line whenever the price or the free slots of the cell change
+    Watch {
+        /// Exit after N changes
+        #[arg(long, value_name = "N")]
+        count: Option<u64>,
+    },
+    /// Register an application's demand at this node, until interrupted
+    Want {
+        /// Application, as name or name.owner
+        app: String,
+        /// Demand, in slots; one slot's worth is the load that a program can serve in it
+        #[arg(value_parser = finite)]
+        slots: f64,
+    },
+}
 
 /// Shows the node's view of the market, or runs a subcommand.
 pub(super) async fn market(

@@ -1,8 +1,12 @@
-//! Standard output, as text or as one JSON document.
+//! Results on standard output, as text or as one JSON document, and messages on standard error.
 
 use std::io::{self, Write};
 
 use serde::Serialize;
+use serde_json::json;
+use tracing::Level;
+
+use crate::daemon::write_stderr;
 
 /// Destination and format of results.
 pub(super) struct Output {
@@ -96,6 +100,26 @@ pub(super) fn duration(ms: u64) -> String {
         3_600..86_400 => format!("{} h {} min", seconds / 3_600, seconds % 3_600 / 60),
         _ => format!("{} d {} h", seconds / 86_400, seconds % 86_400 / 3_600),
     }
+}
+
+/// Writes one line to standard error, ignoring write errors.
+pub(super) fn print_error(text: &str) {
+    write_stderr(
+        Level::ERROR,
+        &format!("opus-node: {text}"),
+        &json!({"message": text}),
+    );
+}
+
+/// Writes a warning to standard error.
+pub(super) fn warn(text: &str) {
+    let line = format!("opus-node: warning: {text}");
+    write_stderr(Level::WARN, &line, &json!({"message": text}));
+}
+
+/// Writes an informational line to standard error.
+pub(super) fn note(text: &str) {
+    write_stderr(Level::INFO, text, &json!({"message": text}));
 }
 
 #[cfg(test)]

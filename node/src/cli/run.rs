@@ -4,9 +4,9 @@ use std::{io, sync::Arc};
 
 use super::{
     args::{Global, RunArgs},
-    connect::{run_flags, sources},
     exit::{Exit, Failure},
-    warn,
+    output::warn,
+    sources::{run_flags, sources},
 };
 use crate::{
     config::{self, LogFormat, Sources},

@@ -22,10 +22,9 @@ use serde_json::json;
 use self::manager::{Manager, failed};
 use super::{
     args::Global,
-    blocking,
+    executor::blocking,
     exit::{Exit, Failure},
-    output::Output,
-    print_error,
+    output::{Output, print_error},
 };
 use crate::{
     config::{BaseDirectories, Config, JOINED_FILE, SYSTEM_CONFIG_DIR, Sources},
@@ -110,8 +109,8 @@ fn install(args: &InstallArgs, output: &mut Output) -> Result<Exit, Failure> {
     let needs_key = invite
         .as_ref()
         .is_some_and(|it| it.access == Access::Private);
-    if needs_key && config.psk_file.is_none() {
-        super::warn(
+    if needs_key && config.net.psk_file.is_none() {
+        super::output::warn(
             "the network is private, and the code has no key, so the node cannot connect; set \
              psk_file, or ask for a code from `opus-node invite --with-key`",
         );
@@ -252,7 +251,7 @@ async fn report(config: &Config) {
         let answer = tokio::time::timeout(Duration::from_secs(5), ask).await;
         last = answer.ok().flatten();
         let is_settled = |status: &Status| {
-            config.bootstrap.is_empty() || (status.peers > 0 && status.verdict == Verdict::Ok)
+            config.net.bootstrap.is_empty() || (status.peers > 0 && status.verdict == Verdict::Ok)
         };
         if last.as_ref().is_none_or(is_settled) {
             break;

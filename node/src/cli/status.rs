@@ -16,7 +16,7 @@ use super::{
     exit::{Exit, Failure},
     output::{Output, duration, table},
 };
-use crate::{daemon::since_1970, page::words::Unit};
+use crate::{page::words::Unit, wall_clock::since_1970};
 
 mod activity;
 

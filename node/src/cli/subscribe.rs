@@ -29,8 +29,7 @@ use super::{
     args::Global,
     connect::{connect_with_retry, lease},
     exit::{Exit, Failure},
-    output::{Output, duration},
-    print_error,
+    output::{Output, duration, print_error},
 };
 use crate::config::units;
 

@@ -1,15 +1,13 @@
 //! `app tune`: changes the knob of a running application by deploying a new version of its spec.
 
-use std::path::PathBuf;
-
-use clap::Args;
 use opus_apps::{Kind, SpecError};
 use opus_ipc::message::AppUpdate;
 
 use super::{
-    apps::{current_spec, deployed, sign_next},
+    app_args::TuneArgs,
     args::Global,
     connect::connect,
+    deploy::{current_spec, deployed, sign_next},
     exit::{Exit, Failure},
     output::Output,
 };
@@ -17,29 +15,6 @@ use crate::identity::Identity;
 
 /// Valid range of the knob.
 const KNOB: std::ops::RangeInclusive<f64> = 1.0..=16.0;
-
-/// Options of `app tune`.
-#[derive(Args, Clone, Debug)]
-#[command(group(clap::ArgGroup::new("knob").required(true)))]
-pub(super) struct TuneArgs {
-    /// Application, as name or name.owner
-    pub(super) app: String,
-    /// For a tree: maximum ratio of a member's delay to its direct delay, 1 to 16
-    #[arg(long, value_name = "A", group = "knob", allow_negative_numbers = true)]
-    pub(super) alpha: Option<f64>,
-    /// For a mesh: maximum ratio of any pair's delay to its direct delay, 1 to 16
-    #[arg(long, value_name = "K", group = "knob", allow_negative_numbers = true)]
-    pub(super) k: Option<f64>,
-    /// Let the network choose the knob
-    #[arg(long, group = "knob")]
-    pub(super) auto: bool,
-    /// Key file of the owner
-    #[arg(long, value_name = "FILE")]
-    pub(super) key: PathBuf,
-    /// Show the result without applying it
-    #[arg(long)]
-    pub(super) dry_run: bool,
-}
 
 /// Signs and deploys the next version of the current spec, with the new knob.
 pub(super) async fn tune(

@@ -10,15 +10,15 @@ use libp2p::multiaddr::Protocol;
 use opus_site::Carry;
 
 use super::{
-    Apps, BaseDirectories, Config, ConfigError, Kademlia, Limits, LinkPrices, Log, LogFormat,
-    Metrics, Offer, Origin, PrivateAddresses, Profile, ProfileLimits, RunPolicy, Settled, Trusted,
-    is_loopback,
-    kind::{domain, public_key},
+    Apps, BaseDirectories, CarryConfig, Config, ConfigError, DnsConfig, Frontends, Kademlia,
+    Limits, LinkPrices, Log, LogFormat, Metrics, NatConfig, NetConfig, Offer, Origin,
+    PrivateAddresses, Profile, ProfileLimits, RunPolicy, Settled, Trusted, is_loopback,
+    kind::domain,
     paths,
     prices::{self, named, number, thousandths},
-    programs, units,
+    programs::{self, public_key},
+    units,
 };
-use crate::names;
 
 /// Origin of values that are disabled because the node listens on loopback only.
 const LOOPBACK: &str = "listens on loopback only";
@@ -47,40 +47,14 @@ pub(super) fn build(
         data_dir: read.path("data_dir"),
         socket: read.path("socket"),
         profile: Profile::parse(&read.text("profile")).expect("checked: a profile"),
-        listen,
-        listen_is_default: matches!(read.0.values["listen"].1, Origin::Default),
-        ping_port: read
-            .flag("ping")
-            .then(|| u16::try_from(read.count("ping_port")).unwrap_or(0)),
-        bootstrap: read.list("bootstrap"),
-        mdns: read.flag("mdns"),
-        upnp: read.flag("upnp"),
-        kademlia: kademlia(&read.text("kademlia")),
-        autonat_client: read.flag("autonat_client"),
-        autonat_server: read.flag("autonat_server"),
-        relay_client: read.flag("relay_client"),
-        relay_server: read.flag("relay_server"),
-        private_addresses: private_addresses(&read.text("private_addresses")),
+        net: net(&read, listen),
         limits: limits(&read),
         prices: prices(&read),
         cost_price: read.number("overlay.cost_price").unwrap_or(0.0),
         market: market(&read),
         apps: apps(&read)?,
-        allow: read.list("allow"),
-        deny: read.list("deny"),
-        psk_file: read.get("psk_file").map(|_| read.path("psk_file")),
-        names: names(&read),
-        gateway: read.list("gateway"),
-        metrics: match read.text("metrics").as_str() {
-            "off" => Metrics::Off,
-            address => address.parse().map_or(Metrics::Default, Metrics::At),
-        },
-        metrics_allow: read.list("metrics_allow"),
-        carry: Carry::parse(&read.text("carry")).expect("checked: a policy"),
-        carry_owners: read.get("carry_owners").map(|_| {
-            let owners = read.list::<String>("carry_owners");
-            owners.iter().filter_map(|text| public_key(text)).collect()
-        }),
+        frontends: frontends(&read),
+        carry: carry(&read),
         log: Log {
             filter: read.text("log.filter"),
             format: match read.text("log.format").as_str() {
@@ -219,6 +193,52 @@ fn checked(
         })
 }
 
+fn net(read: &TypedValues<'_>, listen: Vec<libp2p::Multiaddr>) -> NetConfig {
+    NetConfig {
+        listen,
+        listen_is_default: matches!(read.0.values["listen"].1, Origin::Default),
+        ping_port: read
+            .flag("ping")
+            .then(|| u16::try_from(read.count("ping_port")).unwrap_or(0)),
+        psk_file: read.get("psk_file").map(|_| read.path("psk_file")),
+        bootstrap: read.list("bootstrap"),
+        mdns: read.flag("mdns"),
+        kademlia: kademlia(&read.text("kademlia")),
+        private_addresses: private_addresses(&read.text("private_addresses")),
+        allow: read.list("allow"),
+        deny: read.list("deny"),
+        nat: NatConfig {
+            upnp: read.flag("upnp"),
+            autonat_client: read.flag("autonat_client"),
+            autonat_server: read.flag("autonat_server"),
+            relay_client: read.flag("relay_client"),
+            relay_server: read.flag("relay_server"),
+        },
+    }
+}
+
+fn frontends(read: &TypedValues<'_>) -> Frontends {
+    Frontends {
+        names: names(read),
+        gateway: read.list("gateway"),
+        metrics: match read.text("metrics").as_str() {
+            "off" => Metrics::Off,
+            address => address.parse().map_or(Metrics::Default, Metrics::At),
+        },
+        metrics_allow: read.list("metrics_allow"),
+    }
+}
+
+fn carry(read: &TypedValues<'_>) -> CarryConfig {
+    CarryConfig {
+        policy: Carry::parse(&read.text("carry")).expect("checked: a policy"),
+        owners: read.get("carry_owners").map(|_| {
+            let owners = read.list::<String>("carry_owners");
+            owners.iter().filter_map(|text| public_key(text)).collect()
+        }),
+    }
+}
+
 fn kademlia(word: &str) -> Kademlia {
     match word {
         "auto" => Kademlia::Auto,
@@ -307,8 +327,8 @@ fn apps(read: &TypedValues<'_>) -> Result<Apps, ConfigError> {
     })
 }
 
-fn names(read: &TypedValues<'_>) -> Option<names::Config> {
-    Some(names::Config {
+fn names(read: &TypedValues<'_>) -> Option<DnsConfig> {
+    Some(DnsConfig {
         listen: read.text("names.listen").parse().ok()?,
         zone: domain(&read.text("names.zone"))?,
         rate: u32::try_from(read.count("names.rate")).unwrap_or(u32::MAX),

@@ -2,8 +2,11 @@
 
 use opus_site::Carry;
 
-pub use super::kind::{NONE, ValueKind, public_key};
 use super::{Profile, kind::fold, prices::HALF_MS_MAX, programs::RunPolicy};
+pub use super::{
+    kind::{NONE, ValueKind},
+    programs::public_key,
+};
 
 /// Lowest rate limit, bit/s. Below it, a handshake takes longer than its timeout.
 const RATE_MIN: u64 = 8_000;

@@ -2,19 +2,17 @@
 
 use std::net::SocketAddr;
 
-use data_encoding::BASE32_NOPAD;
 use hickory_proto::rr::Name;
 use libp2p::Multiaddr;
 use toml::Value;
 
 use super::{
-    Block, Rule, filter,
+    Block, Gate, Rule, filter,
     prices::{self, number},
-    programs::{self, Trusted},
+    programs::{self, Trusted, public_key},
     text::{plain, unquoted},
     units::{self, UnitError},
 };
-use crate::gateway::Gate;
 
 /// The value that removes a limit.
 pub const NONE: &str = "none";
@@ -262,12 +260,6 @@ impl ValueKind {
         };
         format!("must be {expected}")
     }
-}
-
-/// A key in base32, as owners are written.
-pub fn public_key(text: &str) -> Option<[u8; 32]> {
-    let bytes = BASE32_NOPAD.decode(text.to_ascii_uppercase().as_bytes());
-    bytes.ok()?.try_into().ok()
 }
 
 /// A domain with its final dot.

@@ -3,18 +3,18 @@
 
 use std::{
     collections::BTreeMap,
-    fmt, io,
+    io,
     os::unix::fs::FileTypeExt,
     path::{Path, PathBuf},
 };
 
 use super::{
-    BaseDirectories, ConfigError, Profile,
+    BaseDirectories, ConfigError, Origin, Profile,
     document::{Document, Setting},
     filter,
     keys::{KEYS, Key, OTHER_VARIABLES, nearest},
     kind::{ValueKind, fold},
-    owner, paths,
+    paths,
     profile::DEFAULTS,
 };
 
@@ -23,23 +23,6 @@ const RUST_LOG: &str = "RUST_LOG";
 
 /// A value by the name of its key.
 pub type Values = BTreeMap<&'static str, toml::Value>;
-
-/// The source of a value.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Origin {
-    /// Built in.
-    Default,
-    /// Built into the profile.
-    Profile(Profile),
-    /// A file.
-    File(PathBuf),
-    /// An environment variable.
-    Variable(String),
-    /// The command line.
-    Flag,
-    /// Derived from other values.
-    Rule(&'static str),
-}
 
 /// All sources of settings.
 #[derive(Clone, Debug, Default)]
@@ -294,30 +277,8 @@ impl SourceReader {
         (reader, layers)
     }
 
-    /// Reads `owner.toml` in `data_dir`, if it is there.
-    pub(super) fn owner_file(&mut self, data_dir: &Path) -> Layer {
-        let path = data_dir.join(owner::FILE);
-        // The start reports an unusable data directory, with a better message.
-        if !path.exists() {
-            return Layer::new();
-        }
-        let mut layer = self.file(&path, false);
-        layer.retain(|name, entry| {
-            let is_allowed = owner::KEYS.contains(name);
-            if !is_allowed {
-                self.errors.push(ConfigError::Value {
-                    key: (*name).to_owned(),
-                    origin: entry.origin.clone(),
-                    line: entry.line,
-                    problem: "this file is for `opus-node limit`; move the key to opus.toml".into(),
-                });
-            }
-            is_allowed
-        });
-        layer
-    }
-
-    fn file(&mut self, path: &Path, is_required: bool) -> Layer {
+    /// Reads one configuration file. A missing file is an error only if `is_required`.
+    pub(super) fn file(&mut self, path: &Path, is_required: bool) -> Layer {
         let mut layer = Layer::new();
         let document = match Document::read(path) {
             Ok(document) => document,
@@ -444,19 +405,6 @@ impl SourceReader {
         };
         let path = text.strip_prefix("unix:").unwrap_or(text);
         paths::resolve(path, self.home.as_deref()).map(Into::into)
-    }
-}
-
-impl fmt::Display for Origin {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Default => f.write_str("default"),
-            Self::Profile(profile) => write!(f, "profile {profile}"),
-            Self::File(path) => write!(f, "{}", path.display()),
-            Self::Variable(name) => f.write_str(name),
-            Self::Flag => f.write_str("command line"),
-            Self::Rule(why) => f.write_str(why),
-        }
     }
 }
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::{
-    Origin,
+    ConfigError, Origin,
     keys::Key,
     layers::{Layer, LayerValue, Layers, SourceReader},
 };
@@ -67,5 +67,30 @@ fn update(layer: &mut Layer, data_dir: &Path, changes: &[Change]) {
             line: None,
         });
         layer.extend(entry.map(|entry| (*name, entry)));
+    }
+}
+
+impl SourceReader {
+    /// Reads `owner.toml` in `data_dir`, if it is there.
+    pub(super) fn owner_file(&mut self, data_dir: &Path) -> Layer {
+        let path = data_dir.join(FILE);
+        // The start reports an unusable data directory, with a better message.
+        if !path.exists() {
+            return Layer::new();
+        }
+        let mut layer = self.file(&path, false);
+        layer.retain(|name, entry| {
+            let is_allowed = KEYS.contains(name);
+            if !is_allowed {
+                self.errors.push(ConfigError::Value {
+                    key: (*name).to_owned(),
+                    origin: entry.origin.clone(),
+                    line: entry.line,
+                    problem: "this file is for `opus-node limit`; move the key to opus.toml".into(),
+                });
+            }
+            is_allowed
+        });
+        layer
     }
 }

@@ -2,11 +2,9 @@
 
 use std::path::PathBuf;
 
-use data_encoding::HEXLOWER;
+use data_encoding::{BASE32_NOPAD, HEXLOWER};
 use opus_apps::{AppRef, Component, overlay_of};
 use opus_core::OverlayId;
-
-use super::keys::public_key;
 
 /// Maximum approved programs. The list is searched at each start of a component.
 const PROGRAMS_MAX: usize = 256;
@@ -170,6 +168,12 @@ pub struct Program {
     pub owners: Vec<[u8; 32]>,
     /// Command-line arguments.
     pub args: Vec<String>,
+}
+
+/// Parses a public key in base32, the format of an application's owner.
+pub fn public_key(text: &str) -> Option<[u8; 32]> {
+    let bytes = BASE32_NOPAD.decode(text.to_ascii_uppercase().as_bytes());
+    bytes.ok()?.try_into().ok()
 }
 
 /// Parses a digest in the format of `app digest`.

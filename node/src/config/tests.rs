@@ -40,8 +40,13 @@ fn default_profile_is_home() {
     );
     assert_eq!(config.limits.memory_bytes, 512 << 20);
     assert_eq!(config.limits.up_bits_per_s, Some(10_000_000));
-    assert!(config.mdns && config.upnp && config.relay_client && config.relay_server);
-    assert_eq!(config.listen.len(), 4);
+    assert!(
+        config.net.mdns
+            && config.net.nat.upnp
+            && config.net.nat.relay_client
+            && config.net.nat.relay_server
+    );
+    assert_eq!(config.net.listen.len(), 4);
     assert!(settled.warnings.is_empty());
 }
 
@@ -53,18 +58,18 @@ fn profiles_have_their_documented_values() {
     };
     let server = of("server");
     assert_eq!(
-        (server.limits.connections, server.kademlia),
+        (server.limits.connections, server.net.kademlia),
         (500, Kademlia::Server)
     );
-    assert_eq!(server.private_addresses, PrivateAddresses::Never);
-    assert!(!server.mdns && server.autonat_server && server.relay_server);
+    assert_eq!(server.net.private_addresses, PrivateAddresses::Never);
+    assert!(!server.net.mdns && server.net.nat.autonat_server && server.net.nat.relay_server);
     let isolated = of("isolated");
     assert_eq!(
-        (isolated.limits.up_bits_per_s, isolated.kademlia),
+        (isolated.limits.up_bits_per_s, isolated.net.kademlia),
         (None, Kademlia::Off)
     );
-    assert_eq!(isolated.private_addresses, PrivateAddresses::Any);
-    assert!(!(isolated.autonat_server || isolated.relay_server));
+    assert_eq!(isolated.net.private_addresses, PrivateAddresses::Any);
+    assert!(!(isolated.net.nat.autonat_server || isolated.net.nat.relay_server));
 }
 
 #[test]
@@ -86,7 +91,7 @@ fn the_later_layer_wins_and_keeps_its_origin() {
     };
     let (config, settled) = Config::load(&sources).unwrap();
     assert_eq!(config.limits.memory_bytes, 3 << 30);
-    assert!(config.upnp && !config.mdns);
+    assert!(config.net.nat.upnp && !config.net.mdns);
     let origin = |name| settled.values[name].1.clone();
     assert_eq!(
         origin("limits.memory"),
@@ -154,8 +159,8 @@ fn lists_come_from_a_variable_with_commas() {
         ..sources()
     })
     .unwrap();
-    assert_eq!(config.listen.len(), 2);
-    assert_eq!(config.deny.len(), 1);
+    assert_eq!(config.net.listen.len(), 2);
+    assert_eq!(config.net.deny.len(), 1);
 }
 
 #[test]
@@ -167,8 +172,13 @@ fn loopback_node_disables_discovery_despite_flags() {
     let flags = flags(&[("listen", listen.into()), ("mdns", true.into())]);
     let (config, settled) = Config::load(&Sources { flags, ..sources() }).unwrap();
     assert!(config.is_loopback_only());
-    assert!(!(config.mdns || config.upnp || config.autonat_client || config.relay_client));
-    assert!(!(config.autonat_server || config.relay_server));
+    assert!(
+        !(config.net.mdns
+            || config.net.nat.upnp
+            || config.net.nat.autonat_client
+            || config.net.nat.relay_client)
+    );
+    assert!(!(config.net.nat.autonat_server || config.net.nat.relay_server));
     assert_eq!(
         settled.values["mdns"].1.to_string(),
         "listens on loopback only"
@@ -245,6 +255,7 @@ fn ping_is_on_unless_private_or_disabled() {
         Config::load(&Sources { flags, ..sources() })
             .unwrap()
             .0
+            .net
             .ping_port
     };
     let any = toml::Value::from(vec!["/ip4/127.0.0.1/tcp/0"]);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::task::spawn_blocking;
 
-use super::{RunError, anchors::Anchors, reach::Proven, since_1970};
+use super::{RunError, anchors::Anchors, reach::Proven};
 use crate::{
     config::Config,
     identity::{self, Identity},
@@ -14,6 +14,7 @@ use crate::{
     service::Caution,
     settings::Settings,
     state::{StateDir, next_boot},
+    wall_clock::since_1970,
 };
 
 /// Time between two measurements of the data directory.

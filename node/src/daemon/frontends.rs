@@ -9,7 +9,8 @@ use tokio::{
 
 use super::{ListenError, RunError};
 use crate::{
-    gateway::{self, Gate},
+    config::Gate,
+    gateway,
     names::{self, Server},
     runtime::{Handle, Level},
     settings::Settings,
@@ -40,7 +41,7 @@ struct Gateways {
 pub(super) async fn open(settings: &Settings, handle: &Handle) -> Result<Frontends, RunError> {
     let mut changes = settings.watch();
     let config = changes.borrow_and_update().clone();
-    let names = match &config.names {
+    let names = match &config.frontends.names {
         Some(names) => {
             let server = names::start(names.clone(), handle.clone()).await;
             let server = server.map_err(ListenError::of("names.listen", names.listen))?;
@@ -58,12 +59,12 @@ pub(super) async fn open(settings: &Settings, handle: &Handle) -> Result<Fronten
         clients: gateway::client_permits(),
         open: Vec::new(),
     };
-    gateways.set(&config.gateway).await?;
+    gateways.set(&config.frontends.gateway).await?;
     tasks.spawn(async move {
         let mut failure = None;
         while is_due(&mut changes, failure.is_some()).await {
             let config = changes.borrow_and_update().clone();
-            let result = gateways.set(&config.gateway).await;
+            let result = gateways.set(&config.frontends.gateway).await;
             let latest = result.err().map(|error| error.to_string());
             if let Some(error) = latest.as_ref().filter(|_| latest != failure) {
                 let tellers = gateways.tunnels.handle().tellers();

@@ -23,8 +23,8 @@ pub(super) fn print(config: &Config, identity: &Identity, fresh: bool, page: Opt
         format!("  limits    {limits}"),
         format!(
             "  carry     {}: {}",
-            config.carry.name(),
-            meaning(config.carry)
+            config.carry.policy.name(),
+            meaning(config.carry.policy)
         ),
         format!("  ready     {socket}   {}", page.unwrap_or_default()),
     ];
@@ -34,7 +34,7 @@ pub(super) fn print(config: &Config, identity: &Identity, fresh: bool, page: Opt
         "new_identity": fresh,
         "network": config.network,
         "limits": limits,
-        "carry": config.carry.name(),
+        "carry": config.carry.policy.name(),
         "socket": socket.to_string(),
         "page": page,
     });

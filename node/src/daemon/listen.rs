@@ -135,17 +135,17 @@ struct Endpoint {
 /// Default addresses that the system does not support, or that `psk_file` excludes, are left out.
 /// Errors: the first configured address that cannot be used, and any port in use.
 pub(super) fn reserve(config: &Config) -> Result<Reserved, ListenError> {
-    let endpoints: BTreeSet<Endpoint> = config.listen.iter().filter_map(endpoint_of).collect();
+    let endpoints: BTreeSet<Endpoint> = config.net.listen.iter().filter_map(endpoint_of).collect();
     let (mut addresses, mut ports) = (Vec::new(), Vec::new());
-    for address in &config.listen {
-        let checked = check(address, config.psk_file.is_some(), &endpoints);
+    for address in &config.net.listen {
+        let checked = check(address, config.net.psk_file.is_some(), &endpoints);
         match checked {
             Ok(port) => {
                 addresses.push(address.clone());
                 ports.extend(port);
             }
             Err(ListenError::Unsupported { .. } | ListenError::Private { .. })
-                if config.listen_is_default =>
+                if config.net.listen_is_default =>
             {
                 tracing::info!(%address, "skipped a default listen address that is unusable here");
             }

@@ -25,11 +25,12 @@ use self::{
     connections::{Busy, Connections},
     http::{Access, HEAD_BYTES_MAX, Refusal, Resource, Response},
 };
-use super::{ListenError, since_1970};
+use super::ListenError;
 use crate::{
     config::{Config, Metrics},
     page::{self, metrics::Series},
     service::NodeService,
+    wall_clock::since_1970,
 };
 
 mod connections;
@@ -54,7 +55,7 @@ pub(super) async fn start(
     config: &Config,
     service: &NodeService,
 ) -> Result<(AbortHandle, Option<String>), ListenError> {
-    let bound = match config.metrics {
+    let bound = match config.frontends.metrics {
         Metrics::Off => None,
         Metrics::Default => bind_default(config).await,
         Metrics::At(address) => {
@@ -89,8 +90,16 @@ async fn bind(address: SocketAddr) -> io::Result<(TcpListener, SocketAddr)> {
 /// failure is no warning.
 async fn bind_default(config: &Config) -> Option<(TcpListener, SocketAddr)> {
     // The node opens these ports later.
-    let gateways = config.gateway.iter().map(|gate| gate.listen.port());
-    let names = config.names.iter().map(|names| names.listen.port());
+    let gateways = config
+        .frontends
+        .gateway
+        .iter()
+        .map(|gate| gate.listen.port());
+    let names = config
+        .frontends
+        .names
+        .iter()
+        .map(|names| names.listen.port());
     let reserved: Vec<u16> = gateways.chain(names).collect();
     let mut error = io::Error::from(io::ErrorKind::AddrInUse);
     for port in PORTS.filter(|port| !reserved.contains(port)) {

@@ -7,7 +7,7 @@ use opus_core::Seed;
 use opus_model::money::micro;
 use rand::{TryRng, rngs::SysRng};
 
-use super::{RunError, listen, since_1970, system};
+use super::{RunError, error::system, listen};
 use crate::{
     config::{self, Config, PrivateAddresses, Profile},
     identity::Identity,
@@ -22,6 +22,7 @@ use crate::{
     },
     runtime::{Handle, MachineConfigs, Parts, Runtime},
     settings::Settings,
+    wall_clock::since_1970,
 };
 
 /// Neighbours that a node with a narrow uplink dials. Each new connection fills such an uplink for
@@ -40,20 +41,23 @@ pub(super) fn build(
         .try_fill_bytes(&mut entropy)
         .map_err(|error| system("draw random numbers")(std::io::Error::other(error.to_string())))?;
     let keypair: Keypair = identity.keypair();
-    let psk = config.psk_file.as_deref().map(read_psk).transpose()?;
+    let psk = config.net.psk_file.as_deref().map(read_psk).transpose()?;
     let reserved = listen::reserve(config)?;
     let mut options = net_options(config);
     options.listen.clone_from(&reserved.addresses);
     options.known = anchors.to_vec();
-    let guard = Guard::new(policy(config), &config.bootstrap).with_lists(options.lists.clone());
+    let guard = Guard::new(policy(config), &config.net.bootstrap).with_lists(options.lists.clone());
     limits::set_rates(guard.traffic().meter(), &config.limits);
     if guard.traffic().is_narrow() {
         options.mesh.mesh_min = MESH_MIN_NARROW;
     }
     guard.limit_window(limits::receive_window(&config.limits));
     let (connections, relay_client) =
-        transport::real(&keypair, psk, config.relay_client, guard.clone())?;
-    let line = config.ping_port.and_then(|port| open_line(config, port));
+        transport::real(&keypair, psk, config.net.nat.relay_client, guard.clone())?;
+    let line = config
+        .net
+        .ping_port
+        .and_then(|port| open_line(config, port));
     let parts = Parts {
         keypair,
         transport: connections,
@@ -107,12 +111,12 @@ pub(super) async fn follow(settings: &Settings, handle: &Handle) {
 fn open_line(config: &Config, port: u16) -> Option<Box<dyn Line>> {
     // A listener that the operator configured at that port comes first.
     let is_taken = |address: &libp2p::Multiaddr| address.iter().any(|it| it == Protocol::Udp(port));
-    let port = if config.listen.iter().any(is_taken) {
+    let port = if config.net.listen.iter().any(is_taken) {
         0
     } else {
         port
     };
-    match Socket::open(&config.listen, port) {
+    match Socket::open(&config.net.listen, port) {
         Ok(socket) => Some(Box::new(socket)),
         Err(error) => {
             tracing::warn!(%error, "failed to open the ping socket; measuring unconnected nodes by dialling");
@@ -126,7 +130,7 @@ fn policy(config: &Config) -> Policy {
     if config.is_loopback_only() {
         return Policy::LoopbackOnly;
     }
-    match config.private_addresses {
+    match config.net.private_addresses {
         PrivateAddresses::Any => Policy::Any,
         PrivateAddresses::Own => Policy::GlobalAndOwn(Vec::new()),
         PrivateAddresses::Never => Policy::GlobalOnly,
@@ -138,8 +142,8 @@ fn net_options(config: &Config) -> NetOptions {
     NetOptions {
         network: config.network.clone(),
         site: config.site.clone().filter(|site| !site.is_empty()),
-        listen: config.listen.clone(),
-        bootstrap: config.bootstrap.clone(),
+        listen: config.net.listen.clone(),
+        bootstrap: config.net.bootstrap.clone(),
         mesh: MeshConfig::default(),
         connections_max: config.limits.connections,
         address_limits: AddressLimits {
@@ -148,27 +152,27 @@ fn net_options(config: &Config) -> NetOptions {
             share: config.limits.connections as usize * 3 / 4,
             ..AddressLimits::default()
         },
-        kademlia: match config.kademlia {
+        kademlia: match config.net.kademlia {
             config::Kademlia::Off => None,
             config::Kademlia::Auto => Some(None),
             config::Kademlia::Client => Some(Some(Mode::Client)),
             config::Kademlia::Server => Some(Some(Mode::Server)),
         },
-        mdns: config.mdns,
-        upnp: config.upnp,
-        autonat_client: config.autonat_client,
-        autonat_server: config.autonat_server,
-        relay_client: config.relay_client,
-        relay_server: config.relay_server,
+        mdns: config.net.mdns,
+        upnp: config.net.nat.upnp,
+        autonat_client: config.net.nat.autonat_client,
+        autonat_server: config.net.nat.autonat_server,
+        relay_client: config.net.nat.relay_client,
+        relay_server: config.net.nat.relay_server,
         lending: match config.profile {
             Profile::Server => PublicQuota::SERVER,
             Profile::Home | Profile::Isolated => PublicQuota::HOME,
         },
-        home: config.private_addresses == PrivateAddresses::Own,
+        home: config.net.private_addresses == PrivateAddresses::Own,
         hide_listen_addresses: config.profile == Profile::Home && !config.is_loopback_only(),
         lists: Lists {
-            allow: config.allow.clone(),
-            deny: config.deny.clone(),
+            allow: config.net.allow.clone(),
+            deny: config.net.deny.clone(),
         },
         ..NetOptions::isolated()
     }

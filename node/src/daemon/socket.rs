@@ -8,7 +8,7 @@ use opus_ipc::{
 };
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::{RunError, system};
+use super::{RunError, error::system};
 use crate::{
     config::{BaseDirectories, Config},
     runtime::{Handle, Level},

@@ -1,7 +1,6 @@
 //! The receiving end of an attachment.
 
 use std::{
-    collections::VecDeque,
     ops::Deref,
     sync::{Arc, Weak},
 };
@@ -9,28 +8,7 @@ use std::{
 use opus_relay::{Command, Delivery};
 use tokio::sync::Notify;
 
-use super::Data;
-
-/// Deliveries queued for a program. The core bounds them to 4 MiB per sink.
-#[derive(Debug)]
-pub(super) struct SinkQueue {
-    items: VecDeque<Delivery>,
-    arrived: Arc<Notify>,
-}
-
-impl SinkQueue {
-    pub(super) fn push(&mut self, delivery: Delivery) {
-        self.items.push_back(delivery);
-        self.arrived.notify_one();
-    }
-}
-
-impl Drop for SinkQueue {
-    fn drop(&mut self) {
-        // The reader wakes, finds no queue and ends.
-        self.arrived.notify_one();
-    }
-}
+use super::{Data, queue::SinkQueue};
 
 /// Reads the deliveries of one attachment.
 #[derive(Debug)]
@@ -47,11 +25,7 @@ impl Data {
     /// Opens the queue of sink `att`. The queue lives as long as the attachment, so a program can
     /// wait for frames before the node has joined the overlay.
     pub fn open_queue(&self, att: u32) {
-        let queue = SinkQueue {
-            items: VecDeque::new(),
-            arrived: Arc::new(Notify::new()),
-        };
-        self.lock().sinks.insert(att, queue);
+        self.lock().sinks.insert(att, SinkQueue::default());
     }
 
     /// Closes the queue of `att`, if it has one; its reader ends.
@@ -61,7 +35,7 @@ impl Data {
 
     /// A reader of sink `att`; `None` when there is no such sink.
     pub fn deliveries(self: &Arc<Self>, att: u32) -> Option<Deliveries> {
-        let arrived = Arc::clone(&self.lock().sinks.get(&att)?.arrived);
+        let arrived = self.lock().sinks.get(&att)?.arrived();
         Some(Deliveries {
             data: Arc::downgrade(self),
             att,
@@ -76,12 +50,8 @@ impl Deliveries {
         loop {
             let arrived = self.arrived.notified();
             let data = self.data.upgrade()?;
-            let items: Vec<Delivery> = {
-                let mut inner = data.lock();
-                let queue = inner.sinks.get_mut(&self.att)?;
-                let count = queue.items.len().min(max.clamp(1, BATCH_MAX));
-                queue.items.drain(..count).collect()
-            };
+            let max = max.clamp(1, BATCH_MAX);
+            let items = data.lock().sinks.get_mut(&self.att)?.take(max);
             if items.is_empty() {
                 drop(data);
                 arrived.await;
@@ -114,9 +84,7 @@ impl Batch {
         let rest = self.items.split_off(first.min(self.items.len()));
         let mut inner = self.data.lock();
         if let Some(queue) = inner.sinks.get_mut(&self.att) {
-            for delivery in rest.into_iter().rev() {
-                queue.items.push_front(delivery);
-            }
+            queue.put_back(rest);
         }
         // Dropping `self` acknowledges the rest, which takes the lock again.
         drop(inner);

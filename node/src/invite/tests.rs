@@ -202,11 +202,11 @@ fn stored_invitation_is_a_valid_configuration() {
     };
     let (config, _) = Config::load(&sources).unwrap();
     assert_eq!(config.site.as_deref(), Some("a\" # \\"));
-    assert_eq!(config.bootstrap, invite.addresses);
+    assert_eq!(config.net.bootstrap, invite.addresses);
     assert_eq!(config.market.authority, invite.authority);
     assert_eq!(config.limits.up_bits_per_s, None);
     assert_eq!(
-        Access::from_key_file(&config.psk_file.unwrap()).unwrap(),
+        Access::from_key_file(&config.net.psk_file.unwrap()).unwrap(),
         invite.access
     );
 }

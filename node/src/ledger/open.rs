@@ -6,7 +6,7 @@ use opus_core::pack::{Few, from_bytes};
 use opus_market::ledger::{Body, Books, Record, Signer, Used};
 
 use super::{
-    KIND,
+    format::KIND,
     writer::{FILE_BYTES_MAX, Writer},
 };
 use crate::state::{Damage, Frames, Journal, StateDir};

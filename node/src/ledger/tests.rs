@@ -11,8 +11,8 @@ use opus_market::{
     ledger::{Books, Record},
 };
 
-use super::*;
-use crate::state::Frames;
+use super::{format::KIND, *};
+use crate::state::{FileKind, Frames};
 
 const SECRET: [u8; 32] = [7; 32];
 const NET: &str = "main";

@@ -11,7 +11,7 @@ use opus_market::{
     ledger::{Account, Body, Record, Sums},
 };
 
-use super::KIND;
+use super::format::KIND;
 use crate::state::{Frames, StateError};
 
 /// Maximum rows of a result. Overflow: the oldest epochs or the last regions are omitted.

@@ -9,7 +9,7 @@ use opus_core::pack::to_bytes;
 use opus_market::ledger::{Books, Head, Record, Seal, Signer, Used};
 
 use super::{
-    KIND,
+    format::KIND,
     usage::{Filter, Row, UsageTable},
 };
 use crate::state::{Journal, StateError};

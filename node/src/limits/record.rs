@@ -15,11 +15,11 @@ use web_time::Instant;
 use super::month::{BudgetStage, Months};
 use crate::{
     config::Limits,
-    daemon::since_1970,
     runtime::{Level, Tellers},
     settings::Settings,
     state::{FileKind, Loaded, StateDir},
     traffic::AppTable,
+    wall_clock::since_1970,
 };
 
 /// The payload is [`Months`] as JSON.

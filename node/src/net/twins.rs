@@ -26,7 +26,7 @@ use libp2p::{
 use opus_core::Time;
 
 use self::handler::{Exchanged, Handler};
-use crate::daemon::since_1970;
+use crate::wall_clock::since_1970;
 
 /// A second connection that lasts this long is examined. Most end sooner, or replace a dead one.
 const FIRST_WAIT: Duration = Duration::from_secs(3);

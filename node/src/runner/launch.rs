@@ -1,6 +1,6 @@
 //! The parameters that the node passes to a new component process.
 
-use std::path::PathBuf;
+use std::{io, path::PathBuf};
 
 /// A program and its limits.
 #[derive(Clone, Debug)]
@@ -23,4 +23,11 @@ pub struct Launch {
     pub group: Option<PathBuf>,
     /// Process id of the node.
     pub parent: i32,
+}
+
+/// Computes the BLAKE3 digest of a file.
+pub fn digest(file: &std::fs::File) -> io::Result<[u8; 32]> {
+    let mut hasher = blake3::Hasher::new();
+    hasher.update_reader(file)?;
+    Ok(*hasher.finalize().as_bytes())
 }

@@ -63,6 +63,14 @@ struct Tenant {
     lifecycle: JoinHandle<()>,
 }
 
+impl Runner {
+    /// Removes the files that a killed node left, and runs the components that the owner approves.
+    /// The task ends after [`Runner::stop`], when no component is left.
+    pub fn start(&self, service: NodeService, about: About) -> JoinHandle<()> {
+        tokio::spawn(Supervisor::new(self.clone(), service, about).run())
+    }
+}
+
 impl Supervisor {
     pub(super) fn new(runner: Runner, service: NodeService, about: About) -> Self {
         Self {

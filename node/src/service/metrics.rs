@@ -128,7 +128,10 @@ impl NodeService {
     /// address of this machine that the client connected to, and loopback.
     pub(crate) fn may_scrape(&self, client: IpAddr, own: IpAddr) -> bool {
         let config = self.0.facts.settings.as_ref().map(Settings::current);
-        match config.as_ref().map(|config| &config.metrics_allow[..]) {
+        match config
+            .as_ref()
+            .map(|config| &config.frontends.metrics_allow[..])
+        {
             None | Some([]) => client == own || client.to_canonical().is_loopback(),
             Some(blocks) => blocks.iter().any(|block| block.contains(client)),
         }

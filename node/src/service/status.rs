@@ -24,7 +24,7 @@ impl Inner {
         let (facts, limiter) = (self.facts.clone(), self.facts.limiter.as_ref());
         let (limits, resources) = limiter.map(|it| (it.limits(), it.resources())).unzip();
         let month = limiter.map_or(0, Limiter::month_bytes);
-        let carry = facts.settings.as_ref().map(|it| it.current().carry);
+        let carry = facts.settings.as_ref().map(|it| it.current().carry.policy);
         let meter = self.handle.traffic().meter().clone();
         // A component is a stranger's program, and other applications do not concern it.
         let sees_all = role != Role::Component;

@@ -11,7 +11,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use opus_apps::{App, SignedApp};
 use opus_core::OverlayId;
 
-use super::Trouble;
 use crate::state::{Damage, FileKind, Frames, Journal, StateDir, StateError};
 
 const KIND: FileKind = FileKind {
@@ -60,6 +59,15 @@ pub(super) struct SpecFile {
     /// Signed specs that do not verify for this network and release.
     foreign: BTreeSet<Vec<u8>>,
     condition: Condition,
+}
+
+/// Why some specs are not on disk.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Trouble {
+    /// The cause.
+    pub cause: String,
+    /// The remedy.
+    pub fix: &'static str,
 }
 
 /// The contents of the journal at startup.

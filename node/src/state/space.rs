@@ -18,7 +18,7 @@ use std::{
     },
 };
 
-use super::{COMPONENTS_DIR, CORRUPT_DIR, PROGRAMS_DIR};
+use super::layout::{COMPONENTS_DIR, CORRUPT_DIR, PROGRAMS_DIR};
 
 /// Allocation unit of common file systems.
 pub(super) const BLOCK_BYTES: u64 = 4 << 10;

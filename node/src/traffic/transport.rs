@@ -12,9 +12,11 @@ use std::{
 
 use futures::{AsyncRead, AsyncWrite};
 use libp2p::{
+    PeerId,
     core::{
         Transport,
         muxing::{StreamMuxer, StreamMuxerBox, StreamMuxerEvent, StreamMuxerExt, SubstreamBox},
+        transport::Boxed,
     },
     ping, relay,
 };
@@ -26,7 +28,7 @@ use opus_swarm::{
 };
 
 use super::{Payload, Traffic, Why, stream::Metered};
-use crate::{net::Connections, tunnel};
+use crate::tunnel;
 
 /// Longest write of `fetch` that is a request, and not a part of a program.
 const FETCH_REQUEST_MAX: usize = 512;
@@ -35,7 +37,11 @@ const HEARTBEAT_MAX: usize = 256;
 
 /// Meters all connections of `transport`, which must not lead through circuits.
 /// `probes_mtu`: whether its QUIC probes the MTU of new paths.
-pub(crate) fn metered(transport: Connections, traffic: Traffic, probes_mtu: bool) -> Connections {
+pub(crate) fn metered(
+    transport: Boxed<(PeerId, StreamMuxerBox)>,
+    traffic: Traffic,
+    probes_mtu: bool,
+) -> Boxed<(PeerId, StreamMuxerBox)> {
     let wrapped = transport.map(move |(peer, inner), endpoint| {
         let route = traffic.route_of(endpoint.get_remote_address());
         traffic.meter().count_handshake(route, probes_mtu);

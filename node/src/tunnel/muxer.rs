@@ -15,7 +15,7 @@ use tokio::{
 };
 use yamux::{Config, Connection, Mode, Stream};
 
-use super::CLIENTS_MAX;
+use super::protocol::CLIENTS_MAX;
 use crate::runtime::Handle;
 
 /// A request for a new stream.

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use futures::StreamExt;
 use opus_core::{NodeId, OverlayId};
+use rustix::process::{Resource, getrlimit};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -13,7 +14,11 @@ use tokio::{
 };
 use tokio_util::compat::FuturesAsyncReadCompatExt;
 
-use super::{ACCEPTED, CLIENTS_MAX, REFUSED, descriptor_permits, muxer, proxy};
+use super::{
+    muxer,
+    protocol::{ACCEPTED, CLIENTS_MAX, REFUSED},
+    proxy,
+};
 use crate::{
     runtime::{Core, Handle},
     traffic::{Counted, Payload, Why},
@@ -141,4 +146,11 @@ pub(super) async fn reach(service: OverlayId, handle: &Handle) -> io::Result<Tcp
         }
     }
     Err(failed)
+}
+
+/// Creates one permit for every `files` file descriptors that the process may open, up to `max`.
+pub(crate) fn descriptor_permits(files: u64, max: u64) -> Arc<Semaphore> {
+    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    let permits = (limit / files).clamp(1, max);
+    Arc::new(Semaphore::new(usize::try_from(permits).unwrap_or(1)))
 }

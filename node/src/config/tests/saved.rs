@@ -159,12 +159,12 @@ fn settings_without_effect_cause_a_warning() {
 
 #[test]
 fn carry_follows_apps_run_unless_set() {
-    let carry = |text| load(text).unwrap().0.carry;
+    let carry = |text| load(text).unwrap().0.carry.policy;
     assert_eq!(carry(""), Carry::All);
     assert_eq!(carry("apps.run = \"off\""), Carry::Attached);
     assert_eq!(carry("apps.run = \"off\"\ncarry = \"all\""), Carry::All);
     let owners = load(format!("carry_owners = [\"{}\"]", "A".repeat(52)));
-    assert_eq!(owners.unwrap().0.carry_owners, Some([[0; 32]].into()));
+    assert_eq!(owners.unwrap().0.carry.owners, Some([[0; 32]].into()));
 }
 
 #[test]
@@ -182,7 +182,7 @@ fn none_removes_a_limit_of_the_profile() {
 
 #[test]
 fn metrics_are_on_off_or_at_an_address() {
-    let metrics = |text| load(text).map(|it| it.0.metrics);
+    let metrics = |text| load(text).map(|it| it.0.frontends.metrics);
     assert_eq!(metrics(""), Ok(Metrics::Default));
     assert_eq!(metrics("metrics = false"), Ok(Metrics::Off));
     let open = "metrics = \"0.0.0.0:9\"\nmetrics_allow = [\"10.0.0.0/8\"]";

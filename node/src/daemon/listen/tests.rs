@@ -102,11 +102,11 @@ fn private_network_skips_quic_only_among_defaults() {
     assert!(refused.to_string().contains("psk_file"), "{refused}");
     let mut default = config(&[], true);
     // Free ports, because tests run in parallel.
-    default.listen = ["/ip4/127.0.0.1/udp/0/quic-v1", "/ip4/127.0.0.1/tcp/0"]
+    default.net.listen = ["/ip4/127.0.0.1/udp/0/quic-v1", "/ip4/127.0.0.1/tcp/0"]
         .map(|address| address.parse().unwrap())
         .to_vec();
     let reserved = reserve(&default).unwrap();
-    assert_eq!(reserved.addresses, default.listen[1..]);
+    assert_eq!(reserved.addresses, default.net.listen[1..]);
 }
 
 #[test]

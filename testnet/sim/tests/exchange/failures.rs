@@ -85,7 +85,10 @@ fn partitioned_market_keeps_trading_and_merges_again() {
     let before = worth(&scene, &network.held());
     network.part((0..10).map(|at| u8::from(at % 5 < 2)).collect());
     run(&mut network, &scene, 50);
-    assert!(network.counts().silent > 0, "cells on the other side time out");
+    assert!(
+        network.counts().silent > 0,
+        "cells on the other side time out"
+    );
     network.part(vec![0; 10]);
     run(&mut network, &scene, 40);
     agrees(&mut network, &scene);
@@ -205,7 +208,9 @@ fn cell_is_written_off_when_its_agent_changes_cells() {
         let rows = rows.filter(|&(pair, cell, _)| scene.pairs[pair].home != cell);
         rows.map(|(_, cell, _)| cell).collect::<Vec<_>>()
     };
-    let renamed = *away(&network).first().expect("some bidders have remote slots");
+    let renamed = *away(&network)
+        .first()
+        .expect("some bidders have remote slots");
     let lead = Lead {
         cell: Cell(100),
         clock_ms: 20_000,

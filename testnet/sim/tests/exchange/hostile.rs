@@ -269,7 +269,10 @@ fn random_messages_never_oversell() {
                 outputs += 1;
                 assert!(!matches!(output, Output::Event(Event::Refused { .. })));
             }
-            assert!(outputs < 400, "seed {seed}: {outputs} outputs for one input");
+            assert!(
+                outputs < 400,
+                "seed {seed}: {outputs} outputs for one input"
+            );
             let sold: u32 = market.book().map(|(_, slots)| slots).sum();
             assert!(
                 sold <= SLOTS,
@@ -354,6 +357,10 @@ fn failed_transfer_cannot_remove_unrelated_slots() {
         market.held().map(|(.., slots)| slots).sum::<u32>()
     };
     let first = 1 << 32;
-    assert_eq!(left(first, Some(Cell(2))), 5, "that region promised no slots");
+    assert_eq!(
+        left(first, Some(Cell(2))),
+        5,
+        "that region promised no slots"
+    );
     assert_eq!(left(first + 1, None), 2, "the cell itself lost the slots");
 }

@@ -184,7 +184,10 @@ fn market_in_equilibrium_makes_no_trades() {
         "no trade in a hundred rounds"
     );
     let per_round = (after.trades - before.trades) / 100;
-    assert!(per_round <= 12, "{per_round} messages per round among 6 agents");
+    assert!(
+        per_round <= 12,
+        "{per_round} messages per round among 6 agents"
+    );
     assert_eq!((after.mended, after.silent), (0, 0));
 }
 
@@ -223,7 +226,11 @@ fn explanation_lists_next_price_and_displaced_holder() {
         .map(|row| (row.cell.0, row.held, row.delay, row.value, row.silent))
         .collect();
     let row = |cell, held, delay| (cell, held, Money(delay), Money(300_000 - delay), false);
-    assert_eq!(rows, [row(0, 1, 0), row(1, 1, 10_000)], "a cell without slots is not listed");
+    assert_eq!(
+        rows,
+        [row(0, 1, 0), row(1, 1, 10_000)],
+        "a cell without slots is not listed"
+    );
     // In cell 1 the bidder itself has the lowest release price: 0.39 against 0.7.
     let away = why.offers[1];
     assert_eq!(away.ask, Money(390_000));

@@ -65,7 +65,10 @@ fn run(cells: usize, reach: usize, seed: u64) -> Run {
     let differ = difference(&network.held(), &network.books());
     assert_eq!(differ, [Vec::new(), Vec::new()], "regions and cells agree");
     let certificates = network.certificates();
-    assert!(certificates.len() >= 3, "three certificates cover all agents");
+    assert!(
+        certificates.len() >= 3,
+        "three certificates cover all agents"
+    );
     let last = certificates.last();
     let gap = last.map_or(1.0, |&(_, utility, above, _)| {
         1.0 - utility as f64 / above as f64

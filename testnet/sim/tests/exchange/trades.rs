@@ -30,8 +30,16 @@ fn trade(scene: &Scene, weather: Weather) -> (i128, Network) {
         differ, same,
         "regions match the replay: {counts:?} {weather:?}"
     );
-    assert_eq!(difference(&held, &network.books()), same, "cells match regions");
-    assert_eq!((counts.mended, counts.silent), (0, 0), "no count was corrected and no cell timed out");
+    assert_eq!(
+        difference(&held, &network.books()),
+        same,
+        "cells match regions"
+    );
+    assert_eq!(
+        (counts.mended, counts.silent),
+        (0, 0),
+        "no count was corrected and no cell timed out"
+    );
     (replay.utility(), network)
 }
 

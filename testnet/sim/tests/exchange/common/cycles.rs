@@ -83,7 +83,8 @@ impl<'a> State<'a> {
                     continue;
                 }
                 offer(cell, cells, marginal(slots - 1) - cost, Some(pair));
-                for (other, weight) in reach().filter_map(|(other, &weight)| Some((other, weight?))) {
+                for (other, weight) in reach().filter_map(|(other, &weight)| Some((other, weight?)))
+                {
                     if other != cell {
                         offer(cell, other, weight - cost, Some(pair));
                     }

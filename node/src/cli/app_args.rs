@@ -1,0 +1,161 @@
+//! The subcommands of `app`, and their options.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand, ValueEnum};
+
+use super::args::finite;
+
+/// Options of `app`.
+#[derive(Args, Debug)]
+pub(super) struct AppArgs {
+    /// The subcommand.
+    #[command(subcommand)]
+    pub(super) command: AppCommand,
+}
+
+/// The subcommands of `app`.
+#[derive(Debug, Subcommand)]
+pub(super) enum AppCommand {
+    /// Create a commented template spec
+    Init {
+        /// Spec file to create
+        file: PathBuf,
+        /// Communication pattern
+        #[arg(long, default_value = "multicast")]
+        kind: AppKind,
+        /// Application name [default: the file name]
+        #[arg(long)]
+        name: Option<String>,
+    },
+    /// Sign a spec with its owner's key; works offline
+    Sign {
+        /// Spec file
+        file: PathBuf,
+        /// Key file of the owner
+        #[arg(long, value_name = "FILE")]
+        key: PathBuf,
+        /// Output file for the signed spec
+        #[arg(long, value_name = "FILE")]
+        out: PathBuf,
+    },
+    /// Deploy a signed spec
+    Deploy(SignedArgs),
+    /// Deploy a newer version of a signed spec
+    Update(SignedArgs),
+    /// Change the knob of a running application
+    Tune(TuneArgs),
+    /// Retire an application
+    Retire {
+        /// Application, as name or name.owner
+        app: String,
+        /// Key file of the owner
+        #[arg(long, value_name = "FILE")]
+        key: PathBuf,
+        /// Show the result without applying it
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Print the output of an application's component at this node
+    Logs(LogsArgs),
+    /// Print the digest of a program, for specs and for apps.approved
+    Digest {
+        /// Program file
+        file: PathBuf,
+    },
+    /// List known applications
+    List,
+    /// Grant weight to an application, as the network's authority
+    Grant(GrantArgs),
+    /// Explain an application's slots, and the price of more
+    Why {
+        /// Application, as name or name.owner
+        app: String,
+    },
+    /// Show an application and its overlay
+    Show {
+        /// Application, as name or name.owner
+        app: String,
+    },
+}
+
+/// Options of `app deploy` and `app update`.
+#[derive(Args, Clone, Debug)]
+pub(super) struct SignedArgs {
+    /// Signed spec file
+    pub(super) file: PathBuf,
+    /// WebAssembly program to upload; other nodes fetch it from this one
+    #[arg(long)]
+    pub(super) program: Option<PathBuf>,
+    /// Show the result without applying it
+    #[arg(long)]
+    pub(super) dry_run: bool,
+}
+
+/// The kinds of applications.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum AppKind {
+    /// One source, many sinks
+    Multicast,
+    /// Every member sends to all others
+    MultiSender,
+    /// One source, one sink
+    Unicast,
+    /// Replicas answer requests
+    Service,
+}
+
+/// Options of `app tune`.
+#[derive(Args, Clone, Debug)]
+#[command(group(clap::ArgGroup::new("knob").required(true)))]
+pub(super) struct TuneArgs {
+    /// Application, as name or name.owner
+    pub(super) app: String,
+    /// For a tree: maximum ratio of a member's delay to its direct delay, 1 to 16
+    #[arg(long, value_name = "A", group = "knob", allow_negative_numbers = true)]
+    pub(super) alpha: Option<f64>,
+    /// For a mesh: maximum ratio of any pair's delay to its direct delay, 1 to 16
+    #[arg(long, value_name = "K", group = "knob", allow_negative_numbers = true)]
+    pub(super) k: Option<f64>,
+    /// Let the network choose the knob
+    #[arg(long, group = "knob")]
+    pub(super) auto: bool,
+    /// Key file of the owner
+    #[arg(long, value_name = "FILE")]
+    pub(super) key: PathBuf,
+    /// Show the result without applying it
+    #[arg(long)]
+    pub(super) dry_run: bool,
+}
+
+/// Options of `app logs`.
+#[derive(Args, Clone, Debug)]
+pub(super) struct LogsArgs {
+    /// Application, as name or name.owner
+    pub(super) app: String,
+    /// Keep printing new lines until interrupted
+    #[arg(short, long)]
+    pub(super) follow: bool,
+}
+
+/// Options of `app grant`.
+#[derive(Args, Clone, Debug)]
+pub(super) struct GrantArgs {
+    /// Application, as name.owner
+    pub(super) app: String,
+    /// Maximum utility per second for one slot's worth of demand; 1 without a grant
+    #[arg(long, default_value_t = 1.0, value_parser = finite)]
+    pub(super) scale: f64,
+    /// Highest priority tier of the floor, from 0 (must stay up) to 3
+    #[arg(long, default_value_t = 2)]
+    pub(super) tier: u8,
+    /// Maximum floor, in slots
+    #[arg(long, default_value_t = 0)]
+    pub(super) floor: u32,
+    /// Validity of the grant, in days
+    #[arg(long, default_value_t = 90)]
+    pub(super) days: u32,
+    /// Key file of the authority
+    #[arg(long, value_name = "FILE")]
+    pub(super) key: PathBuf,
+}

@@ -1,0 +1,99 @@
+//! The subcommands. Scripts rely on their spelling (docs/operations.md).
+
+use clap::{Parser, Subcommand};
+
+use super::{
+    app_args::AppArgs,
+    args::{
+        CallArgs, ConfigArgs, DicastArgs, DrainArgs, EventsArgs, Global, IdArgs, NodeArgs,
+        OverlaysArgs, RunArgs, StatusArgs,
+    },
+    components::ComponentArgs,
+    invite::{InviteArgs, JoinArgs},
+    limit::LimitArgs,
+    market::MarketArgs,
+    prices::PricesArgs,
+    publish::PublishArgs,
+    resolve::ResolveArgs,
+    subscribe::SubscribeArgs,
+    usage::UsageArgs,
+};
+
+/// The Opus node: a shared utility that hosts the overlays of many applications.
+#[derive(Debug, Parser)]
+#[command(name = "opus-node", version, about, max_term_width = 100)]
+#[command(
+    after_help = "Exit codes: 0 ok, 1 failed, 2 usage, 3 no node, 4 denied, 5 unhealthy, 6 timed out."
+)]
+pub(super) struct Cli {
+    /// Options of all subcommands.
+    #[command(flatten)]
+    pub(super) global: Global,
+    /// The subcommand.
+    #[command(subcommand)]
+    pub(super) command: Command,
+}
+
+/// The subcommands of `opus-node`.
+#[derive(Debug, Subcommand)]
+pub(super) enum Command {
+    /// Run a node in the foreground
+    Run(RunArgs),
+    /// Join a network with an invitation code, and run a node
+    Join(JoinArgs),
+    /// Print an invitation code for this node's network
+    Invite(InviteArgs),
+    /// Show node status
+    Status(StatusArgs),
+    /// Show or change resource limits
+    Limit(LimitArgs),
+    /// Reload the configuration, like SIGHUP
+    Reload,
+    /// List connected peers
+    Peers,
+    /// Show the cluster hierarchy and network-wide aggregates
+    Dicast(DicastArgs),
+    /// Show slot prices, leases and the optimality gap
+    Market(MarketArgs),
+    /// List the node's overlays and their costs, or show one
+    Overlays(OverlaysArgs),
+    /// Show link prices, or override them until the node stops
+    Prices(PricesArgs),
+    /// Show slot usage and charges by application
+    Usage(UsageArgs),
+    /// Print events as they happen
+    Events(EventsArgs),
+    /// Show or create identities
+    Id(IdArgs),
+    /// Show or check the configuration
+    Config(ConfigArgs),
+    /// Create, sign, deploy and inspect applications
+    App(AppArgs),
+    /// Send a file or standard input to an application
+    Publish(PublishArgs),
+    /// Receive frames from an application
+    Subscribe(SubscribeArgs),
+    /// Find replicas of a service
+    Resolve(ResolveArgs),
+    /// Call an opus-ipc method by name
+    Call(CallArgs),
+    /// Enter the sandbox and run a component (internal)
+    #[command(hide = true)]
+    Component(ComponentArgs),
+    /// Install or remove the system service
+    Service(super::service::ServiceArgs),
+    /// List the environment variables
+    Env,
+    /// Diagnose problems
+    Doctor(NodeArgs),
+    /// Leave all overlays gracefully, then stop
+    Drain(DrainArgs),
+    /// Print a shell completion script
+    Completions {
+        /// Target shell
+        shell: clap_complete::Shell,
+    },
+}
+
+#[cfg(test)]
+mod tests;

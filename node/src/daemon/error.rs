@@ -1,0 +1,62 @@
+//! Errors that prevent or end a run of the node.
+
+use opus_ipc::bind::BindError;
+
+use super::listen::ListenError;
+use crate::{
+    config::ConfigError, identity::IdentityError, net::transport, runtime::StartError,
+    state::StateError,
+};
+
+/// Why the node failed to start or stopped.
+#[derive(Debug, thiserror::Error)]
+pub enum RunError {
+    /// The configuration.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// The identity.
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    /// A state file.
+    #[error(transparent)]
+    State(#[from] StateError),
+    /// The socket, or another node has it.
+    #[error(transparent)]
+    Bind(#[from] BindError),
+    /// The network.
+    #[error(transparent)]
+    Start(#[from] StartError),
+    /// The transports.
+    #[error(transparent)]
+    Transport(#[from] transport::TransportFailure),
+    /// A listen address.
+    #[error(transparent)]
+    Listen(#[from] ListenError),
+    /// The private network key.
+    #[error(
+        "cannot use {path} as the private network key: {why}; copy the key file of another node, \
+         or create a key with: opus-node id new --psk --out FILE"
+    )]
+    Psk {
+        /// Path of the key file.
+        path: String,
+        /// The cause.
+        why: String,
+    },
+    /// The node's event loop ended unexpectedly, which is a bug.
+    #[error("the node stopped because of a defect ({0}); please report it with the end of the log")]
+    Ended(String),
+    /// A system call failed.
+    #[error("cannot {action}: {error}")]
+    System {
+        /// The attempted action.
+        action: &'static str,
+        /// The system's error.
+        error: std::io::Error,
+    },
+}
+
+/// Wraps the error of a system call with the attempted `action`.
+pub(super) fn system(action: &'static str) -> impl FnOnce(std::io::Error) -> RunError {
+    move |error| RunError::System { action, error }
+}

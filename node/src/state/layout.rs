@@ -1,0 +1,10 @@
+//! Names of the subdirectories of the data directory.
+
+/// Directory of stored programs, below the data directory.
+pub const PROGRAMS_DIR: &str = "programs";
+
+/// Directory of running components, below the data directory.
+pub const COMPONENTS_DIR: &str = "apps";
+
+/// Directory of corrupt files, below the data directory.
+pub(super) const CORRUPT_DIR: &str = "corrupt";
