@@ -1,4 +1,4 @@
-//! What a copy costs in the dedup window, and that a hundred million frames are each new once.
+//! Benchmarks the dedup window, and checks it on a hundred million frames.
 //!
 //! `cargo bench -p opus-relay --bench dedup`
 
@@ -6,11 +6,11 @@ use divan::{Bencher, black_box, counter::ItemsCount};
 use opus_relay::{Dedup, Seen};
 use rand::{RngExt, SeedableRng, rngs::ChaCha12Rng};
 
-/// A source sends as many frames, then starts anew.
+/// Frames that the source sends between two restarts.
 const FRAMES_A_BOOT: u64 = 12_500_000;
 const BOOTS: u64 = 8;
 
-/// Frames are shuffled among so many: each is at most as many places from its own.
+/// Size of the shuffled blocks, and so the maximum reordering distance.
 const REORDERED: usize = 512;
 
 const BATCH: usize = 1 << 20;
@@ -19,13 +19,14 @@ fn main() {
     divan::main();
 }
 
-/// Flows in any order, each with frames that rise by one; every fifth copy is of an earlier frame.
+/// Interleaves flows at random. Sequence numbers ascend by one; every fifth copy is a duplicate.
 #[divan::bench(args = [1, 1_000, 65_536], sample_count = 20)]
 fn copy(bencher: Bencher<'_, '_>, flows: usize) {
     let mut rng = ChaCha12Rng::seed_from_u64(1);
     let copies: Vec<(u32, bool)> = (0..BATCH)
         .map(|_| {
-            let flow = u32::try_from(rng.random_range(0..flows)).expect("there are fewer");
+            let flow =
+                u32::try_from(rng.random_range(0..flows)).expect("the flow count fits in u32");
             (flow, rng.random_bool(0.2))
         })
         .collect();
@@ -42,8 +43,8 @@ fn copy(bencher: Bencher<'_, '_>, flows: usize) {
     });
 }
 
-/// Reordered by up to 512, a fiftieth twice, with seven restarts: panics if a frame is new twice or
-/// never.
+/// Reordering by up to 512, 2 % duplicates and seven restarts. Panics unless each frame is new
+/// exactly once.
 #[divan::bench(sample_count = 1, sample_size = 1)]
 fn a_hundred_million_frames(bencher: Bencher<'_, '_>) {
     let frames = FRAMES_A_BOOT * BOOTS;
@@ -63,7 +64,7 @@ fn a_hundred_million_frames(bencher: Bencher<'_, '_>) {
                 for &frame in &arriving {
                     assert_eq!(window.mark(frame), Seen::First, "frame {frame:x}");
                 }
-                // Copies come with the next 512, after a restart also those of the time before.
+                // Duplicates arrive with the next block, even across a restart.
                 for frame in twice.drain(..) {
                     assert_ne!(window.mark(frame), Seen::First, "frame {frame:x}");
                 }

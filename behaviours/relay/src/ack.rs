@@ -1,59 +1,68 @@
-//! Digests and tops: what a node has of a complete flow, and what it can give.
+//! Payloads of the two control frames of a complete flow: digests and tops.
 //!
-//! A *digest* goes towards the source: the next sequence needed, the acknowledged position of the
-//! whole branch, a bitmap of what is here beyond the first hole, the highest hop sequence received
-//! from the addressee, and the branches below. The hop sequence makes loss certain: a frame that
-//! was written before it and is not in the digest will not come, one written after may be on its
-//! way. A *top* goes away from the source: the stable position, where a new child begins, and the
-//! runs of sequences that the sender can give, and the position that it has heard of. Neither is
-//! under a tag: they hold for one hop.
+//! A *digest* is a cumulative acknowledgement and travels towards the source. It carries:
+//!
+//! - the sender's *position*, which is the first sequence number that it lacks;
+//! - the highest sequence number that its whole branch has acknowledged;
+//! - a bitmap of the frames received beyond the position;
+//! - the highest hop sequence number received on this link;
+//! - the nodes below the sender.
+//!
+//! The hop sequence number distinguishes loss from delay. A missing frame that was written before
+//! it is lost; one that was written after it may still be in flight.
+//!
+//! A *top* advertises available frames and travels away from the source. It carries the stable
+//! position, the start position for a new child, the ranges that the sender can serve, and the last
+//! position received from the child.
+//!
+//! Both are valid for one hop and carry no authentication tag.
 
 use crate::{
     header::{u32_at, u64_at},
     segments::Segments,
 };
 
-/// Words of a digest's bitmap at most: 1,024 sequences.
+/// Maximum length of a digest's bitmap in words: 1,024 sequence numbers.
 pub(crate) const WORDS_MAX: usize = 16;
-/// Branches named in a digest at most. Overflow: further ones are not named, and a hold for them
-/// runs to its end.
+/// Maximum number of branches in a digest. Overflow: further branches are omitted, and a hold for
+/// them lasts until it expires.
 pub(crate) const BRANCHES_MAX: usize = 64;
 const DIGEST_FIXED: usize = 32;
 const TOP_FIXED: usize = 32;
 
-/// The sender has no position: `next` is what it wishes to begin with, or 0.
+/// Flag: the sender has no position, and `next` is its requested start, or 0.
 const NEW: u8 = 1;
-/// `hop_seen` holds.
+/// Flag: `hop_seen` is valid.
 const HOP: u8 = 2;
-/// Local sinks are at the sender.
+/// Flag: the sender has local sinks.
 const SINK: u8 = 4;
 
-/// See the module. Sequences are those of the flow.
+/// Cumulative acknowledgement of a complete flow.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Digest {
-    /// The first sequence that is missing; `None` before the first frame.
+    /// First missing sequence number; `None` before the first frame.
     pub(crate) position: Option<u64>,
-    /// Without a position: where the sender would like to begin.
-    pub(crate) wish: Option<u64>,
-    /// All sinks of the branch have everything up to this sequence.
+    /// Requested start, while the sender has no position.
+    pub(crate) requested_start: Option<u64>,
+    /// All sinks of the branch have all frames up to this sequence number.
     pub(crate) ack: u64,
-    /// The stable position that the sender knows.
+    /// Stable position known to the sender.
     pub(crate) stable: u64,
-    /// Low half of the highest hop sequence received from the addressee.
+    /// Low 32 bits of the highest hop sequence number received on this link.
     pub(crate) hop_seen: Option<u32>,
-    /// Whether the sender has sinks of its own.
+    /// Whether the sender has local sinks.
     pub(crate) has_sink: bool,
-    /// Frames from `position` on for which the sender has room, at most 254; `None`: a whole
-    /// window. Released nodes neither send nor read it.
+    /// Frames from `position` onwards that the sender can accept, at most 254. `None` means a whole
+    /// window. Older releases neither send nor read this field.
     pub(crate) credit: Option<u8>,
-    /// Bit i: sequence `position + 1 + i` is here.
+    /// Bit i is set if the sender has frame `position + 1 + i`.
     pub(crate) words: Vec<u64>,
-    /// Last 8 bytes of the ids of the nodes below, nearest first.
+    /// Short ids of the nodes below the sender, nearest first.
     pub(crate) branches: Vec<u64>,
 }
 
 impl Digest {
-    /// Whether `seq` is at the sender; `None` if the digest does not tell.
+    /// Whether the sender has `seq`; `None` if `seq` lies beyond a full bitmap.
     pub(crate) fn has(&self, seq: u64) -> Option<bool> {
         let Some(position) = self.position else {
             return Some(false);
@@ -69,7 +78,7 @@ impl Digest {
         }
     }
 
-    /// One past the highest sequence that the sender says it has.
+    /// One past the highest sequence number that the sender has.
     pub(crate) fn end(&self) -> Option<u64> {
         let position = self.position?;
         let word = self.words.iter().rposition(|&word| word != 0);
@@ -93,7 +102,7 @@ impl Digest {
         let words = self.words.len().min(WORDS_MAX);
         let branches = self.branches.len().min(BRANCHES_MAX);
         let mut bytes = Vec::with_capacity(DIGEST_FIXED + 8 * (words + branches));
-        let next = self.position.or(self.wish).unwrap_or(0);
+        let next = self.position.or(self.requested_start).unwrap_or(0);
         bytes.extend_from_slice(&next.to_le_bytes());
         bytes.extend_from_slice(&self.ack.to_le_bytes());
         bytes.extend_from_slice(&self.stable.to_le_bytes());
@@ -112,7 +121,7 @@ impl Digest {
         bytes
     }
 
-    /// `None`: bytes that no honest peer sends.
+    /// Returns `None` for malformed or inconsistent input.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         if bytes.len() < DIGEST_FIXED {
             return None;
@@ -125,7 +134,7 @@ impl Digest {
         let next = u64_at(bytes, 0);
         let is_new = flags & NEW != 0;
         let ack = u64_at(bytes, 8);
-        // The last sequence is never used, so that `next + 1` cannot overflow.
+        // The highest sequence numbers are never used, so `next + 1` cannot overflow.
         if next >= u64::MAX - 1 || (!is_new && (next == 0 || ack >= next)) {
             return None;
         }
@@ -133,7 +142,7 @@ impl Digest {
             |from: usize, n: usize| (0..n).map(move |i| u64_at(bytes, from + 8 * i)).collect();
         Some(Self {
             position: (!is_new).then_some(next),
-            wish: (is_new && next > 0).then_some(next),
+            requested_start: (is_new && next > 0).then_some(next),
             ack,
             stable: u64_at(bytes, 16),
             hop_seen: (flags & HOP != 0).then(|| u32_at(bytes, 24)),
@@ -145,17 +154,18 @@ impl Digest {
     }
 }
 
-/// See the module.
+/// Advertisement of the frames that a node can serve.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Top {
-    /// All sinks of the overlay have everything up to this sequence, as far as the sender knows.
+    /// Stable position known to the sender: all sinks of the overlay have all frames up to it.
     pub(crate) stable: u64,
-    /// Where a child without a position begins.
+    /// Start for a child that has no position.
     pub(crate) start: Option<u64>,
-    /// The addressee's position as the sender knows it. Only then do the segments prove that what
-    /// the addressee needs is gone: before, the sender could not fetch it from above.
+    /// The receiver's position as known to the sender. `segments` proves that a frame is
+    /// unavailable only if this is current, because the sender cannot fetch the frame from upstream
+    /// any earlier.
     pub(crate) heard: Option<u64>,
-    /// What the sender can give.
+    /// Ranges that the sender can serve.
     pub(crate) segments: Segments,
 }
 
@@ -174,7 +184,7 @@ impl Top {
         bytes
     }
 
-    /// `None`: bytes that no honest peer sends.
+    /// Returns `None` for malformed or inconsistent input.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         if bytes.len() < TOP_FIXED {
             return None;
@@ -187,16 +197,16 @@ impl Top {
         }
         let start = u64_at(bytes, 8);
         let mut segments = Segments::default();
-        let mut least = 1;
+        let mut first_min = 1;
         for run in 0..runs {
             let (first, end) = (
                 u64_at(bytes, TOP_FIXED + 16 * run),
                 u64_at(bytes, TOP_FIXED + 8 + 16 * run),
             );
-            if first < least || end < first || end >= u64::MAX - 1 {
+            if first < first_min || end < first || end >= u64::MAX - 1 {
                 return None;
             }
-            least = end.max(first + 1);
+            first_min = end.max(first + 1);
             segments.push(first, end);
         }
         if start >= u64::MAX - 1 {
@@ -221,7 +231,7 @@ mod tests {
         Digest {
             credit: Some(7),
             position: Some(100),
-            wish: None,
+            requested_start: None,
             ack: 90,
             stable: 80,
             hop_seen: Some(7),
@@ -232,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_digest_survives_the_round_trip_and_tells_what_is_here() {
+    fn digest_round_trips_and_reports_received_frames() {
         let digest = digest();
         assert_eq!(Digest::decode(&digest.encode()), Some(digest.clone()));
         let has = |seq| digest.has(seq);
@@ -243,14 +253,14 @@ mod tests {
         assert_eq!((has(228), has(229)), (Some(true), Some(false)));
         assert_eq!(digest.end(), Some(229));
         let new = Digest {
-            wish: Some(5),
+            requested_start: Some(5),
             ..Digest::default()
         };
         assert_eq!(Digest::decode(&new.encode()), Some(new));
     }
 
     #[test]
-    fn a_full_bitmap_tells_nothing_of_what_is_beyond() {
+    fn frames_beyond_a_full_bitmap_are_unknown() {
         let full = Digest {
             words: vec![0; WORDS_MAX],
             ..digest()
@@ -260,16 +270,16 @@ mod tests {
     }
 
     #[test]
-    fn a_digest_that_acknowledges_what_it_lacks_is_refused() {
-        let lie = Digest {
+    fn rejects_digest_that_acknowledges_a_missing_frame() {
+        let inconsistent = Digest {
             ack: 100,
             ..digest()
         };
-        assert_eq!(Digest::decode(&lie.encode()), None);
+        assert_eq!(Digest::decode(&inconsistent.encode()), None);
     }
 
     #[test]
-    fn a_top_survives_the_round_trip_and_runs_must_rise() {
+    fn top_round_trips_and_requires_ascending_ranges() {
         let mut top = Top {
             stable: 4,
             start: Some(5),
@@ -286,7 +296,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_decode_or_are_refused(
+        fn decoding_arbitrary_bytes_never_panics(
             bytes in proptest::collection::vec(any::<u8>(), 0..700),
         ) {
             if let Some(digest) = Digest::decode(&bytes) {

@@ -1,4 +1,4 @@
-//! What our node asks of the relay's forwarding core, and what it tells back.
+//! Commands to the forwarding core, and the events and deliveries that it emits.
 
 use std::time::Duration;
 
@@ -9,149 +9,151 @@ use serde::{Deserialize, Serialize};
 
 use crate::install::{Install, InstallError};
 
-/// One stream of frames: an overlay, its source and a number 0 to 15.
+/// Identifies a flow: a sequence of frames from one source in one overlay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct FlowId {
-    /// The overlay.
+    /// Overlay that carries the flow.
     pub overlay: OverlayId,
     /// The node whose application sends.
     pub source: NodeId,
-    /// 0 to 15.
+    /// Flow number, 0 to 15.
     pub flow: u8,
 }
 
-/// A wish of our own node. A wish for an overlay that is not open is ignored; one beyond a limit
-/// gives [`Event::Refused`].
+/// A request from the local node. Commands for an overlay that is not open are ignored. Commands
+/// that exceed a limit emit [`Event::Refused`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Command {
-    /// This node carries an overlay from here on.
+    /// Starts carrying an overlay.
     Open {
-        /// Which overlay.
+        /// Overlay to open.
         overlay: OverlayId,
-        /// Its promise.
+        /// Delivery class of its flows.
         class: Class,
-        /// Key of the frame tags; members have it from the root. Said again with another key, both
-        /// are good: frames of a former source are still on their way.
+        /// Key of the frame tags, distributed by the root. After reopening with a new key, the
+        /// previous key stays valid for a former source's frames in flight.
         key: [u8; 32],
     },
-    /// This node no longer carries the overlay; everything of it is dropped.
+    /// Stops carrying an overlay and drops all its state.
     Close {
-        /// Which overlay.
+        /// Overlay to close.
         overlay: OverlayId,
     },
-    /// Whose frames the overlay carries. The previous source's frames still on the way are brought
-    /// to the end for another hold. Not needed at the source itself: [`Command::Source`] says it.
+    /// Sets the overlay's source. The previous source's frames are still delivered for one hold
+    /// period. At the source itself, [`Command::Source`] implies this.
     Root {
-        /// Which overlay.
+        /// Target overlay.
         overlay: OverlayId,
         /// The node whose application sends.
         source: NodeId,
     },
-    /// The delay of the link to a neighbour, from the probe: half its smoothed round trip. Time
-    /// left and latencies are reckoned with it; zero until told.
+    /// Sets a link's delay: half the smoothed round-trip time from the probe. Remaining time and
+    /// latency are computed from it. The default is zero.
     Delay {
         /// The neighbour.
         peer: NodeId,
-        /// One way.
+        /// One-way delay.
         one_way: Duration,
     },
-    /// The tree edges of the overlay, from the overlay machine.
+    /// Sets the tree edges, as chosen by the overlay machine.
     Edges {
-        /// Which overlay.
+        /// Target overlay.
         overlay: OverlayId,
-        /// Towards the source.
+        /// Neighbour towards the source.
         parent: Option<NodeId>,
-        /// Away from it.
+        /// Neighbours away from the source.
         children: Vec<NodeId>,
     },
-    /// Where many send: the edges over which frames go, from the overlay machine.
+    /// Sets the mesh edges of a multi-sender overlay, as chosen by the overlay machine.
     Mesh {
-        /// Which overlay.
+        /// Target overlay.
         overlay: OverlayId,
-        /// Our neighbours.
+        /// Mesh neighbours.
         neighbours: Vec<NodeId>,
     },
-    /// Where many send: whose frames the overlay carries, at most `Config::SENDERS`. The
-    /// overlay must be of a timed class; [`Command::Root`] is not needed.
+    /// Sets the senders of a multi-sender overlay, at most [`crate::Config::SENDERS`]. The overlay
+    /// must have a timed class and needs no [`Command::Root`].
     Senders {
-        /// Which overlay.
+        /// Target overlay.
         overlay: OverlayId,
-        /// All of them, perhaps this node.
+        /// All senders, possibly including this node.
         senders: Vec<NodeId>,
-        /// How many neighbours are to bring each frame: 2 where one that fails must not be missed.
+        /// Target number of eager peers. With 2, the failure of one loses no frames.
         copies: usize,
     },
-    /// A child said goodbye: no frame is due to its own sinks any more. Its branches keep their
-    /// claim until they are attached here or below, or for one hold.
+    /// A child left gracefully, so its own sinks need no more frames. Frames stay held for its
+    /// branches until they reattach at or below this node, or until the hold expires.
     ChildLeft {
-        /// Which overlay.
+        /// Target overlay.
         overlay: OverlayId,
-        /// Who.
+        /// The child that left.
         child: NodeId,
     },
-    /// A child has another parent, which answers for its branch as soon as the child has told it
-    /// its position: its claim here is kept for `Config::moved` only. The edges' event may come
-    /// before or after.
+    /// A child switched to another parent, which takes over its branch once it learns the child's
+    /// position. The hold here is shortened to [`crate::CompleteConfig::moved`]. May arrive before
+    /// or after [`Command::Edges`].
     ChildMoved {
-        /// Which overlay.
+        /// Target overlay.
         overlay: OverlayId,
-        /// Who.
+        /// The child that switched.
         child: NodeId,
     },
-    /// A local application attached as source: its flows start at `seq_first`.
+    /// A local application attached as the source.
     Source {
-        /// Which overlay.
+        /// Target overlay.
         overlay: OverlayId,
-        /// `boots << 40 | 1` or the next one after the last sent in this life of the node.
+        /// First sequence number of its flows: `boots << 40 | 1`, or the next unused one since the
+        /// node started.
         seq_first: u64,
     },
-    /// The local source is gone.
+    /// The local source detached.
     SourceGone {
-        /// Which overlay.
+        /// Target overlay.
         overlay: OverlayId,
     },
-    /// A local application attached as sink `att`.
+    /// A local application attached as a sink.
     Sink {
-        /// Which overlay.
+        /// Target overlay.
         overlay: OverlayId,
-        /// Chosen by the node, unique while it runs.
+        /// Attachment id, unique while the node runs.
         att: u32,
-        /// Complete class: continue after this sequence of flow 0 if the ring still reaches back.
+        /// Complete class: resume flow 0 after this sequence number, if those frames are still
+        /// available.
         resume: Option<u64>,
     },
-    /// A local sink is gone: nothing is due to it any more.
+    /// A local sink detached.
     SinkGone {
-        /// Which overlay.
+        /// Target overlay.
         overlay: OverlayId,
-        /// Which sink.
+        /// Attachment id of the sink.
         att: u32,
     },
-    /// This node's part of a flow's plan. Answered by [`Event::Installed`].
+    /// Installs this node's part of a plan. Emits [`Event::Installed`].
     Install {
-        /// Who told it, as its connection proves.
+        /// Sender of the part, as authenticated by its connection.
         signer: NodeId,
-        /// The part.
+        /// The part to install.
         part: Box<Install>,
     },
-    /// Our source's frames of `flow` follow the plan of `epoch` from here on, if it is installed
-    /// here: to be said when all its nodes have their parts.
+    /// Switches the local source's `flow` to the plan of `epoch`, if that is installed here. Issue
+    /// this once all nodes of the plan have their parts.
     Follow {
-        /// Which flow.
+        /// Flow to switch.
         flow: FlowId,
-        /// Which plan; 0: none.
+        /// Epoch of the plan; 0 for no plan.
         epoch: u64,
     },
-    /// This node forwards no more frames by the plans that are installed for the overlay. It still
-    /// receives by them, and follows later plans as usual.
+    /// Stops forwarding under the overlay's installed plans. The node still receives their frames,
+    /// and follows later plans as usual.
     StopRelaying {
         /// The overlay whose frames the node stops relaying.
         overlay: OverlayId,
     },
-    /// The local sink `att` has taken `frames` deliveries of `bytes` payload: room for more.
+    /// A local sink consumed deliveries and can accept more.
     Taken {
-        /// Which sink.
+        /// Attachment id of the sink.
         att: u32,
-        /// Count.
+        /// Number of deliveries consumed.
         frames: u32,
         /// Payload bytes.
         bytes: u64,
@@ -161,102 +163,105 @@ pub enum Command {
 /// A frame for a local sink.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delivery {
-    /// Which sink.
+    /// Attachment id of the sink.
     pub att: u32,
-    /// Which flow; its source is named in it.
+    /// Flow of the frame.
     pub flow: FlowId,
-    /// Sequence within the flow.
+    /// Sequence number within the flow.
     pub seq: u64,
-    /// 1 repaired, 2 this sink lost frames before this one, 4 the last frame of a stream.
+    /// Bit flags: 1 retransmitted, 2 the sink lost earlier frames, 4 last frame of a stream.
     pub flags: u8,
     /// The payload.
     pub data: Bytes,
 }
 
-/// What the forwarding core tells our own node.
+/// A notification for the local node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// Every joined sink has all frames of the overlay's local source up to and including `seq`.
+    /// All joined sinks have all frames of the local source up to and including `seq`.
     Stable {
-        /// Which overlay.
+        /// Overlay of the flow.
         overlay: OverlayId,
-        /// Flow 0 to 15.
+        /// Flow number, 0 to 15.
         flow: u8,
-        /// Sequence.
+        /// The new stable position.
         seq: u64,
     },
-    /// After `send` gave `Blocked`: there is room again.
+    /// The send window has space again after [`crate::SendError::Blocked`].
+    // RENAME-PUB Room WindowOpen
     Room {
-        /// Which overlay.
+        /// Overlay of the source.
         overlay: OverlayId,
     },
-    /// A local sink did not take frames for 30 s (complete class) and is cut.
+    /// Complete class: a local sink consumed no frames for 30 s and was detached.
     SlowSink {
-        /// Which overlay.
+        /// Overlay of the sink.
         overlay: OverlayId,
-        /// Which sink.
+        /// Attachment id of the sink.
         att: u32,
     },
-    /// A child branch did not acknowledge for 30 s, or did not come back within its hold, and no
-    /// longer counts.
+    /// A branch acknowledged nothing for 30 s, or its hold expired. The source stops waiting for
+    /// it.
     SlowBranch {
-        /// Which overlay.
+        /// Overlay of the branch.
         overlay: OverlayId,
-        /// The child.
+        /// The child at the top of the branch.
         child: NodeId,
     },
-    /// A gap could not be repaired: frames up to before `seq` are lost to our sinks.
+    /// A gap could not be repaired: local sinks miss frames before `seq`.
     Lost {
-        /// Which overlay.
+        /// Overlay of the flow.
         overlay: OverlayId,
-        /// The next sequence that will be delivered.
+        /// Next sequence number to be delivered.
         seq: u64,
     },
-    /// Answer to [`Command::Install`].
+    /// Result of [`Command::Install`].
     Installed {
-        /// Which flow.
+        /// Flow of the plan.
         flow: FlowId,
-        /// Which plan.
+        /// Epoch of the plan.
         epoch: u64,
-        /// Why it is not followed, if so.
+        /// The error, if the plan was rejected.
         refused: Option<InstallError>,
     },
-    /// What became of a timed flow here since this was last told, a second ago or longer; at its
-    /// source and at nodes with sinks, while there are frames.
+    /// Counts of a timed flow since the previous such event. Emitted at most once per second while
+    /// frames flow, at the source and at nodes with sinks.
+    // RENAME-PUB Flowed FlowCounts
     Flowed {
-        /// Which flow.
+        /// The flow.
         flow: FlowId,
-        /// At the source: frames sent. Elsewhere: frames that were due to sinks.
+        /// Frames sent (at the source) or due to local sinks (elsewhere).
         offered: u64,
-        /// Of these, in time at a sink.
+        /// Frames delivered to a local sink before their deadline.
         on_time: u64,
     },
-    /// What became of the frames of planned flows that were written to a neighbour within 100 ms,
-    /// while it loses some.
+    /// Outcome of the planned frames written to a neighbour in one 100 ms slot. Emitted only for
+    /// links that have lost frames.
+    // RENAME-PUB Tried LinkOutcomes
     Tried {
         /// The neighbour.
         peer: NodeId,
-        /// When the first of them was written.
+        /// When the slot's first frame was written.
         sent_at: opus_core::Time,
-        /// Whether that one came.
+        /// Whether the first frame arrived.
         first: bool,
-        /// All of them.
+        /// Frames written.
         sent: u32,
-        /// Those that did not come.
+        /// Frames lost.
         lost: u32,
     },
-    /// `Open` or `Sink` beyond the limits of the configuration. State is unchanged.
+    /// A command exceeded a limit or conflicted with an open overlay. State is unchanged.
     Refused {
-        /// Which overlay.
+        /// Overlay of the command.
         overlay: OverlayId,
-        /// Which table is full, or which names clash.
+        /// The limit or conflict.
         reason: &'static str,
     },
-    /// A peer sent what this protocol forbids.
+    /// A peer violated the protocol.
     Offence {
-        /// Who.
+        /// The offending peer.
         peer: NodeId,
-        /// How.
+        /// Kind of violation.
         offence: opus_core::Offence,
     },
 }

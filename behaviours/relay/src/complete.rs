@@ -1,136 +1,140 @@
-//! A flow of the complete class: each frame once, in order, repaired until acknowledged.
+//! Flows of the complete class: exactly once, in order, retransmitted until acknowledged.
 //!
-//! Frames wait in the [`Ring`]; every neighbour downstream ([`Link`]) and every local sink
+//! Frames are buffered in a [`Ring`]. Each [`Downstream`] neighbour and each local sink
 //! ([`Cursor`]) reads from it at its own pace. Acknowledgements are cumulative and aggregated: a
-//! node tells its parent the least over its sinks, its children and its holds. The source keeps
-//! within a window of that least, its *stable* position, and tells it down; what is stable leaves
-//! the rings. This file takes frames in and moves positions; `repair.rs` speaks with neighbours.
+//! node reports the minimum over its sinks, children and holds to its parent. At the source this
+//! minimum is the *stable* position. The source stays within one window of it and announces it down
+//! the tree, so that all nodes can evict stable frames.
+//!
+//! This file receives, delivers and forwards frames. `repair` exchanges control frames with
+//! neighbours, `holds` handles lost children, and `source` manages the send window.
 
 use bytes::{Bytes, BytesMut};
 use opus_core::{NodeId, Offence};
 
 use crate::{
     command::{Delivery, Event},
-    flow::{Ctx, Name, Timer},
+    flow::{Ctx, FlowName, Timer},
     forward::Verdict,
     header::{BODY_BYTES, FLAG_LAST, HEADER_BYTES, Header, Hop, rewrite},
-    link::{Link, Presence},
+    link::{Downstream, Presence},
     peer::PeerIndex,
-    ring::{Entry, Inserted, Ring},
-    segments::{Segments, epoch},
-    sink::Sink,
+    ring::{Inserted, Ring, RingEntry},
+    segments::{Segments, incarnation},
+    sink::LocalSink,
     stats::FlowStats,
 };
 
-/// What this node is to the flow.
+/// This node's role in a flow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// Frames come from the parent.
+    /// Frames arrive from the parent.
     Relay,
-    /// Frames come from a local program.
+    /// Frames originate from a local application.
     Source,
-    /// The stream is of a former source: frames may come from any neighbour.
+    /// The flow belongs to a former source, so any neighbour may supply frames.
     Former,
 }
 
-/// Where a local sink reads.
+/// Read position of a local sink.
 #[derive(Debug)]
 pub(crate) struct Cursor {
     pub(crate) att: u32,
-    /// The next sequence it gets; `None` before the flow has a position.
+    /// Next sequence number to deliver; `None` until the flow has a position.
     pub(crate) next: Option<u64>,
-    /// It has taken everything up to this.
+    /// The sink has consumed all frames up to this sequence number.
     pub(crate) acked: u64,
 }
 
-/// A neighbour upstream: it sends us frames, we send it digests.
+/// An upstream neighbour, which sends frames and receives digests.
 #[derive(Debug)]
-pub(crate) struct Up {
+pub(crate) struct Upstream {
     pub(crate) id: NodeId,
     pub(crate) peer: PeerIndex,
-    /// It has told us its top since it became our parent.
+    /// Whether a top has arrived since it became the parent.
     pub(crate) confirmed: bool,
     pub(crate) segments: Segments,
     pub(crate) start: Option<u64>,
-    /// Our position as it knew when it told us its segments.
-    pub(crate) heard: Option<u64>,
-    /// Its last top's hop sequence: an older one that comes later is stale.
-    pub(crate) last: Option<u32>,
-    /// A digest waits in its `control` queue.
-    pub(crate) digest_wanted: bool,
-    /// Digests it did not answer with a top.
+    /// Our position as echoed in its last top.
+    pub(crate) echoed_position: Option<u64>,
+    /// Hop sequence number of its last top, to detect reordered ones.
+    pub(crate) last_hop: Option<u32>,
+    /// Whether a digest is in its control queue.
+    pub(crate) digest_queued: bool,
+    /// Digests sent since its last top.
     pub(crate) unanswered: u32,
-    /// Ticks to wait before the next such digest.
-    pub(crate) patience: u32,
+    /// Ticks to wait before repeating an unanswered digest.
+    pub(crate) backoff_ticks: u32,
 }
 
-/// What the last digest said.
+/// Contents of the last digest sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Told {
+pub(crate) struct LastDigest {
     pub(crate) position: Option<u64>,
-    pub(crate) wish: Option<u64>,
+    pub(crate) requested_start: Option<u64>,
     pub(crate) acked: u64,
     pub(crate) stable: u64,
 }
 
-/// See the module.
+/// State of one complete flow at this node.
 #[derive(Debug)]
 pub(crate) struct Complete {
-    pub(crate) name: Name,
+    pub(crate) name: FlowName,
     pub(crate) ring: Ring,
-    /// The stable position as the parent told it, or as the source found it.
+    /// Stable position, announced by the parent or computed at the source.
     pub(crate) stable: u64,
-    /// What lies before is gone upstream too: no rewind goes further.
-    pub(crate) gone: u64,
-    pub(crate) links: Vec<Link>,
+    /// Lower bound for rewinds: earlier frames are unavailable upstream too.
+    pub(crate) rewind_min: u64,
+    pub(crate) links: Vec<Downstream>,
     pub(crate) cursors: Vec<Cursor>,
-    pub(crate) ups: Vec<Up>,
-    pub(crate) told: Told,
-    /// Without a position: the earliest start that a parent promised; the next one must keep it.
+    pub(crate) upstreams: Vec<Upstream>,
+    pub(crate) last_digest: LastDigest,
+    /// Earliest start that any parent has promised while the flow has no position. A later parent
+    /// must honour it.
     pub(crate) promised: Option<u64>,
-    /// The gap timer is set.
+    /// Whether the gap timer is set.
     pub(crate) gap_set: bool,
-    /// A digest is due when the gap timer fires, hole or not.
-    pub(crate) asked: bool,
+    /// Whether the gap timer sends a digest even without a gap.
+    pub(crate) digest_due: bool,
     pub(crate) role: Role,
-    pub(crate) window: crate::source::Window,
+    pub(crate) window: crate::source::SourceWindow,
     pub(crate) stats: FlowStats,
-    /// What of `ring` is counted in the node's sum.
-    counted: usize,
+    /// Bytes of `ring` included in the node's total.
+    counted_bytes: usize,
 }
 
 impl Complete {
-    pub(crate) fn new(name: Name) -> Self {
+    pub(crate) fn new(name: FlowName) -> Self {
         Self {
             name,
             ring: Ring::default(),
             stable: 0,
-            gone: 0,
+            rewind_min: 0,
             links: Vec::new(),
             cursors: Vec::new(),
-            ups: Vec::new(),
-            told: Told::default(),
+            upstreams: Vec::new(),
+            last_digest: LastDigest::default(),
             promised: None,
             gap_set: false,
-            asked: false,
+            digest_due: false,
             role: Role::Relay,
-            window: crate::source::Window::default(),
+            window: crate::source::SourceWindow::default(),
             stats: FlowStats::default(),
-            counted: 0,
+            counted_bytes: 0,
         }
     }
 
-    /// Takes a data frame from the neighbour `from`, which may send it.
+    /// Handles a data frame from the permitted sender `from`.
     pub(crate) fn on_data(
         &mut self,
         ctx: &mut Ctx<'_>,
         from: PeerIndex,
         header: &Header,
-        mut entry: Entry,
-        sinks: &mut [Sink],
+        mut entry: RingEntry,
+        sinks: &mut [LocalSink],
     ) -> Verdict {
-        // A node with sinks checks each frame before it counts as received, so that a forged one
-        // is fetched again; others only what would move their position.
+        // A node with sinks verifies every frame before storing it, so a forged frame is fetched
+        // again. Other nodes verify only frames that would set their position.
         let check = !self.cursors.is_empty() || self.ring.position().is_none();
         if check && !self.verify(ctx, from, &mut entry) {
             return Verdict::Forged;
@@ -154,8 +158,9 @@ impl Complete {
                 return Verdict::Duplicate;
             }
             Inserted::Beyond => {
-                // Of another epoch, perhaps: the parent has to hear where we are.
-                self.asked = true;
+                // The frame may belong to another incarnation, so report our position to the
+                // parent.
+                self.digest_due = true;
                 self.schedule_gap(ctx);
                 return Verdict::Dropped;
             }
@@ -170,48 +175,50 @@ impl Complete {
         }
         self.stats.bytes += bytes as u64;
         self.stats.frames += 1;
-        if self.ring.has_hole() {
+        if self.ring.has_gap() {
             self.skip_what_is_gone(ctx);
             self.schedule_gap(ctx);
         }
-        self.settle(ctx);
-        self.feed(ctx, sinks);
+        self.evict_stable(ctx);
+        self.distribute(ctx, sinks);
         self.digest_if_due(ctx);
         Verdict::Accepted
     }
 
-    /// Checks the tag once; a frame that does not fit is reported.
-    fn verify(&mut self, ctx: &mut Ctx<'_>, from: PeerIndex, entry: &mut Entry) -> bool {
-        entry.genuine = entry.genuine || ctx.is_genuine(&entry.frame);
-        if !entry.genuine {
+    /// Verifies the tag once, and reports the sender of a forged frame.
+    fn verify(&mut self, ctx: &mut Ctx<'_>, from: PeerIndex, entry: &mut RingEntry) -> bool {
+        entry.authentic = entry.authentic || ctx.is_authentic(&entry.frame);
+        if !entry.authentic {
             self.stats.forged += 1;
             ctx.offence(from, Offence::Forged);
             self.schedule_gap(ctx);
         }
-        entry.genuine
+        entry.authentic
     }
 
-    /// The first frame: the flow begins where the parent says, or where an earlier one promised or
-    /// somebody here wishes if that is before; what the parent cannot give is skipped later.
+    /// Sets the start position when the first frame arrives. Returns whether `seq` fits.
+    ///
+    /// The start is the minimum of the parent's offer, earlier promises and local requests. Frames
+    /// that the parent cannot supply are skipped later.
     fn open_at(&mut self, ctx: &mut Ctx<'_>, from: PeerIndex, seq: u64) -> bool {
-        let up = self.ups.iter().find(|up| up.peer == from);
-        let Some(told) = up.and_then(|up| up.start) else {
+        let up = self.upstreams.iter().find(|up| up.peer == from);
+        let Some(offered) = up.and_then(|up| up.start) else {
             return false;
         };
         let slots = slots_max(ctx) as u64;
         let fits = |start: &u64| seq.checked_sub(*start).is_some_and(|ahead| ahead < slots);
-        let wish = self
-            .wish()
-            .filter(|wish| epoch(*wish) == epoch(told) && fits(wish));
-        let start = told.min(wish.unwrap_or(told));
+        let requested_start = self.requested_start().filter(|requested_start| {
+            incarnation(*requested_start) == incarnation(offered) && fits(requested_start)
+        });
+        let start = offered.min(requested_start.unwrap_or(offered));
         if fits(&start) {
             self.open(start);
-            self.want_tops(ctx);
+            self.queue_tops(ctx);
         }
         fits(&start)
     }
 
-    /// Gives the flow its position.
+    /// Sets the flow's initial position.
     pub(crate) fn open(&mut self, start: u64) {
         self.ring.open(start);
         for link in &mut self.links {
@@ -223,16 +230,16 @@ impl Complete {
         }
     }
 
-    /// Bytes for which the rings have room: this one, and all together.
+    /// Free bytes under both this ring's limit and the shared limit.
     fn space(&self, ctx: &Ctx<'_>) -> usize {
-        // Twice the window: the stable position known here lags behind the source's.
+        // Allow two windows, because the local stable position lags behind the source's.
         let own_max = 2 * ctx.config.window_bytes + ctx.config.ring_tail_bytes;
         let own = own_max.max(ctx.config.ring_share_bytes);
         own.saturating_sub(self.ring.bytes())
             .min(self.shared_space(ctx))
     }
 
-    /// Bytes that this flow may add, as far as the limit of all rings together is concerned.
+    /// Bytes that this flow may add under the limit shared by all rings.
     pub(crate) fn shared_space(&self, ctx: &Ctx<'_>) -> usize {
         let share = ctx
             .config
@@ -241,16 +248,16 @@ impl Complete {
         share.max(ctx.config.ring_bytes.saturating_sub(*ctx.ring_bytes))
     }
 
-    /// Whether nothing can leave the ring before `seq` has arrived. Such a frame is taken even
-    /// without room, or the frames behind a hole would hold the ring for ever.
+    /// Whether eviction is blocked until `seq` arrives. Such a frame is accepted even when the ring
+    /// is full; otherwise the frames after the gap would occupy it forever.
     fn is_needed_first(&self, seq: u64) -> bool {
         let first_unstable = self.stable.saturating_add(1);
         let first_unstable = first_unstable.max(self.ring.first().unwrap_or(0));
         self.ring.position() == Some(seq) && seq <= first_unstable
     }
 
-    /// Frames that the parent may send while the rings are short of room; `None` while they are
-    /// not. Without this limit it would repeat a whole window at line rate.
+    /// Frames that the parent may send while ring space is short, otherwise `None`. Without this
+    /// limit the parent would retransmit a whole window at line rate.
     pub(crate) fn credit(&self, ctx: &Ctx<'_>) -> Option<u8> {
         let (position, space) = (self.ring.position()?, self.shared_space(ctx));
         let frame_bytes = self.ring.bytes().checked_div(self.ring.frames())?.max(1);
@@ -259,9 +266,9 @@ impl Complete {
         is_short.then(|| u8::try_from(frames).unwrap_or(u8::MAX).min(254))
     }
 
-    /// A frame of another life of the source, or too far ahead: if the parent has nothing between
-    /// and the frame is genuine, the flow goes on there.
-    fn jump_for(&mut self, ctx: &mut Ctx<'_>, from: PeerIndex, seq: u64, entry: &mut Entry) {
+    /// Jumps to a frame that is far ahead or from a new incarnation of the source. The frame must
+    /// be authentic, and the parent must have nothing in between.
+    fn jump_for(&mut self, ctx: &mut Ctx<'_>, from: PeerIndex, seq: u64, entry: &mut RingEntry) {
         let Some(first) = self.resumes_after(Some(from)) else {
             return;
         };
@@ -269,55 +276,55 @@ impl Complete {
             .checked_sub(first)
             .is_some_and(|ahead| ahead < slots_max(ctx) as u64);
         if fits && self.verify(ctx, from, entry) {
-            self.gone = first;
+            self.rewind_min = first;
             self.ring.jump(first);
-            self.want_tops(ctx);
+            self.queue_tops(ctx);
         }
     }
 
-    /// There is a hole: if no neighbour upstream can fill it and a genuine frame lies behind what
-    /// is gone, the flow goes on there.
+    /// Skips a gap that the upstream neighbour cannot fill, provided that an authentic frame
+    /// follows it.
     pub(crate) fn skip_what_is_gone(&mut self, ctx: &mut Ctx<'_>) {
         let Some(first) = self.resumes_after(None) else {
             return;
         };
         let end = self.ring.end().unwrap_or(0);
-        if self.ring.position().map(epoch) != Some(epoch(first)) || first >= end {
+        if self.ring.position().map(incarnation) != Some(incarnation(first)) || first >= end {
             return;
         }
         let proof = (first..end).find_map(|seq| self.ring.get(seq));
-        if proof.is_some_and(|entry| entry.genuine || ctx.is_genuine(&entry.frame)) {
-            self.gone = first;
+        if proof.is_some_and(|entry| entry.authentic || ctx.is_authentic(&entry.frame)) {
+            self.rewind_min = first;
             self.ring.jump(first);
-            self.want_tops(ctx);
+            self.queue_tops(ctx);
         }
     }
 
-    /// Where the stream goes on if what we need next is gone; never for a former source's, whose
-    /// frames any neighbour may have.
+    /// Where to resume if the next frame is unavailable upstream. Always `None` for a former
+    /// source, whose frames any neighbour may have.
     fn resumes_after(&self, from: Option<PeerIndex>) -> Option<u64> {
         let position = self.ring.position()?;
         let up = match from {
-            Some(from) => self.ups.iter().find(|up| up.peer == from),
-            None => self.ups.first(),
+            Some(from) => self.upstreams.iter().find(|up| up.peer == from),
+            None => self.upstreams.first(),
         };
-        let knows = |up: &&Up| up.confirmed && up.heard == Some(position);
-        let up = up.filter(|up| knows(up) && self.role != Role::Former)?;
+        let is_current = |up: &&Upstream| up.confirmed && up.echoed_position == Some(position);
+        let up = up.filter(|up| is_current(up) && self.role != Role::Former)?;
         up.segments.resumes_after(position)
     }
 
-    /// Gives new frames to sinks and neighbours.
-    pub(crate) fn feed(&mut self, ctx: &mut Ctx<'_>, sinks: &mut [Sink]) {
+    /// Passes new frames to local sinks and downstream neighbours.
+    pub(crate) fn distribute(&mut self, ctx: &mut Ctx<'_>, sinks: &mut [LocalSink]) {
         for sink in sinks.iter_mut() {
-            self.pump(ctx, sink);
+            self.deliver(ctx, sink);
         }
         for index in 0..self.links.len() {
-            self.ready(ctx, index);
+            self.mark_ready(ctx, index);
         }
     }
 
-    /// Gives one sink what it has room for.
-    pub(crate) fn pump(&mut self, ctx: &mut Ctx<'_>, sink: &mut Sink) {
+    /// Delivers as many frames as `sink` can accept.
+    pub(crate) fn deliver(&mut self, ctx: &mut Ctx<'_>, sink: &mut LocalSink) {
         let Some(cursor) = self
             .cursors
             .iter_mut()
@@ -326,15 +333,15 @@ impl Complete {
             return;
         };
         let Some(mut next) = cursor.next else { return };
-        while sink.has_room(ctx.config) {
+        while sink.has_space(ctx.config) {
             let available = self.ring.available_from(next);
             if available != next {
-                if epoch(available) == epoch(next) {
+                if incarnation(available) == incarnation(next) {
                     self.stats.lost += available - next;
                     self.stats.offered += available - next;
                     sink.note_lost();
                     let overlay = self.name.id.overlay;
-                    ctx.out.tell(Event::Lost {
+                    ctx.out.emit(Event::Lost {
                         overlay,
                         seq: available,
                     });
@@ -344,7 +351,7 @@ impl Complete {
             let Some(entry) = self.ring.get(next) else {
                 break;
             };
-            if !entry.genuine && !ctx.is_genuine(&entry.frame) {
+            if !entry.authentic && !ctx.is_authentic(&entry.frame) {
                 self.stats.forged += 1;
                 next += 1;
                 continue;
@@ -366,13 +373,13 @@ impl Complete {
                 flags: u8::from(entry.repaired) | last_flag(&entry.frame) | sink.take_lost(),
                 data: entry.frame.slice(BODY_BYTES..),
             };
-            sink.hand(ctx.now, self.name.at, delivery, ctx.out);
+            sink.deliver(ctx.now, self.name.at, delivery, ctx.out);
         }
         cursor.next = Some(next);
     }
 
-    /// Tells a neighbour's queue that this flow has something for it.
-    pub(crate) fn ready(&mut self, ctx: &mut Ctx<'_>, index: usize) {
+    /// Puts this flow in a neighbour's ready queue if there are frames for it.
+    pub(crate) fn mark_ready(&mut self, ctx: &mut Ctx<'_>, index: usize) {
         let link = &mut self.links[index];
         let Some(peer) = link.peer().filter(|_| !link.queued) else {
             return;
@@ -385,7 +392,7 @@ impl Complete {
         ctx.peers.wake(peer);
     }
 
-    /// Writes frames for `peer` until `out` holds `budget` bytes. Returns whether more waits.
+    /// Writes frames for `peer` until `out` holds `budget` bytes. Returns whether more are pending.
     pub(crate) fn write_data(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -422,7 +429,8 @@ impl Complete {
         false
     }
 
-    /// All sinks known here have everything up to this; `None` before the flow has a position.
+    /// Highest sequence number acknowledged by all sinks at or below this node; `None` until the
+    /// flow has a position.
     pub(crate) fn acked(&self) -> Option<u64> {
         let first = self.ring.first()?;
         let mut acked = self.ring.position()? - 1;
@@ -435,19 +443,19 @@ impl Complete {
         Some(acked)
     }
 
-    /// Something was acknowledged: the source's window moves, or the parent is told.
+    /// Propagates an acknowledgement: advances the window at the source, or informs the parent.
     pub(crate) fn on_acked(&mut self, ctx: &mut Ctx<'_>) {
         if self.role == Role::Source {
             self.advance_stable(ctx);
         } else {
-            self.settle(ctx);
+            self.evict_stable(ctx);
             self.digest_if_due(ctx);
         }
         ctx.arm_tick();
     }
 
-    /// Drops what is stable, as far as our own branch agrees, and counts what is held.
-    pub(crate) fn settle(&mut self, ctx: &mut Ctx<'_>) {
+    /// Evicts frames that are stable and acknowledged by this branch, and updates the byte total.
+    pub(crate) fn evict_stable(&mut self, ctx: &mut Ctx<'_>) {
         let stable = if self.role == Role::Former {
             0
         } else {
@@ -456,18 +464,17 @@ impl Complete {
         let config = ctx.config;
         self.ring
             .evict(stable, config.ring_tail_bytes, config.window_frames);
-        *ctx.ring_bytes = *ctx.ring_bytes - self.counted + self.ring.bytes();
-        self.counted = self.ring.bytes();
+        *ctx.ring_bytes = *ctx.ring_bytes - self.counted_bytes + self.ring.bytes();
+        self.counted_bytes = self.ring.bytes();
     }
 
-    /// The flow goes: its bytes no longer count.
+    /// Releases the flow's bytes and timer.
     pub(crate) fn close(&mut self, ctx: &mut Ctx<'_>) {
-        *ctx.ring_bytes -= self.counted;
-        self.counted = 0;
+        *ctx.ring_bytes -= self.counted_bytes;
+        self.counted_bytes = 0;
         ctx.timers.clear(Timer::Gap(self.name.at));
     }
 
-    /// A counter snapshot.
     pub(crate) fn snapshot(&self) -> FlowStats {
         FlowStats {
             held: self.ring.frames(),
@@ -480,12 +487,13 @@ impl Complete {
     }
 }
 
-/// Sequences of a ring at most: the stable position known here lags, by a window a round trip.
+/// Maximum span of a ring in sequence numbers. The local stable position lags by one window per
+/// round trip.
 pub(crate) fn slots_max(ctx: &Ctx<'_>) -> usize {
     4 * ctx.config.window_frames
 }
 
-/// Flag 4 of a delivery if the frame is the last of its stream.
+/// Returns delivery flag 4 if the frame ends its stream.
 pub(crate) fn last_flag(frame: &Bytes) -> u8 {
     debug_assert!(frame.len() >= BODY_BYTES && BODY_BYTES < HEADER_BYTES);
     let flags = u16::from_le_bytes([frame[18], frame[19]]);

@@ -1,74 +1,74 @@
-//! The limits and times of the forwarding core, each with its reason.
+//! Limits and timeouts of the forwarding core.
 
 use std::time::Duration;
 
-/// Limits and times. The default is what a node runs with; tests shrink it.
+/// Limits and timeouts. Nodes run with the defaults; tests use smaller values.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Overlays carried at once. Overflow: `Open` is refused.
+    /// Maximum number of open overlays. Overflow: `Open` is refused.
     pub overlays_max: usize,
-    /// Neighbours with a frame channel or an edge. Overflow: a new one is ignored.
+    /// Maximum number of neighbours with a channel or an edge. Overflow: new ones are ignored.
     pub peers_max: usize,
-    /// Children of an overlay. Overflow: those beyond are ignored; `overlay` caps at 64 itself.
+    /// Maximum children per overlay; `opus-overlay` also stops at 64. Overflow: the rest are
+    /// ignored.
     pub children_max: usize,
-    /// Local sinks of an overlay. Overflow: `Sink` is refused.
+    /// Maximum local sinks per overlay. Overflow: `Sink` is refused.
     pub sinks_max: usize,
-    /// Complete class: frames that the source may be ahead of the slowest sink.
+    /// Frames by which the source may lead the slowest sink.
     pub window_frames: usize,
-    /// Complete class: payload bytes that the source may be ahead of the slowest sink.
+    /// Payload bytes by which the source may lead the slowest sink.
     pub window_bytes: usize,
-    /// Bytes in all backup rings together; beyond, a flow holds `ring_share_bytes` at most.
-    /// Overflow: a local source waits, and digests tell the parent how many frames still fit; one
-    /// that arrives nevertheless is not taken, and is fetched again later.
+    /// Maximum bytes in all buffers together. Beyond it, each flow is limited to `share_bytes`.
+    /// Overflow: a local source blocks, and digests limit the parent by a credit. Frames beyond the
+    /// credit are dropped and fetched again later.
     pub ring_bytes: usize,
-    /// Bytes that each flow may hold whatever the others do: a stuck one starves nobody.
+    /// Bytes that each flow may always hold, so that a stalled flow cannot starve the others.
     pub ring_share_bytes: usize,
-    /// Bytes kept behind the stable position, for a sink that resumes.
+    /// Bytes kept behind the stable position for sinks that resume.
     pub ring_tail_bytes: usize,
-    /// Timed frames queued for one neighbour. Overflow: what no longer fits its deadline, then the
-    /// oldest.
+    /// Maximum frames queued per neighbour. Overflow: expired frames are dropped, then the oldest.
     pub queue_frames: usize,
-    /// Bytes of timed frames queued for one neighbour. Overflow as `queue_frames`.
+    /// Maximum bytes queued per neighbour. Overflow: as for `queue_frames`.
     pub queue_bytes: usize,
-    /// Timed frames that wait at a sink's node for a missing one. Overflow: no more waiting.
+    /// Maximum frames in a reorder buffer. Overflow: the first gap is skipped.
     pub order_frames: usize,
-    /// Bytes held for a local sink from attach on (ipc.md, "Delivery").
+    /// Maximum bytes buffered for a local sink from the moment it attaches (`docs/ipc.md`).
     pub sink_bytes: usize,
-    /// Deliveries given out to a sink and not yet taken. Those beyond wait inside.
+    /// Maximum deliveries that a sink has received but not consumed. Further frames are buffered.
     pub hand_frames: usize,
-    /// Bytes given out to a sink and not yet taken, beyond one frame.
+    /// Maximum bytes that a sink has received but not consumed, plus one frame.
     pub hand_bytes: usize,
-    /// Period of digests and tops of complete flows while something is outstanding.
+    /// Interval between digests and tops while frames are outstanding.
     pub digest: Duration,
-    /// A digest is sent at once after so many frames.
+    /// Number of new frames that triggers an immediate digest.
     pub digest_frames: u64,
-    /// A hole in the stream from the parent is told after this long: reordering mends itself.
+    /// Delay before a gap is reported, so that reordered frames can still fill it.
     pub gap: Duration,
-    /// How long a lost child's claim on unacknowledged frames lasts.
+    /// How long unacknowledged frames are held for a lost child.
     pub hold: Duration,
-    /// A sink or branch that makes no progress for this long is cut.
+    /// Time without progress after which a sink or branch is cut off.
     pub slow: Duration,
-    /// How long the claim of a child that moved to another parent is kept at its old one.
+    /// How long frames are held for a child that switched to another parent.
     pub moved: Duration,
-    /// How long the previous parent may still send.
+    /// How long frames from the previous parent are still accepted.
     pub grace: Duration,
-    /// Hops of a frame at most. 255: more than any tree is high, for the window stops loops.
+    /// Initial hop limit. 255 exceeds the height of any tree; deduplication stops loops.
     pub hops_max: u8,
-    /// A timed frame waits for a missing one until this long before its own deadline.
+    /// A buffered frame stops waiting for a missing one this long before its own deadline.
     pub order_margin: Duration,
-    /// Frames of one `send`.
+    /// Maximum frames per `send`.
     pub batch_max: usize,
-    /// Nodes of a plan forward each copy of a frame and not the first only: what suppression is
-    /// compared with, never for use.
+    /// Forwards every copy of a planned frame instead of only the first. A baseline for
+    /// experiments, not for production.
     pub forward_each: bool,
 }
 
 impl Config {
-    /// Payload of one frame, bytes: `limits.payload` of ipc.md.
+    /// Maximum payload of a frame in bytes: `limits.payload` in `docs/ipc.md`.
     pub const PAYLOAD_MAX: usize = 64 * 1024;
-    /// Flows of a source.
+    /// Flows per source.
     pub const FLOWS: u8 = 16;
-    /// Senders of an overlay in which many send. Overflow: frames of further ones are not carried.
+    /// Maximum senders of a multi-sender overlay. Overflow: further senders are not carried.
     pub const SENDERS: usize = 64;
 }
 

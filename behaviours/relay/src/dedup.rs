@@ -1,39 +1,43 @@
-//! The dedup window of a flow: the highest sequence seen and a bit for each of the W up to it.
+//! Sliding-window duplicate detection for a timed flow.
 //!
-//! A sequence at or below `top - W` is *old*: with W >= burst + rate x deadline its deadline has
-//! passed, so that dropping it loses nothing. There is no reset timer and no wrap: a restarted
-//! source goes on from `boots << 40 | 1`, which is far ahead. Whatever a frame says of its plan's
-//! epoch, its sequence is one, so a change of plans needs nothing here (relay.md section 9).
+//! The window covers the W sequence numbers up to the highest one seen, `top`. A number at or below
+//! `top - W` is *old*. With W >= burst + rate x deadline, an old frame has missed its deadline, so
+//! dropping it loses nothing.
+//!
+//! The window never resets or wraps: a restarted source continues at `boots << 40 | 1`, which is
+//! far ahead. Sequence numbers are independent of plans, so a plan change needs no action here.
 
 use std::time::Duration;
 
-/// Least bits of a window.
+/// Minimum window size in bits.
 const BITS_MIN: u64 = 1_024;
 
-/// What a [`Dedup`] says of a sequence.
+/// Result of [`Dedup::mark`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME-PUB Seen DedupResult
 pub enum Seen {
-    /// The first copy; it is marked.
+    /// The first copy of the frame.
     First,
-    /// A further copy.
+    /// A duplicate.
+    // RENAME-PUB Again Duplicate
     Again,
-    /// Too far back to tell: past its deadline.
+    /// Older than the window, and therefore past its deadline.
     Old,
 }
 
-/// Which frames of a flow were here: the highest sequence, and a bit for each of the W up to it.
+/// The highest sequence number seen, and one bit for each of the W numbers up to it.
 ///
-/// 24 bytes and W / 8. Source: Opus 3.4, "unique identifiers"; relay.md section 9.
+/// Takes 24 + W / 8 bytes. Source: Opus 3.4, "unique identifiers".
 #[derive(Clone, Debug)]
 pub struct Dedup {
-    /// Highest sequence seen; 0 before the first.
+    /// Highest sequence number seen; 0 before the first frame.
     top: u64,
-    /// `W / 64` words; sequence s has bit `s mod W`. Bits of sequences above `top` are zero.
+    /// `W / 64` words. Sequence number s has bit `s mod W`; bits for numbers above `top` are zero.
     words: Box<[u64]>,
 }
 
 impl Dedup {
-    /// Most bits of a window: 8 KiB a flow.
+    /// Maximum window size in bits: 8 KiB per flow.
     pub(crate) const BITS_MAX: u64 = 65_536;
 
     /// A window of `bits`, rounded up to a power of two from 1,024 to 65,536.
@@ -45,38 +49,38 @@ impl Dedup {
         }
     }
 
-    /// The bits for a deadline at 10,000 frames/s, more than one flow carries in practice.
+    /// Window size for `deadline` at 10,000 frames/s, which exceeds any flow in practice.
     pub(crate) fn bits_for(deadline: Duration) -> u64 {
         u64::try_from(deadline.as_millis())
             .unwrap_or(u64::MAX)
             .saturating_mul(10)
     }
 
-    /// W.
+    /// The window size W.
     pub(crate) fn bits(&self) -> u64 {
         self.words.len() as u64 * 64
     }
 
-    /// The highest sequence seen; 0 before the first.
+    /// Highest sequence number seen; 0 before the first frame.
     pub fn top(&self) -> u64 {
         self.top
     }
 
-    /// Whether marking `seq` would throw the whole window away: a restart, or a forgery that would
-    /// make all later frames old. The caller checks the frame's tag first.
+    /// Whether marking `seq` would discard the whole window. That is a restart, or a forgery that
+    /// would make all later frames old, so the caller verifies the tag first.
     pub(crate) fn is_jump(&self, seq: u64) -> bool {
         seq.saturating_sub(self.top) >= self.bits()
     }
 
-    /// Which of the 64 sequences before `seq` were seen, the latest in the lowest bit; 0 if `seq`
-    /// lies beyond the next one.
+    /// Bitmap of the 64 sequence numbers before `seq`, with `seq - 1` in the lowest bit. Returns 0
+    /// if `seq` exceeds `top + 1`.
     pub(crate) fn before(&self, seq: u64) -> u64 {
         let oldest = self.top.saturating_add(1).saturating_sub(self.bits());
         let known = seq.saturating_sub(oldest).min(64);
         if known == 0 || seq > self.top.saturating_add(1) {
             return 0;
         }
-        // They lie in two words, or in one: then nothing of `high` is left.
+        // The bits span two words. If they fit in one, `high` is shifted out entirely.
         let first = seq.wrapping_sub(64);
         let low = self.words[self.at(first).0] >> (first & 63);
         let high = self.words[self.at(seq - 1).0] << 1 << (63 - (first & 63));
@@ -84,7 +88,7 @@ impl Dedup {
         ((low | high) >> unknown << unknown).reverse_bits()
     }
 
-    /// Makes the window span at least `bits`; what it has seen stays.
+    /// Grows the window to at least `bits`, keeping its contents.
     pub(crate) fn widen(&mut self, bits: u64) {
         let mut wide = Self::new(bits);
         if wide.bits() <= self.bits() {
@@ -118,7 +122,7 @@ impl Dedup {
         Seen::First
     }
 
-    /// Makes `seq`, above `top`, the top: what is between was not seen.
+    /// Moves `top` up to `seq` and clears the bits in between.
     fn advance(&mut self, seq: u64) {
         if self.is_jump(seq) {
             self.words.fill(0);
@@ -138,7 +142,7 @@ impl Dedup {
         self.top = seq;
     }
 
-    /// Forgets the sequences `64 * word ..` whose bit is not in `bits`.
+    /// Masks the word that starts at sequence number `64 * word` with `bits`.
     fn keep(&mut self, word: u64, bits: u64) {
         let (word, _) = self.at(word << 6);
         self.words[word] &= bits;
@@ -149,7 +153,7 @@ impl Dedup {
         self.words[word] |= bit;
     }
 
-    /// Word and bit of `seq`. W is a power of two: masks, no division.
+    /// Word index and bit mask of `seq`. W is a power of two, so no division is needed.
     fn at(&self, seq: u64) -> (usize, u64) {
         let word = (seq >> 6) as usize & (self.words.len() - 1);
         (word, 1 << (seq & 63))
@@ -167,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_million_frames_reordered_by_512_with_two_percent_copies_are_each_seen_once() {
+    fn accepts_each_frame_once_despite_reordering_and_duplicates() {
         let mut rng = Seed::new(opus_core::testing::test_seed(9))
             .derive("dedup", 0)
             .rng();
@@ -188,7 +192,7 @@ mod tests {
             match window.mark(seq) {
                 Seen::First => first[usize::try_from(seq - base).unwrap()] += 1,
                 Seen::Again => again += 1,
-                Seen::Old => panic!("an in-time frame was called old: {seq}"),
+                Seen::Old => panic!("frame {seq} is in time but classified as old"),
             }
         }
         assert!(first[1..].iter().all(|&n| n == 1));
@@ -196,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_window_that_is_widened_keeps_what_it_has_seen() {
+    fn widening_preserves_seen_frames() {
         let mut window = Dedup::new(1_024);
         let first = 5 << 40;
         (first..first + 3_000).step_by(3).for_each(|seq| {
@@ -218,7 +222,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn those_before_a_sequence_are_told_as_by_a_set(
+        fn preceding_bitmap_matches_a_reference_set(
             start in prop::sample::select(vec![0, 1, 60, 1_000, 1 << 40 | 1]),
             steps in prop::collection::vec(1_u64..40, 1..200),
         ) {
@@ -241,9 +245,9 @@ mod tests {
             }
         }
 
-        /// Steps back, far and near, and forward by up to more than a window, from any start.
+        /// Takes small and large steps in both directions, including jumps past the window.
         #[test]
-        fn a_window_says_what_a_set_of_all_sequences_says(
+        fn window_matches_a_reference_set(
             start in prop::sample::select(vec![0, 1, 63, 1 << 40 | 1, u64::MAX - 9_000]),
             steps in prop::collection::vec(
                 prop_oneof![-3_i64..70, -1_100_i64..1_100, 900_i64..1_200], 1..200
@@ -269,13 +273,13 @@ mod tests {
     #[test]
     fn windows_of_65_536_flows_fit_in_16_megabytes() {
         let window = Dedup::new(1_024);
-        // An allocation of its own costs 16 bytes besides.
+        // The allocator adds 16 bytes per allocation.
         let bytes = size_of::<Dedup>() + window.words.len() * 8 + 16;
         assert!(65_536 * bytes <= 16_000_000, "{bytes} bytes each");
     }
 
     #[test]
-    fn a_restart_jumps_forward_and_the_past_is_old() {
+    fn restart_makes_earlier_frames_old() {
         let mut window = Dedup::new(1_024);
         assert_eq!(window.mark(1 << 40 | 1), Seen::First);
         assert!(window.is_jump(2 << 40 | 1));
@@ -285,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn the_edge_of_the_window_is_exact() {
+    fn window_boundary_is_exact() {
         let mut window = Dedup::new(1_024);
         assert_eq!(window.mark(5_000), Seen::First);
         assert_eq!(window.mark(5_000 - 1_023), Seen::First);
@@ -295,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn the_size_is_a_power_of_two_within_its_limits() {
+    fn size_is_a_clamped_power_of_two() {
         assert_eq!(Dedup::new(1).bits(), 1_024);
         assert_eq!(Dedup::new(4_000).bits(), 4_096);
         assert_eq!(Dedup::new(u64::MAX).bits(), 65_536);

@@ -1,11 +1,13 @@
-//! Who sends a flow to whom where many send over a mesh of edges.
+//! Eager peer selection for a flow in a multi-sender mesh, after Plumtree.
 //!
-//! A first copy goes on to all neighbours, so each node gets a frame from several. Those that are
-//! late again and again are asked to stop, until as many feed the node as are to: what is left of
-//! the mesh is, for each sender, the tree of its fastest ways, or two of them joined. When frames
-//! are missing, or a neighbour is gone, all are asked to go on, and the slow ones stopped anew.
-//! Such a *call* names the frame that it is for, and goes on through those who feed others: each
-//! passes on what it has not called for itself, and seldom, so that no call goes round.
+//! Nodes forward the first copy of each frame to all mesh neighbours. A node prunes neighbours
+//! whose copies keep arriving late, until the target number of eager peers remains. The remaining
+//! edges form one tree of fastest paths per sender, or the union of two.
+//!
+//! After a gap or the loss of an eager peer, a node grafts all neighbours and prunes the slow ones
+//! again. A graft names the missing frame. A node that receives a graft from its own eager peer
+//! lacks that frame too, and propagates the graft. It does so once per frame and at a limited rate,
+//! so grafts cannot loop.
 //!
 //! Source: Opus 3.4, restricted flooding; the lazy and eager links of Leitao, Pereira, Rodrigues,
 //! "Epidemic broadcast trees" (2007).
@@ -16,175 +18,200 @@ use opus_core::Time;
 
 use crate::peer::PeerIndex;
 
-/// Frames in a row that others brought sooner: then a neighbour is asked to stop.
-const LATE: u16 = 16;
-/// A neighbour that was asked to stop begins again after this, in case its way became the faster.
-const STOPS: Duration = Duration::from_secs(60);
-/// Frames may still be on their way so long after the neighbour was asked to stop.
-const ASKED: Duration = Duration::from_secs(5);
+/// Consecutive duplicates after which a neighbour is pruned.
+const LATE_MAX: u16 = 16;
+/// A prune expires after this time, in case the pruned path has become the faster one.
+const PRUNE_LIFETIME: Duration = Duration::from_secs(60);
+/// Time for frames in flight to drain after a prune. Later duplicates repeat the prune.
+const PRUNE_GRACE: Duration = Duration::from_secs(5);
 
-/// Not called more often than this: two that feed each other would call for ever.
-const CALL: Duration = Duration::from_millis(200);
+/// Minimum interval between grafts. Two mutual eager peers would otherwise graft forever.
+const GRAFT_INTERVAL_MIN: Duration = Duration::from_millis(200);
 
-/// Calls of others are passed on at most once in this time: whoever calls for ever keeps nobody's
-/// frames on all edges.
-const PASS_ON: Duration = Duration::from_secs(10);
+/// Minimum interval between propagated grafts. It stops a peer that grafts constantly from keeping
+/// the whole mesh flooded.
+const PROPAGATE_INTERVAL_MIN: Duration = Duration::from_secs(10);
 
-/// What one neighbour asks of another.
+/// Prune or graft request from a mesh neighbour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Wish {
-    Stop,
-    GoOn,
+pub(crate) enum MeshRequest {
+    Prune,
+    Graft,
 }
 
-/// See the module. At most one entry for each neighbour of the mesh.
+/// Prune and graft state of one flow, with at most one entry per mesh neighbour.
 #[derive(Debug)]
-pub(crate) struct Feeds {
-    /// As many are to feed this node.
-    keep: usize,
+pub(crate) struct EagerPeers {
+    /// Target number of eager peers.
+    target: usize,
     neighbours: Vec<PeerIndex>,
-    called: Option<Time>,
-    /// The last frame that was called for; 0: none.
+    grafted_at: Option<Time>,
+    /// Highest missing frame named in a graft; 0 for none.
     missing: u64,
-    passed: Option<Time>,
-    from: Vec<Feed>,
-    /// Neighbours that asked us to stop, and until when.
-    stopped: Vec<(PeerIndex, Time)>,
+    propagated_at: Option<Time>,
+    suppliers: Vec<Supplier>,
+    /// Neighbours that pruned this node, with the expiry of each prune.
+    pruned_by: Vec<(PeerIndex, Time)>,
 }
 
 #[derive(Debug)]
-struct Feed {
+struct Supplier {
     peer: PeerIndex,
-    /// Frames in a row that came from another neighbour first.
+    /// Consecutive frames that another neighbour delivered first.
     late: u16,
-    asked: Option<Time>,
+    pruned_at: Option<Time>,
 }
 
-impl Feeds {
-    pub(crate) const fn new(keep: usize, neighbours: Vec<PeerIndex>) -> Self {
+impl EagerPeers {
+    pub(crate) const fn new(target: usize, neighbours: Vec<PeerIndex>) -> Self {
         Self {
-            keep,
+            target,
             neighbours,
-            called: None,
+            grafted_at: None,
             missing: 0,
-            passed: None,
-            from: Vec::new(),
-            stopped: Vec::new(),
+            propagated_at: None,
+            suppliers: Vec::new(),
+            pruned_by: Vec::new(),
         }
     }
 
-    pub(crate) fn set_keep(&mut self, keep: usize) {
-        self.keep = keep;
+    pub(crate) fn set_target(&mut self, target: usize) {
+        self.target = target;
     }
 
-    /// `peer` brought a frame. Whether it is to be asked to stop.
+    /// Records a copy from `peer`. Returns whether to send it a prune.
     pub(crate) fn on_copy(&mut self, now: Time, peer: PeerIndex, is_first: bool) -> bool {
         if !self.neighbours.contains(&peer) {
-            // One of before, whose last frames come.
+            // A former neighbour's last frames are still arriving.
             return false;
         }
-        let feeding = self.from.iter().filter(|feed| feed.asked.is_none()).count();
-        let at = self.from.iter().position(|feed| feed.peer == peer);
+        let eager_count = self
+            .suppliers
+            .iter()
+            .filter(|supplier| supplier.pruned_at.is_none())
+            .count();
+        let at = self
+            .suppliers
+            .iter()
+            .position(|supplier| supplier.peer == peer);
         let at = at.unwrap_or_else(|| {
-            let feed = Feed {
+            let supplier = Supplier {
                 peer,
                 late: 0,
-                asked: None,
+                pruned_at: None,
             };
-            self.from.push(feed);
-            self.from.len() - 1
+            self.suppliers.push(supplier);
+            self.suppliers.len() - 1
         });
-        let feed = &mut self.from[at];
+        let supplier = &mut self.suppliers[at];
         if is_first {
-            feed.late = 0;
+            supplier.late = 0;
             return false;
         }
-        feed.late = feed.late.saturating_add(1);
-        let is_asked = feed.asked.is_some();
-        let is_deaf = feed.asked.is_some_and(|asked| now.since(asked) > ASKED);
-        let is_needless = feed.late >= LATE && feeding > self.keep;
-        let is_due = is_deaf || (!is_asked && is_needless);
+        supplier.late = supplier.late.saturating_add(1);
+        let is_pruned = supplier.pruned_at.is_some();
+        let is_ignored = supplier
+            .pruned_at
+            .is_some_and(|asked| now.since(asked) > PRUNE_GRACE);
+        let is_redundant = supplier.late >= LATE_MAX && eager_count > self.target;
+        let is_due = is_ignored || (!is_pruned && is_redundant);
         if is_due {
-            feed.asked = Some(now);
+            supplier.pruned_at = Some(now);
         }
         is_due
     }
 
-    /// Frame `missing` does not come: whom to ask to go on. All, also such as were never asked to
-    /// stop: they may have their frames from us, and learn so that they lack them too.
-    pub(crate) fn call(&mut self, now: Time, missing: u64) -> Vec<PeerIndex> {
-        if self.called.is_some_and(|called| now.since(called) < CALL) {
+    /// Starts a graft for frame `missing` and returns its recipients.
+    ///
+    /// Unpruned neighbours are included. They may depend on this node for their frames, and the
+    /// graft shows them that they lack the frame too.
+    pub(crate) fn graft(&mut self, now: Time, missing: u64) -> Vec<PeerIndex> {
+        if self
+            .grafted_at
+            .is_some_and(|called| now.since(called) < GRAFT_INTERVAL_MIN)
+        {
             return Vec::new();
         }
-        self.called = Some(now);
+        self.grafted_at = Some(now);
         self.missing = self.missing.max(missing);
-        for feed in &mut self.from {
-            feed.asked = None;
-            feed.late = 0;
+        for supplier in &mut self.suppliers {
+            supplier.pruned_at = None;
+            supplier.late = 0;
         }
         self.neighbours.clone()
     }
 
-    /// The frame that a call is for.
+    /// The frame to name in a graft.
     pub(crate) const fn missing(&self) -> u64 {
         self.missing
     }
 
-    /// `peer` calls for frame `missing`: whom to ask, too. If it feeds us, we shall lack the frame.
-    pub(crate) fn pass_on(&mut self, now: Time, peer: PeerIndex, missing: u64) -> Vec<PeerIndex> {
-        let mut from = self.from.iter();
-        let is_fed = from.any(|feed| feed.peer == peer && feed.asked.is_none());
-        let is_soon = self.passed.is_some_and(|at| now.since(at) < PASS_ON);
-        if !is_fed || is_soon || missing <= self.missing {
+    /// Returns the neighbours to which a graft from `peer` propagates. If `peer` is an eager peer,
+    /// this node will lack the frame too.
+    pub(crate) fn propagate_graft(
+        &mut self,
+        now: Time,
+        peer: PeerIndex,
+        missing: u64,
+    ) -> Vec<PeerIndex> {
+        let mut from = self.suppliers.iter();
+        let is_eager = from.any(|supplier| supplier.peer == peer && supplier.pruned_at.is_none());
+        let is_soon = self
+            .propagated_at
+            .is_some_and(|at| now.since(at) < PROPAGATE_INTERVAL_MIN);
+        if !is_eager || is_soon || missing <= self.missing {
             return Vec::new();
         }
-        let called = self.call(now, missing);
+        let called = self.graft(now, missing);
         if !called.is_empty() {
-            self.passed = Some(now);
+            self.propagated_at = Some(now);
         }
         called
     }
 
-    /// What `peer` is to be told.
-    pub(crate) fn wish(&self, peer: PeerIndex) -> Wish {
-        let asked = self.from.iter().find(|feed| feed.peer == peer);
-        if asked.is_some_and(|feed| feed.asked.is_some()) {
-            Wish::Stop
+    /// The request to send to `peer`.
+    pub(crate) fn request_for(&self, peer: PeerIndex) -> MeshRequest {
+        let asked = self.suppliers.iter().find(|supplier| supplier.peer == peer);
+        if asked.is_some_and(|supplier| supplier.pruned_at.is_some()) {
+            MeshRequest::Prune
         } else {
-            Wish::GoOn
+            MeshRequest::Graft
         }
     }
 
-    /// `peer` tells what it wants of us.
-    pub(crate) fn on_wish(&mut self, now: Time, peer: PeerIndex, wish: Wish) {
-        self.stopped
+    /// Handles a prune or graft from `peer`.
+    pub(crate) fn on_request(&mut self, now: Time, peer: PeerIndex, request: MeshRequest) {
+        self.pruned_by
             .retain(|&(other, until)| other != peer && until > now);
-        if wish == Wish::Stop {
-            self.stopped.push((peer, now + STOPS));
+        if request == MeshRequest::Prune {
+            self.pruned_by.push((peer, now + PRUNE_LIFETIME));
         }
     }
 
-    /// Whether `peer` is to get no frames now.
-    pub(crate) fn is_stopped(&self, now: Time, peer: PeerIndex) -> bool {
-        let mut stopped = self.stopped.iter();
+    /// Whether `peer` has an unexpired prune in effect.
+    pub(crate) fn is_pruned_by(&self, now: Time, peer: PeerIndex) -> bool {
+        let mut stopped = self.pruned_by.iter();
         stopped.any(|&(other, until)| other == peer && until > now)
     }
 
-    /// The channel to `peer` broke, or it is no neighbour any more. Whether it fed us.
+    /// Removes a disconnected or former neighbour. Returns whether it was an eager peer.
     pub(crate) fn forget(&mut self, peer: PeerIndex) -> bool {
-        self.stopped.retain(|&(other, _)| other != peer);
-        let at = self.from.iter().position(|feed| feed.peer == peer);
-        at.is_some_and(|at| self.from.remove(at).asked.is_none())
+        self.pruned_by.retain(|&(other, _)| other != peer);
+        let at = self
+            .suppliers
+            .iter()
+            .position(|supplier| supplier.peer == peer);
+        at.is_some_and(|at| self.suppliers.remove(at).pruned_at.is_none())
     }
 
-    /// Forgets all but `neighbours`. Whether one of the others fed us.
-    pub(crate) fn keep(&mut self, neighbours: &[PeerIndex]) -> bool {
+    /// Replaces the neighbours. Returns whether an eager peer was removed.
+    pub(crate) fn set_neighbours(&mut self, neighbours: &[PeerIndex]) -> bool {
         self.neighbours = neighbours.to_vec();
-        let gone = self.from.iter().map(|feed| feed.peer);
+        let gone = self.suppliers.iter().map(|supplier| supplier.peer);
         let gone: Vec<PeerIndex> = gone.filter(|peer| !neighbours.contains(peer)).collect();
-        self.stopped.retain(|(peer, _)| neighbours.contains(peer));
+        self.pruned_by.retain(|(peer, _)| neighbours.contains(peer));
         gone.into_iter()
-            .fold(false, |fed, peer| self.forget(peer) | fed)
+            .fold(false, |was_eager, peer| self.forget(peer) | was_eager)
     }
 }
 
@@ -192,13 +219,13 @@ impl Feeds {
 mod tests {
     use super::*;
 
-    /// Frames that come from 1, then from 2, then from 3. Who is asked to stop.
-    fn flood(feeds: &mut Feeds, from: u64, frames: u64) -> Vec<PeerIndex> {
+    /// Delivers each frame from peers 1, 2 and 3 in that order. Returns the pruned peers.
+    fn flood(eager: &mut EagerPeers, from: u64, frames: u64) -> Vec<PeerIndex> {
         let mut asked = Vec::new();
         for frame in from..from + frames {
             let now = Time::from_millis(frame * 10);
             for peer in 1..=3 {
-                let stops = feeds.on_copy(now, peer, peer == 1);
+                let stops = eager.on_copy(now, peer, peer == 1);
                 asked.extend(stops.then_some(peer));
             }
         }
@@ -206,59 +233,75 @@ mod tests {
     }
 
     #[test]
-    fn the_slow_are_asked_to_stop_until_enough_are_left() {
-        let mut one = Feeds::new(1, vec![1, 2, 3]);
+    fn prunes_slow_peers_down_to_the_target() {
+        let mut one = EagerPeers::new(1, vec![1, 2, 3]);
         assert_eq!(flood(&mut one, 0, 100), [2, 3]);
-        let mut two = Feeds::new(2, vec![1, 2, 3]);
+        let mut two = EagerPeers::new(2, vec![1, 2, 3]);
         assert_eq!(flood(&mut two, 0, 100).len(), 1);
-        assert_eq!(one.wish(2), Wish::Stop);
-        assert_eq!(one.wish(1), Wish::GoOn);
+        assert_eq!(one.request_for(2), MeshRequest::Prune);
+        assert_eq!(one.request_for(1), MeshRequest::Graft);
     }
 
     #[test]
-    fn when_one_is_gone_the_others_are_called_back() {
-        let mut feeds = Feeds::new(1, vec![1, 2, 3]);
-        flood(&mut feeds, 0, 100);
-        assert!(feeds.forget(1), "it fed us");
+    fn losing_an_eager_peer_grafts_the_others() {
+        let mut eager = EagerPeers::new(1, vec![1, 2, 3]);
+        flood(&mut eager, 0, 100);
+        assert!(eager.forget(1), "peer 1 was eager");
         let now = Time::from_secs(2);
-        assert_eq!(feeds.call(now, 7), [1, 2, 3]);
-        assert_eq!(feeds.call(now, 8), [], "not again at once");
-        assert_eq!(feeds.wish(2), Wish::GoOn);
+        assert_eq!(eager.graft(now, 7), [1, 2, 3]);
+        assert_eq!(eager.graft(now, 8), [], "grafts are rate-limited");
+        assert_eq!(eager.request_for(2), MeshRequest::Graft);
     }
 
     #[test]
-    fn a_call_is_passed_on_once_and_only_if_it_comes_from_who_feeds_us() {
-        let mut feeds = Feeds::new(1, vec![1, 2, 3]);
-        flood(&mut feeds, 0, 100);
+    fn propagates_graft_once_and_only_from_eager_peers() {
+        let mut eager = EagerPeers::new(1, vec![1, 2, 3]);
+        flood(&mut eager, 0, 100);
         let at = Time::from_secs;
-        assert_eq!(feeds.pass_on(at(1), 2, 50), [], "we do not hang on it");
-        assert_eq!(feeds.pass_on(at(1), 1, 50), [1, 2, 3]);
-        assert_eq!(feeds.pass_on(at(20), 1, 50), [], "it came round");
-        assert_eq!(feeds.pass_on(at(20), 1, 51), [1, 2, 3]);
-        assert_eq!(feeds.pass_on(at(21), 1, 52), [], "too soon");
+        assert_eq!(
+            eager.propagate_graft(at(1), 2, 50),
+            [],
+            "peer 2 is not eager"
+        );
+        assert_eq!(eager.propagate_graft(at(1), 1, 50), [1, 2, 3]);
+        assert_eq!(
+            eager.propagate_graft(at(20), 1, 50),
+            [],
+            "the graft looped back"
+        );
+        assert_eq!(eager.propagate_graft(at(20), 1, 51), [1, 2, 3]);
+        assert_eq!(eager.propagate_graft(at(21), 1, 52), [], "too soon");
     }
 
     #[test]
-    fn who_does_not_hear_is_asked_again() {
-        let mut feeds = Feeds::new(1, vec![1, 2, 3]);
-        assert_eq!(flood(&mut feeds, 0, 100).len(), 2);
-        assert_eq!(flood(&mut feeds, 100, 300), [], "on their way");
-        assert_eq!(flood(&mut feeds, 1_000, 1), [2, 3]);
+    fn repeats_prune_until_the_peer_stops() {
+        let mut eager = EagerPeers::new(1, vec![1, 2, 3]);
+        assert_eq!(flood(&mut eager, 0, 100).len(), 2);
+        assert_eq!(
+            flood(&mut eager, 100, 300),
+            [],
+            "frames are still in flight"
+        );
+        assert_eq!(flood(&mut eager, 1_000, 1), [2, 3]);
     }
 
     #[test]
-    fn a_former_neighbour_takes_nobodys_place() {
-        let mut feeds = Feeds::new(2, vec![1, 2]);
-        assert_eq!(flood(&mut feeds, 0, 100), [], "two are to feed it");
+    fn former_neighbour_does_not_count_as_eager() {
+        let mut eager = EagerPeers::new(2, vec![1, 2]);
+        assert_eq!(
+            flood(&mut eager, 0, 100),
+            [],
+            "the target is two eager peers"
+        );
     }
 
     #[test]
-    fn a_neighbour_that_asked_is_left_alone_for_a_minute() {
-        let mut feeds = Feeds::new(1, vec![1, 2, 3]);
+    fn prune_lasts_a_minute_or_until_a_graft() {
+        let mut eager = EagerPeers::new(1, vec![1, 2, 3]);
         let at = Time::from_secs;
-        feeds.on_wish(at(1), 5, Wish::Stop);
-        assert!(feeds.is_stopped(at(2), 5) && !feeds.is_stopped(at(62), 5));
-        feeds.on_wish(at(3), 5, Wish::GoOn);
-        assert!(!feeds.is_stopped(at(4), 5));
+        eager.on_request(at(1), 5, MeshRequest::Prune);
+        assert!(eager.is_pruned_by(at(2), 5) && !eager.is_pruned_by(at(62), 5));
+        eager.on_request(at(3), 5, MeshRequest::Graft);
+        assert!(!eager.is_pruned_by(at(4), 5));
     }
 }

@@ -1,4 +1,4 @@
-//! What both classes of flows share: their name inside a node, and what they may touch of it.
+//! Identifiers of a flow.
 
 use std::collections::VecDeque;
 
@@ -8,14 +8,14 @@ use opus_core::{NodeId, Offence, Time, Timers};
 use crate::{
     command::{Delivery, Event, FlowId},
     config::Config,
-    header::{Header, Kind, is_genuine, low},
-    peer::{PeerIndex, Peers, Want},
+    header::{Header, Kind, is_authentic, low},
+    peer::{PeerIndex, Peers, PendingControl},
 };
 
-/// Events that wait at most. The driver fetches them after each call; overflow: the oldest goes.
+/// Maximum pending events; the driver drains them after each call. Overflow: the oldest is dropped.
 const EVENTS_MAX: usize = 4_096;
 
-/// A flow's place: overlay slot, source slot, number.
+/// Local index of a flow: overlay slot, source slot and flow number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct FlowRef {
     pub(crate) overlay: u16,
@@ -26,40 +26,40 @@ pub(crate) struct FlowRef {
 /// Named deadlines of the forwarding core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Timer {
-    /// Digests, tops, holds and slowness of all flows.
+    /// Periodic work of all flows: digests, tops, hold expiry and stall detection.
     Tick,
-    /// A hole of this complete flow is old enough to be told.
+    /// A gap in a complete flow is old enough to report.
     Gap(FlowRef),
-    /// A timed frame has waited long enough for the ones before it.
-    Order(FlowRef),
-    /// An acknowledgement of this planned flow is missing.
-    Mend(FlowRef),
-    /// Frames of this planned flow have waited long enough to be acknowledged.
-    Answer(FlowRef),
+    /// A frame in the reorder buffer has waited long enough.
+    Reorder(FlowRef),
+    /// An acknowledgement for a planned flow is overdue.
+    AckTimeout(FlowRef),
+    /// A delayed acknowledgement for a planned flow is due.
+    DelayedAck(FlowRef),
 }
 
 impl Timer {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Tick => "digests and holds",
-            Self::Gap(_) => "hole in a complete flow",
-            Self::Order(_) => "missing timed frame",
-            Self::Mend(_) => "missing acknowledgement",
-            Self::Answer(_) => "acknowledgement due",
+            Self::Gap(_) => "gap in a complete flow",
+            Self::Reorder(_) => "missing timed frame",
+            Self::AckTimeout(_) => "missing acknowledgement",
+            Self::DelayedAck(_) => "acknowledgement due",
         }
     }
 }
 
-/// What leaves the core.
+/// Output queues of the forwarding core.
 #[derive(Debug, Default)]
 pub(crate) struct Outputs {
     pub(crate) events: VecDeque<Event>,
-    /// Bounded by the sinks' `hand_frames`.
+    /// Bounded by each sink's `unconsumed_frames`.
     pub(crate) deliveries: VecDeque<Delivery>,
 }
 
 impl Outputs {
-    pub(crate) fn tell(&mut self, event: Event) {
+    pub(crate) fn emit(&mut self, event: Event) {
         if self.events.len() >= EVENTS_MAX {
             self.events.pop_front();
         }
@@ -67,25 +67,25 @@ impl Outputs {
     }
 }
 
-/// What a flow may touch of its node while it handles one input.
+/// The shared node state that a flow can use while it handles one input.
 pub(crate) struct Ctx<'a> {
     pub(crate) now: Time,
     pub(crate) config: &'a Config,
     pub(crate) peers: &'a mut Peers,
     pub(crate) out: &'a mut Outputs,
     pub(crate) timers: &'a mut Timers<Timer>,
-    /// The tick timer is set.
+    /// Whether the tick timer is set.
     pub(crate) ticking: &'a mut bool,
-    /// Bytes in all rings.
+    /// Bytes in all retransmission buffers.
     pub(crate) ring_bytes: &'a mut usize,
     /// Key of the overlay's frame tags.
     pub(crate) key: [u8; 32],
-    /// The key before.
+    /// The previous key, which is still accepted.
     pub(crate) former_key: Option<[u8; 32]>,
 }
 
 impl Ctx<'_> {
-    /// Something has to be looked after in a digest period.
+    /// Schedules a tick in one digest interval, unless one is pending.
     pub(crate) fn arm_tick(&mut self) {
         if !*self.ticking {
             *self.ticking = true;
@@ -93,17 +93,17 @@ impl Ctx<'_> {
         }
     }
 
-    /// Whether the tag of `frame` was made with the overlay's key, or with the one before.
-    pub(crate) fn is_genuine(&self, frame: &[u8]) -> bool {
-        is_genuine(&self.key, frame)
+    /// Verifies the tag of `frame` against the current and the previous key.
+    pub(crate) fn is_authentic(&self, frame: &[u8]) -> bool {
+        is_authentic(&self.key, frame)
             || self
                 .former_key
                 .as_ref()
-                .is_some_and(|key| is_genuine(key, frame))
+                .is_some_and(|key| is_authentic(key, frame))
     }
 
-    /// Queues a control frame for a neighbour whose channel is up; tells whether it was.
-    pub(crate) fn want(&mut self, peer: PeerIndex, want: Want) -> bool {
+    /// Queues a control frame for `peer`. Returns `false` if its channel is down.
+    pub(crate) fn queue_control(&mut self, peer: PeerIndex, want: PendingControl) -> bool {
         let state = self.peers.get_mut(peer);
         if !state.up {
             return false;
@@ -113,12 +113,12 @@ impl Ctx<'_> {
         true
     }
 
-    /// Writes a control frame of the flow with `tag`; it is good for one hop.
+    /// Writes a single-hop control frame for the flow with `tag`.
     pub(crate) fn write_control(
         &mut self,
         peer: PeerIndex,
         tag: u64,
-        control: Control,
+        control: ControlHeader,
         payload: &[u8],
         out: &mut BytesMut,
     ) {
@@ -144,21 +144,21 @@ impl Ctx<'_> {
 
     pub(crate) fn offence(&mut self, peer: PeerIndex, offence: Offence) {
         let peer: NodeId = self.peers.get(peer).id;
-        self.out.tell(Event::Offence { peer, offence });
+        self.out.emit(Event::Offence { peer, offence });
     }
 }
 
-/// The fields in which control frames differ.
+/// Header fields that vary between control frames.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Control {
+pub(crate) struct ControlHeader {
     pub(crate) kind: Kind,
     pub(crate) flags: u16,
     pub(crate) seq: u64,
 }
 
-/// Names and constants of a flow.
+/// A flow's local index, global id and wire tag.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Name {
+pub(crate) struct FlowName {
     pub(crate) at: FlowRef,
     pub(crate) id: FlowId,
     /// [`crate::flow_tag`] of `id`.

@@ -1,19 +1,19 @@
-//! How neighbours and flows are found in hash maps.
+//! Hasher for the maps of neighbours and flow tags.
 
 use std::hash::Hasher;
 
-/// A multiplicative hash: node ids and flow tags are hashes or keys already, and only our own
-/// node decides which of them are kept.
+/// A fast multiplicative hash. It needs no collision resistance: node ids and flow tags are already
+/// hashes or keys, and only the local node chooses which ones to store.
 #[derive(Debug, Default)]
-pub(crate) struct Fold(u64);
+pub(crate) struct IdHasher(u64);
 
-impl Fold {
+impl IdHasher {
     fn add(&mut self, word: u64) {
         self.0 = (self.0.rotate_left(5) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
 }
 
-impl Hasher for Fold {
+impl Hasher for IdHasher {
     fn finish(&self) -> u64 {
         self.0
     }

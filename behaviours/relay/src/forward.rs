@@ -1,4 +1,4 @@
-//! The forwarding core's calls, and which part answers each.
+//! [`Forward`]: the entry points of the forwarding core, and their dispatch to overlays.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -10,17 +10,17 @@ use bytes::{Bytes, BytesMut};
 use opus_core::{Deadline, NodeId, Offence, OverlayId, Time, Timers};
 
 pub use self::duties::Purpose;
-use self::early::Early;
+use self::early::EarlyFrames;
 use crate::{
     command::{Command, Delivery, Event, FlowId},
     config::Config,
     flow::{Ctx, FlowRef, Outputs, Timer},
-    fold::Fold,
-    header::{BODY_BYTES, Header, Kind, is_striped},
-    overlay::{Overlay, STREAMS},
+    fold::IdHasher,
+    header::{BODY_BYTES, Header, Kind, is_parallel},
+    overlay::{OpenOverlay, STREAMS},
     peer::{PeerIndex, Peers},
     source::{Batch, SendError, Sent},
-    spent::Spent,
+    spent::UsedSequences,
     stats::FlowStats,
 };
 
@@ -31,48 +31,49 @@ mod plans;
 mod stripes;
 mod tables;
 
-/// Bytes of one complete flow before another one's turn.
+/// Bytes that one complete flow writes before the next flow's turn.
 const QUANTUM: usize = 64 << 10;
 
-/// What became of a frame from a neighbour.
+/// Result of receiving a frame from a neighbour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME-PUB Verdict FrameResult
 pub enum Verdict {
-    /// Taken.
+    /// The frame was accepted.
     Accepted,
-    /// Was here already.
+    /// The frame was received before.
     Duplicate,
-    /// Past its deadline.
+    /// The frame is past its deadline.
     Late,
-    /// Of no use here: unknown flow, not an edge (yet), no room.
+    /// The flow is unknown, the sender is not an edge, or the buffers are full.
     Dropped,
-    /// Its tag does not fit; `Event::Offence` says so. The peer may be no more than the messenger:
-    /// the channel can stay.
+    /// The tag is invalid, and `Event::Offence` is emitted. The peer may only have relayed the
+    /// frame, so the channel can stay open.
     Forged,
-    /// The peer broke the protocol; `Event::Offence` says how. Close the substream.
+    /// The peer violated the protocol, and `Event::Offence` is emitted. Close the substream.
     Offence,
 }
 
-/// The forwarding core of one node. See the crate.
+/// The forwarding core of one node. See the [crate documentation](crate) for how to drive it.
 #[derive(Debug)]
 pub struct Forward {
     config: Config,
     me: NodeId,
     peers: Peers,
-    overlays: Vec<Option<Overlay>>,
+    overlays: Vec<Option<OpenOverlay>>,
     slots: BTreeMap<OverlayId, u16>,
-    tags: HashMap<u64, FlowRef, BuildHasherDefault<Fold>>,
-    /// Which overlay a local sink belongs to.
+    tags: HashMap<u64, FlowRef, BuildHasherDefault<IdHasher>>,
+    /// Overlay slot of each local sink.
     sinks: BTreeMap<u32, u16>,
-    spent: Spent,
+    used_sequences: UsedSequences,
     out: Outputs,
     timers: Timers<Timer>,
     ticking: bool,
     ring_bytes: usize,
-    early: Early,
+    early: EarlyFrames,
 }
 
 impl Forward {
-    /// A core that carries nothing yet.
+    /// Creates a core without open overlays.
     pub fn new(config: Config, me: NodeId) -> Self {
         let streams = config.overlays_max * (STREAMS + Config::SENDERS);
         let flows = streams * Config::FLOWS as usize;
@@ -82,18 +83,18 @@ impl Forward {
             slots: BTreeMap::new(),
             tags: HashMap::default(),
             sinks: BTreeMap::new(),
-            spent: Spent::default(),
+            used_sequences: UsedSequences::default(),
             out: Outputs::default(),
             timers: Timers::new(1 + 4 * flows),
             ticking: false,
             ring_bytes: 0,
-            early: Early::default(),
+            early: EarlyFrames::default(),
             config,
             me,
         }
     }
 
-    /// Takes a wish of our own node.
+    /// Handles a command from the local node.
     pub fn command(&mut self, now: Time, command: Command) {
         let is_change = !matches!(command, Command::Taken { .. } | Command::Delay { .. });
         self.apply(now, command);
@@ -173,14 +174,14 @@ impl Forward {
         }
     }
 
-    /// A frame channel to `peer` can be used. Frames from and to it start afresh.
+    /// Reports that a frame channel to `peer` is usable. Resets the link's state.
     pub fn link_up(&mut self, now: Time, peer: NodeId) {
         if let Some(at) = self.peers.intern(peer, &self.config) {
             self.set_channel(now, at, true);
         }
     }
 
-    /// The last frame channel to `peer` is gone.
+    /// Reports that the last frame channel to `peer` has closed.
     pub fn link_down(&mut self, now: Time, peer: NodeId) {
         if let Some(at) = self.peers.find(peer) {
             self.set_channel(now, at, false);
@@ -188,7 +189,7 @@ impl Forward {
         }
     }
 
-    /// Takes `frame`, without its length field, from `from`.
+    /// Handles a frame from `from`. `frame` excludes the length field.
     pub fn on_frame(&mut self, now: Time, from: NodeId, frame: Bytes) -> Verdict {
         let Some(peer) = self.peers.find(from).filter(|&at| self.peers.get(at).up) else {
             return Verdict::Dropped;
@@ -196,7 +197,7 @@ impl Forward {
         let Ok(header) = Header::read(&frame) else {
             return self.offence(from, Offence::Malformed);
         };
-        let hop_seq = (!is_striped(&frame)).then_some(header.hop_seq);
+        let hop_seq = (!is_parallel(&frame)).then_some(header.hop_seq);
         let transit =
             self.peers
                 .get_mut(peer)
@@ -213,18 +214,19 @@ impl Forward {
             self.early.keep(now, from, &header, frame, transit);
             return Verdict::Dropped;
         }
-        self.take(now, at, peer, &header, frame, transit)
+        self.dispatch_frame(now, at, peer, &header, frame, transit)
     }
 
-    /// The flow of a frame, and whether `peer` may send it; `None`: there is no use for it here.
+    /// Looks up a frame's flow and whether `peer` may send it. `None` means that the frame is
+    /// unusable here, through no fault of the sender.
     fn may_send(&self, now: Time, peer: PeerIndex, header: &Header) -> Option<(FlowRef, bool)> {
         let &at = self.tags.get(&header.flow)?;
         let overlay = self.overlays[at.overlay as usize].as_ref()?;
         Some((at, overlay.may_send(now, at, peer, header)?))
     }
 
-    /// Takes a frame from one who may send it, `transit` after it was sent.
-    fn take(
+    /// Dispatches a frame from a permitted sender. `transit` is its time on the last link.
+    fn dispatch_frame(
         &mut self,
         now: Time,
         at: FlowRef,
@@ -234,7 +236,7 @@ impl Forward {
         transit: Duration,
     ) -> Verdict {
         if header.epoch != 0 {
-            self.ask_for_lost(now, at, peer);
+            self.request_lost(now, at, peer);
         }
         let verdict = match header.kind {
             Kind::Data => self.with_slot(now, at.overlay, |overlay, ctx| {
@@ -243,18 +245,18 @@ impl Forward {
             Kind::Digest => return self.on_digest(now, at, peer, header, &frame),
             Kind::Top => return self.on_top(now, at, peer, header, &frame),
             Kind::Ack | Kind::Cannot | Kind::Nack => {
-                return self.on_answer(now, at, peer, header, &frame);
+                return self.on_reply(now, at, peer, header, &frame);
             }
             Kind::Parity => None,
         };
         verdict.unwrap_or(Verdict::Dropped)
     }
 
-    /// Appends frames for `peer`, each with its length field, until `out` holds `budget` bytes or
-    /// more, or nothing is left. Returns whether more waits.
+    /// Appends length-prefixed frames for `peer` until `out` holds at least `budget` bytes or the
+    /// queues are empty. Returns whether more frames are pending.
     ///
-    /// Control frames go first. Timed frames leave a quarter of the budget to complete ones; those
-    /// that would not arrive in time are dropped here.
+    /// Control frames go first. Timed frames leave a quarter of the budget to complete flows, and
+    /// are dropped here if they would arrive late.
     pub fn poll_send(
         &mut self,
         now: Time,
@@ -266,15 +268,15 @@ impl Forward {
             return false;
         };
         while out.len() < budget
-            && let Some(want) = self.peers.get_mut(at).control.pop_front()
+            && let Some(pending) = self.peers.get_mut(at).control.pop_front()
         {
-            self.write_control(now, at, want, out);
+            self.write_control(now, at, pending, out);
         }
-        let room = budget.saturating_sub(out.len());
+        let space = budget.saturating_sub(out.len());
         let reserve = if self.peers.get(at).ready.is_empty() {
             0
         } else {
-            room / 4
+            space / 4
         };
         self.write_timed(now, at, out, budget - reserve.min(budget));
         while out.len() < budget
@@ -289,7 +291,7 @@ impl Forward {
             }
         }
         self.write_timed(now, at, out, budget);
-        self.tell_tries(now, at);
+        self.report_losses(now, at);
         let more = self.peers.get(at).has_work();
         if !more {
             self.peers.drained(at);
@@ -297,14 +299,17 @@ impl Forward {
         more
     }
 
-    /// The next neighbour that has something to send since `poll_send` last gave `false` for it.
+    /// Returns the next neighbour with frames to send. A neighbour is returned again only after
+    /// `poll_send` has returned `false` for it.
     pub fn poll_wake(&mut self) -> Option<NodeId> {
         self.peers.poll_wake()
     }
 
-    /// Takes frames of the local source of `overlay`. With `partial_ok` as many as fit, at least
-    /// one; else all or none. `last`: the final frame of `frames` is the last of its stream.
-    /// Timed classes never block: what cannot go in time is dropped on the way.
+    /// Sends frames from the local source of `overlay`.
+    ///
+    /// With `partial_ok`, accepts as many frames as fit, and at least one. Otherwise accepts all or
+    /// none. `last` marks the final frame of `frames` as the end of its stream. Timed flows never
+    /// block: late frames are dropped along the path.
     ///
     /// Errors: [`SendError`]; state is unchanged.
     pub fn send(
@@ -341,8 +346,7 @@ impl Forward {
             .unwrap_or(Err(SendError::NoSource))
     }
 
-    /// The sequence that the next frame of the local source gets on `flow`; `None` without a
-    /// source.
+    /// Next sequence number of the local source on `flow`; `None` without a source.
     pub fn next_seq(&mut self, now: Time, overlay: OverlayId, flow: u8) -> Option<u64> {
         self.with(now, overlay, |overlay, ctx| overlay.next_seq(ctx, flow))?
     }
@@ -352,17 +356,17 @@ impl Forward {
         self.out.deliveries.pop_front()
     }
 
-    /// The next event, until `None`.
+    /// The next pending event.
     pub fn poll_event(&mut self) -> Option<Event> {
         self.out.events.pop_front()
     }
 
-    /// When `handle_timeout` is due next, if ever.
+    /// When to call `handle_timeout` next.
     pub fn poll_timeout(&self) -> Option<Deadline> {
         self.timers.next(Timer::name)
     }
 
-    /// Fires every timer that is due; a no-op when none is.
+    /// Fires all timers that are due.
     pub fn handle_timeout(&mut self, now: Time) {
         while let Some(timer) = self.timers.pop_due(now) {
             match timer {
@@ -370,15 +374,19 @@ impl Forward {
                 Timer::Gap(at) => {
                     self.with_slot(now, at.overlay, |overlay, ctx| overlay.on_gap(ctx, at));
                 }
-                Timer::Order(at) => {
-                    self.with_slot(now, at.overlay, |overlay, ctx| overlay.on_order(ctx, at));
-                }
-                Timer::Mend(at) => {
-                    self.with_slot(now, at.overlay, |overlay, ctx| overlay.on_mend(ctx, at));
-                }
-                Timer::Answer(at) => {
+                Timer::Reorder(at) => {
                     self.with_slot(now, at.overlay, |overlay, ctx| {
-                        overlay.with_route(at, |route, _| route.on_answers_due(ctx));
+                        overlay.on_reorder_timeout(ctx, at);
+                    });
+                }
+                Timer::AckTimeout(at) => {
+                    self.with_slot(now, at.overlay, |overlay, ctx| {
+                        overlay.on_ack_timeout(ctx, at);
+                    });
+                }
+                Timer::DelayedAck(at) => {
+                    self.with_slot(now, at.overlay, |overlay, ctx| {
+                        overlay.with_route(at, |route, _| route.on_acks_due(ctx));
                     });
                 }
             }
@@ -393,7 +401,7 @@ impl Forward {
             .stats(flow.source, flow.flow)
     }
 
-    /// All flows seen, by rising id, with their counters.
+    /// All known flows with their counters, in ascending order.
     pub fn flows(&self) -> Vec<(FlowId, FlowStats)> {
         let mut flows = Vec::new();
         for overlay in self.overlays.iter().flatten() {
@@ -412,7 +420,7 @@ impl Forward {
         flows
     }
 
-    /// Frames and bytes that wait for `peer` in the queue of timed flows.
+    /// Timed frames queued for `peer`: their count and their bytes.
     pub fn queued(&self, peer: NodeId) -> (usize, usize) {
         self.peers.find(peer).map_or((0, 0), |at| {
             let queue = &self.peers.get(at).timed;
@@ -420,7 +428,7 @@ impl Forward {
         })
     }
 
-    /// Bytes in all backup rings.
+    /// Bytes in all retransmission buffers.
     pub fn ring_bytes(&self) -> usize {
         self.ring_bytes
     }
@@ -436,7 +444,7 @@ impl Forward {
         &mut self,
         now: Time,
         overlay: OverlayId,
-        act: impl FnOnce(&mut Overlay, &mut Ctx<'_>) -> R,
+        act: impl FnOnce(&mut OpenOverlay, &mut Ctx<'_>) -> R,
     ) -> Option<R> {
         let slot = *self.slots.get(&overlay)?;
         self.with_slot(now, slot, act)
@@ -446,7 +454,7 @@ impl Forward {
         &mut self,
         now: Time,
         slot: u16,
-        act: impl FnOnce(&mut Overlay, &mut Ctx<'_>) -> R,
+        act: impl FnOnce(&mut OpenOverlay, &mut Ctx<'_>) -> R,
     ) -> Option<R> {
         let overlay = self.overlays.get_mut(slot as usize)?.as_mut()?;
         let mut ctx = Ctx {
@@ -478,10 +486,12 @@ impl Forward {
         self.ticking = false;
         let mut any_busy = false;
         for (id, slot) in self.slots.clone() {
-            let looked = self.with_slot(now, slot, Overlay::on_tick);
-            let Some((over, busy)) = looked else { continue };
+            let ticked = self.with_slot(now, slot, OpenOverlay::on_tick);
+            let Some((expired, busy)) = ticked else {
+                continue;
+            };
             any_busy |= busy;
-            if let Some(stream) = over {
+            if let Some(stream) = expired {
                 self.forget(id, &stream);
             }
         }
@@ -492,7 +502,7 @@ impl Forward {
     }
 
     fn offence(&mut self, peer: NodeId, offence: Offence) -> Verdict {
-        self.out.tell(Event::Offence { peer, offence });
+        self.out.emit(Event::Offence { peer, offence });
         Verdict::Offence
     }
 }

@@ -1,7 +1,8 @@
-//! The 64 bytes in front of a payload (relay.md section 8), all little endian.
+//! The 64-byte frame header. All fields are little-endian.
 //!
-//! Bytes 0 to 19 belong to the hop and are rewritten by each node; 20 to 47 and the payload are
-//! under the tag, which the source makes with the overlay's key and each sink's node checks.
+//! Bytes 0 to 19 are per-hop fields, which each node rewrites. Bytes 20 to 47 and the payload are
+//! covered by the authentication tag in bytes 48 to 63. The source computes the tag with the
+//! overlay's key, and nodes with sinks verify it.
 
 use aegis::aegis256::Aegis256Mac;
 use bytes::Bytes;
@@ -9,100 +10,102 @@ use opus_core::{NodeId, OverlayId};
 
 use crate::config::Config;
 
-/// A header with its length field.
+/// Header size including the length field.
 pub const HEADER_BYTES: usize = 64;
-/// A header as the forwarding core sees it: the transport takes the length field away.
+/// Header size without the length field, which the transport strips.
 pub(crate) const BODY_BYTES: usize = HEADER_BYTES - 4;
-/// The largest value of the length field.
+/// Maximum value of the length field.
 pub const FRAME_MAX: usize = BODY_BYTES + Config::PAYLOAD_MAX;
 
 /// The version in byte 20.
 const VERSION: u8 = 1;
-/// One unit of `left` is 10 us.
+/// Unit of [`Header::left`] in microseconds.
 pub(crate) const LEFT_UNIT_US: u64 = 10;
-/// 6 hours, in units of `left`: complete frames have no deadline, their time left tells their age.
+/// Six hours in units of `left`. Complete frames have no deadline and start with this value, so
+/// their remaining time gives their age.
 pub(crate) const LEFT_MAX: u32 = 6 * 3_600 * 100_000;
 
-/// Of the hop's byte 17: the sender has time to wait a little longer for the acknowledgement.
-pub(crate) const PATIENT: u8 = 1;
-/// Of the hop's byte 17: the frame came over a stripe and has no place in the hop sequence.
-pub(crate) const STRIPED: u8 = 2;
+/// Hop flag in byte 17: the sender permits a delayed acknowledgement.
+pub(crate) const DELAY_ACK: u8 = 1;
+/// Hop flag in byte 17: the frame used a parallel stream and has no hop sequence number.
+pub(crate) const PARALLEL: u8 = 2;
 
 /// The copy was sent by the standby rule.
 pub const FLAG_STANDBY: u16 = 1;
-/// The receiver answers at once.
+/// The receiver must reply immediately.
 pub const FLAG_ACK_NOW: u16 = 2;
 /// The flow is of the complete class.
 pub const FLAG_COMPLETE: u16 = 4;
 /// The last frame of a stream.
 pub const FLAG_LAST: u16 = 8;
-/// The payload is sealed by the application's ends.
+/// The application encrypted the payload end to end.
 pub const FLAG_SEALED: u16 = 16;
 
-/// What a frame is for.
+/// Frame type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
+// RENAME-PUB Kind FrameKind
 pub enum Kind {
     /// A payload.
     Data = 0,
-    /// A frame of a planned flow is here; the payload tells which of the 64 before it are.
+    /// Acknowledges a frame of a planned flow. The payload is a bitmap of the 64 preceding frames.
     Ack = 1,
-    /// Frames of a planned flow were lost on their way from the addressee; the payload tells which
-    /// of the 64 hop sequences down from the frame's sequence.
+    /// Reports lost frames of a planned flow. The payload is a bitmap of 64 hop sequence numbers,
+    /// descending from the header's `seq`.
     Nack = 2,
-    /// A frame of a planned flow can go nowhere from here.
+    /// The sender cannot forward this frame of a planned flow.
     Cannot = 3,
-    /// What a neighbour has of a complete flow, sent towards the source.
+    /// Cumulative acknowledgement of a complete flow, sent towards the source.
     Digest = 4,
-    /// What the sender can give of a flow, sent away from the source.
+    /// Advertisement of available frames, sent away from the source.
     Top = 5,
     /// Redundancy over several frames. Accepted and ignored.
     Parity = 6,
 }
 
-/// The fields that the forwarding core reads. `floor` passes through.
+/// The header fields that the forwarding core reads. Other bytes pass through unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// Counts the frames of this link, low 32 bits.
+    /// Low 32 bits of the link's frame counter.
     pub hop_seq: u32,
     /// The sender's clock when the frame was written, microseconds, low 32 bits.
     pub hop_clock: u32,
-    /// Time left until the deadline, 10 us.
+    /// Time remaining until the deadline, in units of 10 us.
     pub left: u32,
     /// Hops that the frame may still take.
     pub hop_limit: u8,
-    /// What it is for.
+    /// Frame type.
     pub kind: Kind,
     /// `FLAG_*`.
     pub flags: u16,
     /// [`flow_tag`].
     pub flow: u64,
-    /// Sequence within the flow.
+    /// Sequence number within the flow.
     pub seq: u64,
     /// Low 16 bits of the epoch of the plan that the frame follows; 0 if it follows none.
     pub epoch: u16,
-    /// Milliseconds from the flow's first frame to this one, at the source.
+    /// Milliseconds since the flow's first frame, measured at the source.
     pub ms: u32,
 }
 
-/// Bytes that are no frame of this protocol.
+/// Why a header failed to parse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadFrame {
     /// Shorter than a header or longer than the largest frame.
-    #[error("a frame of {0} bytes")]
+    #[error("invalid frame length: {0} bytes")]
     Length(usize),
-    /// Another version.
-    #[error("frame version {0}")]
+    /// The version is not supported.
+    #[error("unsupported frame version {0}")]
     Version(u8),
-    /// A kind that is not defined.
-    #[error("frame kind {0}")]
+    /// The frame type is not defined.
+    #[error("unknown frame kind {0}")]
     Kind(u8),
 }
 
 impl Header {
     /// Reads the header of `body`, a frame without its length field.
     ///
-    /// Errors: `BadFrame`; nothing is kept.
+    /// Errors: [`BadFrame`].
     pub fn read(body: &[u8]) -> Result<Self, BadFrame> {
         let len = body.len();
         let head: &[u8; BODY_BYTES] = match body.first_chunk() {
@@ -126,7 +129,7 @@ impl Header {
         })
     }
 
-    /// Writes the header into a whole frame of `payload` bytes; the frame tag stays zero.
+    /// Encodes the header for a payload of `payload` bytes, leaving the authentication tag zero.
     pub fn write(&self, payload: usize) -> [u8; HEADER_BYTES] {
         let mut head = [0; HEADER_BYTES];
         let length = u32::try_from(BODY_BYTES + payload).unwrap_or(u32::MAX);
@@ -146,18 +149,18 @@ impl Header {
     }
 }
 
-/// The hop fields that a node writes anew on each copy.
+/// The per-hop fields, which a node rewrites in each copy.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Hop {
     pub(crate) seq: u64,
     pub(crate) clock_us: u64,
     pub(crate) left: u32,
     pub(crate) limit: u8,
-    /// [`PATIENT`], [`STRIPED`].
+    /// [`DELAY_ACK`], [`PARALLEL`].
     pub(crate) flags: u8,
 }
 
-/// The head of a copy of `body` with other hop fields; the payload follows as it is.
+/// Returns the header of `body` with new hop fields. The caller appends the unchanged payload.
 pub(crate) fn rewrite(body: &[u8], hop: Hop) -> [u8; HEADER_BYTES] {
     let mut head = [0; HEADER_BYTES];
     let length = u32::try_from(body.len()).unwrap_or(u32::MAX);
@@ -171,8 +174,8 @@ pub(crate) fn rewrite(body: &[u8], hop: Hop) -> [u8; HEADER_BYTES] {
     head
 }
 
-/// Flow tag and sequence of `body`, at least a header long.
-pub(crate) fn name_of(body: &[u8]) -> (u64, u64) {
+/// Flow tag and sequence number of `body`, which must hold a whole header.
+pub(crate) fn tag_and_seq(body: &[u8]) -> (u64, u64) {
     (u64_at(body, 20), u64_at(body, 28))
 }
 
@@ -184,17 +187,17 @@ pub(crate) fn data_of(head: &[u8; HEADER_BYTES]) -> (usize, Option<u64>) {
     (length.saturating_sub(BODY_BYTES), tag)
 }
 
-/// Whether whoever sent `body` can wait for the acknowledgement.
-pub(crate) fn is_patient(body: &[u8]) -> bool {
-    body.get(13).is_some_and(|flags| flags & PATIENT != 0)
+/// Whether the sender of `body` permits a delayed acknowledgement.
+pub(crate) fn allows_delayed_ack(body: &[u8]) -> bool {
+    body.get(13).is_some_and(|flags| flags & DELAY_ACK != 0)
 }
 
-/// Whether `body` came over a stripe.
-pub(crate) fn is_striped(body: &[u8]) -> bool {
-    body.get(13).is_some_and(|flags| flags & STRIPED != 0)
+/// Whether `body` arrived on a parallel stream.
+pub(crate) fn is_parallel(body: &[u8]) -> bool {
+    body.get(13).is_some_and(|flags| flags & PARALLEL != 0)
 }
 
-/// The name of a flow on the wire: the first 8 bytes of a hash of overlay, source and number.
+/// A flow's id on the wire: the first 8 bytes of a hash of overlay, source and flow number.
 pub fn flow_tag(overlay: OverlayId, source: NodeId, flow: u8) -> u64 {
     let mut hasher = blake3::Hasher::new();
     hasher.update(b"opus/flow/1\0");
@@ -204,8 +207,8 @@ pub fn flow_tag(overlay: OverlayId, source: NodeId, flow: u8) -> u64 {
     u64_at(hasher.finalize().as_bytes(), 0)
 }
 
-/// The keyed state after bytes 20 to 47 of the header and the payload: AEGIS-256 used as a MAC,
-/// which takes an eighth of the time of keyed BLAKE3 for a payload of 1 KiB.
+/// MAC state over header bytes 20 to 47 and the payload. For 1 KiB, AEGIS-256 takes an eighth of
+/// the time of keyed BLAKE3.
 fn frame_mac(key: &[u8; 32], body: &[u8]) -> Aegis256Mac<16> {
     let mut mac = Aegis256Mac::new(key);
     mac.update(&body[16..44]);
@@ -213,14 +216,13 @@ fn frame_mac(key: &[u8; 32], body: &[u8]) -> Aegis256Mac<16> {
     mac
 }
 
-/// Whether the tag of `body`, at least a header long, was made with `key`. Takes the same time
-/// whatever the tag is.
-pub(crate) fn is_genuine(key: &[u8; 32], body: &[u8]) -> bool {
+/// Verifies the tag of `body` in constant time. `body` must hold a whole header.
+pub(crate) fn is_authentic(key: &[u8; 32], body: &[u8]) -> bool {
     let tag = body[44..60].first_chunk();
     tag.is_some_and(|tag| frame_mac(key, body).verify(tag).is_ok())
 }
 
-/// A tagged frame of the source, without length field.
+/// Builds an authenticated frame at the source, without the length field.
 pub(crate) fn sealed(key: &[u8; 32], header: &Header, payload: &[u8]) -> Bytes {
     let mut body = Vec::with_capacity(BODY_BYTES + payload.len());
     body.extend_from_slice(&header.write(payload.len())[4..]);
@@ -230,7 +232,7 @@ pub(crate) fn sealed(key: &[u8; 32], header: &Header, payload: &[u8]) -> Bytes {
     Bytes::from(body)
 }
 
-/// The low half: hop sequence and clock wrap on the wire.
+/// The low 32 bits. Hop sequence numbers and clocks wrap on the wire.
 pub(crate) const fn low(value: u64) -> u32 {
     (value & 0xffff_ffff) as u32
 }
@@ -248,14 +250,14 @@ fn kind_of(byte: u8) -> Result<Kind, BadFrame> {
     })
 }
 
-/// Four bytes from `at`, which the caller knows to be inside.
+/// Reads four bytes at `at`. Panics if they are out of bounds.
 pub(crate) fn u32_at(bytes: &[u8], at: usize) -> u32 {
     let mut word = [0; 4];
     word.copy_from_slice(&bytes[at..at + 4]);
     u32::from_le_bytes(word)
 }
 
-/// Eight bytes from `at`, which the caller knows to be inside.
+/// Reads eight bytes at `at`. Panics if they are out of bounds.
 pub(crate) fn u64_at(bytes: &[u8], at: usize) -> u64 {
     let mut word = [0; 8];
     word.copy_from_slice(&bytes[at..at + 8]);
@@ -282,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn the_layout_is_that_of_the_design_page() {
+    fn header_has_the_specified_layout() {
         let head = header().write(2);
         assert_eq!(head[0..4], 62_u32.to_le_bytes());
         assert_eq!(head[4], 7);
@@ -298,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_with_other_hop_fields_stays_genuine_and_a_changed_one_does_not() {
+    fn tag_covers_everything_except_hop_fields() {
         let key = [5; 32];
         let body = sealed(&key, &header(), b"payload");
         let hop = Hop {
@@ -306,26 +308,28 @@ mod tests {
             clock_us: 6,
             left: 3,
             limit: 9,
-            flags: PATIENT,
+            flags: DELAY_ACK,
         };
         let head = rewrite(&body, hop);
         let mut copy = head[4..].to_vec();
         copy.extend_from_slice(&body[BODY_BYTES..]);
-        assert!(is_genuine(&key, &copy) && is_patient(&copy) && !is_patient(&body));
+        assert!(
+            is_authentic(&key, &copy) && allows_delayed_ack(&copy) && !allows_delayed_ack(&body)
+        );
         assert_eq!(Header::read(&copy).unwrap().hop_seq, 5);
         for at in [16, 20, 28, 40, 43, 44, 59, 60, 66] {
             let mut changed = copy.clone();
             changed[at] ^= 1;
             assert!(
-                !is_genuine(&key, &changed),
-                "byte {at} is not under the tag"
+                !is_authentic(&key, &changed),
+                "byte {at} is not covered by the tag"
             );
         }
-        assert!(!is_genuine(&[6; 32], &copy));
+        assert!(!is_authentic(&[6; 32], &copy));
     }
 
     #[test]
-    fn bytes_that_are_no_frame_are_refused() {
+    fn rejects_invalid_length_version_and_kind() {
         let body = sealed(&[0; 32], &header(), &[0; 10]);
         assert_eq!(Header::read(&body[..59]), Err(BadFrame::Length(59)));
         let long = vec![0; FRAME_MAX + 1];
@@ -339,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn time_left_from_a_peer_is_clamped() {
+    fn clamps_remaining_time_from_a_peer() {
         let mut body = sealed(&[0; 32], &header(), &[]).to_vec();
         body[8..12].copy_from_slice(&u32::MAX.to_le_bytes());
         assert_eq!(Header::read(&body).unwrap().left, LEFT_MAX);

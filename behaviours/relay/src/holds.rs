@@ -1,8 +1,8 @@
-//! Claims of children that are not here: what a lost branch is still due.
+//! Holds: keeping unacknowledged frames for children that are no longer attached.
 //!
-//! A hold keeps the acknowledgement of a child that is lost, or that moved to another parent, so
-//! that its branch finds the next frame in a ring when it attaches again. A child that begins anew
-//! has forgotten its own children: their claim stays as *orphans* of its former life.
+//! A hold freezes the acknowledgement of a child that was lost or switched parents. Its branch can
+//! then resume from a ring when it reattaches. A restarted child has forgotten its own children, so
+//! a separate hold covers these *orphans*.
 
 use opus_core::NodeId;
 
@@ -11,27 +11,27 @@ use crate::{
     command::Event,
     complete::Complete,
     flow::Ctx,
-    link::{Link, Presence, Sinks, Standing, name_of},
+    link::{Downstream, Presence, Sinks, SyncState, short_id_of},
     peer::PeerIndex,
 };
 
 impl Complete {
-    /// Children that are not among `downs` any longer keep their claim for a while.
-    pub(crate) fn hold_all_but(&mut self, ctx: &mut Ctx<'_>, downs: &[(NodeId, PeerIndex)]) {
+    /// Starts a hold for each attached child that is missing from `downstreams`.
+    pub(crate) fn hold_all_but(&mut self, ctx: &mut Ctx<'_>, downstreams: &[(NodeId, PeerIndex)]) {
         let lost = ctx.now + ctx.config.hold;
         let moved = ctx.now + ctx.config.moved;
         for link in &mut self.links {
-            let is_down = downs.iter().any(|(down, _)| link.is_of(*down));
+            let is_down = downstreams.iter().any(|(down, _)| link.is_of(*down));
             if link.peer().is_some() && !is_down {
                 link.presence = Presence::Held(if link.moved { moved } else { lost });
                 link.queued = false;
-                link.top_wanted = false;
+                link.top_queued = false;
             }
         }
     }
 
-    /// A child has another parent: its claim here is kept only until that one answers for it.
-    /// Unless that one may be the child which is lost itself.
+    /// Shortens the hold of a child that switched parents, since the new parent takes over. The
+    /// hold stays long if the new parent could be a lost child of this node.
     pub(crate) fn on_child_moved(&mut self, ctx: &mut Ctx<'_>, child: NodeId) {
         let moved = ctx.now + ctx.config.moved;
         for link in self.links.iter_mut().filter(|link| link.is_of(child)) {
@@ -43,7 +43,7 @@ impl Complete {
         self.extend_holds(ctx);
     }
 
-    /// While a child is lost, those that moved may have moved below it: they are lost too.
+    /// While any child is lost, treats switched children as lost too: they may be below it.
     pub(crate) fn extend_holds(&mut self, ctx: &mut Ctx<'_>) {
         if !self.links.iter().any(|link| link.is_held() && !link.moved) {
             return;
@@ -57,25 +57,25 @@ impl Complete {
         }
     }
 
-    /// A child said goodbye: nothing is due to its own sinks. While it is an edge it still gets
-    /// frames, for its branches. It may also have been a branch of a child that is lost, or that is
-    /// leaving as well.
+    /// Stops waiting for the sinks of a child that left gracefully. While its edge exists, it still
+    /// receives frames for its branches. It is also removed from the branches of other children,
+    /// which may be lost or leaving too.
     pub(crate) fn on_child_left(&mut self, ctx: &mut Ctx<'_>, child: NodeId) {
         for link in &mut self.links {
             if link.is_of(child) {
                 link.sinks = Sinks::Left;
             }
-            link.branches.retain(|&branch| branch != name_of(child));
+            link.branches.retain(|&branch| branch != short_id_of(child));
         }
         self.release_holds();
         self.on_acked(ctx);
     }
 
-    /// The first digest of a child that is back. If it began anew, the branches of its former life
-    /// are lost to it: they are still due what it had not acknowledged for them.
+    /// Handles the first digest of a returning child. Branches that it no longer lists were lost in
+    /// a restart, and get a hold at the position last acknowledged for them.
     pub(crate) fn keep_orphans(&mut self, ctx: &mut Ctx<'_>, index: usize, digest: &Digest) {
         let link = &self.links[index];
-        if link.standing != Standing::Unsure {
+        if link.sync != SyncState::Unconfirmed {
             return;
         }
         let orphans = link.branches_without(&digest.branches);
@@ -84,8 +84,8 @@ impl Complete {
         }
         let (id, until) = (link.id, ctx.now + ctx.config.hold);
         let orphans = link.orphans(ctx.now, orphans, until);
-        // One claim for each child, however often it begins anew.
-        let same = |link: &Link| link.id == id && link.is_orphans();
+        // Keep one orphan hold per child, however often it restarts.
+        let same = |link: &Downstream| link.id == id && link.is_orphans();
         match self.links.iter_mut().find(|link| same(link)) {
             Some(claim) => claim.join(&orphans),
             None => self.links.push(orphans),
@@ -93,8 +93,8 @@ impl Complete {
         ctx.arm_tick();
     }
 
-    /// A lost child's claim ends when nobody is left to need it: it had no sinks, and all its
-    /// branches are children here or below, whose own positions count.
+    /// Releases holds that are no longer needed: the child had no sinks, and all its branches have
+    /// reattached at or below this node.
     pub(crate) fn release_holds(&mut self) {
         if !self.links.iter().any(|link| link.peer().is_none()) {
             return;
@@ -103,26 +103,26 @@ impl Complete {
         for link in self
             .links
             .iter()
-            .filter(|link| link.peer().is_some() && link.standing == Standing::Confirmed)
+            .filter(|link| link.peer().is_some() && link.sync == SyncState::Confirmed)
         {
-            here.push(link.name());
+            here.push(link.short_id());
             here.extend_from_slice(&link.branches);
         }
         self.links.retain(|link| {
             let needed =
                 link.sinks == Sinks::Some || link.branches.iter().any(|id| !here.contains(id));
-            link.peer().is_some() || (link.standing != Standing::New && needed)
+            link.peer().is_some() || (link.sync != SyncState::New && needed)
         });
     }
 
-    /// Ends claims whose time is over; tells those that were still due something.
+    /// Removes expired holds, and reports the branches that were still behind.
     pub(crate) fn expire_holds(&mut self, ctx: &mut Ctx<'_>) {
         let overlay = self.name.id.overlay;
         self.links.retain(|link| {
             let expired = link.held_until().is_some_and(|until| until <= ctx.now);
             if expired && link.is_behind(&self.ring) {
                 let child = link.id;
-                ctx.out.tell(Event::SlowBranch { overlay, child });
+                ctx.out.emit(Event::SlowBranch { overlay, child });
             }
             !expired
         });

@@ -1,10 +1,10 @@
-//! The plan of a flow as its source tells it: one message for each node that takes part.
+//! The message in which a source sends one node its part of a plan.
 //!
-//! A node learns who may send it the flow's frames, over which links they go on, and how long each
-//! link takes; it needs no picture of the network. Plans of a flow are numbered by *epochs* that
-//! only rise: an old message, replayed, changes nothing. Frames name the low 16 bits of theirs.
+//! A part lists the permitted senders, the outbound links and their delays, so the node needs no
+//! view of the network. The plans of a flow are numbered by ascending *epochs*, which makes replays
+//! harmless. Frames carry the low 16 bits of their plan's epoch.
 //!
-//! Source: Opus 3.4; relay.md section 8.
+//! Source: Opus 3.4.
 
 use std::time::Duration;
 
@@ -19,113 +19,118 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{command::FlowId, config::Config, dedup::Dedup};
 
-/// Longest time that a message can name: more than any deadline worth a plan.
+/// Upper bound for all durations in a message; longer than any deadline that needs a plan.
 const TIME_MAX: Duration = Duration::from_secs(60);
-/// A missing acknowledgement is noticed after this at the soonest: a peer's number makes no timer
-/// spin.
+/// Minimum acknowledgement timeout, so that a peer cannot make the timer spin.
 const TIMEOUT_MIN: Duration = Duration::from_millis(1);
 
 /// One node's part of a flow's plan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Install {
-    /// Which flow; its source signs.
+    /// The flow. Only its source may send this message.
     pub flow: FlowId,
-    /// Number of the plan; rises with each, and its low 16 bits are never 0.
+    /// Plan number. It ascends, and its low 16 bits are never 0.
     pub epoch: u64,
-    /// Frames a second, over long.
+    /// Sustained rate in frames per second.
     pub rate: u32,
-    /// And at once.
+    /// Burst size in frames.
     pub burst: u32,
-    /// How long a frame is worth anything.
+    /// Lifetime of a frame.
     pub deadline: Duration,
-    /// Who may send frames of the flow.
+    /// Neighbours that may send the flow's frames.
+    // RENAME-PUB before inbound
     pub before: Few<Before, { Install::LINKS_MAX }>,
-    /// Where they can go; each neighbour once.
+    /// Outbound links, at most one per neighbour.
+    // RENAME-PUB after outbound
     pub after: Few<After, { Install::LINKS_MAX }>,
-    /// Positions in `after` that carry first copies, in the plan's order.
+    /// Primary links, which carry first copies, in plan order.
+    // RENAME-PUB hot primary
     pub hot: Few<Hot, { Install::LINKS_MAX }>,
-    /// Whether the node awaits acknowledgements and sends again.
+    /// Whether the node awaits acknowledgements and retransmits.
+    // RENAME-PUB mends retransmits
     pub mends: bool,
-    /// Positions in `after` to try then, best first.
+    /// Links for retransmissions, as indices into `outbound`, best first.
     pub standby: Few<u8, { Install::LINKS_MAX }>,
-    /// Whether the plan brings this node its frames as surely as they are due to it: its parent in
-    /// the tree then need not.
+    /// Whether the plan meets this node's reliability target, so that its tree parent can skip it.
     pub serves: bool,
 }
 
-/// A neighbour that sends.
+/// A link over which the flow's frames arrive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME-PUB Before InboundLink
 pub struct Before {
-    /// Who.
+    /// The sending neighbour.
     pub peer: NodeId,
     /// Whether it awaits acknowledgements.
     pub awaits: bool,
 }
 
-/// A link to a neighbour.
+/// A link over which the flow's frames can leave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME-PUB After OutboundLink
 pub struct After {
-    /// Who receives.
+    /// The receiving neighbour.
     pub peer: NodeId,
-    /// One way, microseconds.
+    /// One-way delay in microseconds.
     pub delay_us: u32,
-    /// An acknowledgement is missing so long after a send, microseconds.
+    /// Acknowledgement timeout in microseconds.
     pub timeout_us: u32,
-    /// Least delay from the neighbour to the destination, microseconds.
+    /// Minimum delay from the neighbour to the destination in microseconds.
     pub remaining_us: u32,
 }
 
 /// A link that carries first copies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME-PUB Hot PrimaryLink
 pub struct Hot {
-    /// Position in `after`.
+    /// Index into [`Install::outbound`].
     pub link: u8,
-    /// It waits for the links before it if there is time.
+    /// Whether the link waits for the outcome of earlier links when time permits.
     pub lazy: bool,
 }
 
-/// Why a plan is not followed. State is unchanged.
+/// Why a plan was rejected. State is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InstallError {
-    /// Bytes that are no such message.
-    #[error("the plan cannot be read: {0}")]
+    /// The message failed to decode.
+    #[error("malformed plan: {0}")]
     Malformed(#[from] Malformed),
-    /// It contradicts itself or a limit.
+    /// The plan is inconsistent or exceeds a limit.
     #[error("the plan {0}")]
     Invalid(&'static str),
-    /// Somebody else than the flow's source signed it.
+    /// The sender is not the flow's source.
     #[error("the plan is not signed by the source of its flow")]
     NotSource,
-    /// This node does not carry the flow, or not as a timed one.
-    #[error("no timed flow of this name is carried here")]
+    /// This node has no timed flow with that id.
+    #[error("this node carries no such timed flow")]
     NoFlow,
     /// A newer plan is known.
     #[error("epoch {epoch} is older than {newest}")]
     Old {
-        /// Of the message.
+        /// Epoch of the message.
         epoch: u64,
-        /// The newest seen.
+        /// Newest epoch seen.
         newest: u64,
     },
-    /// No room for another neighbour.
-    #[error("this node has as many neighbours as it may")]
+    /// The neighbour table is full.
+    #[error("too many neighbours")]
     Full,
 }
 
 impl Install {
-    /// Longest message, bytes.
+    /// Maximum message size in bytes.
     pub const BYTES_MAX: usize = 4_096;
-    /// Neighbours on either side.
+    /// Maximum number of inbound links, and of outbound links.
     pub const LINKS_MAX: usize = 32;
 
-    /// The message.
+    /// Encodes the message.
     pub fn encode(&self) -> Vec<u8> {
         pack::to_bytes(self)
     }
 
-    /// Reads a message; times beyond a minute become a minute.
+    /// Decodes a message, clamping durations to one minute.
     ///
-    /// Errors: `Malformed`, `Invalid`. Nothing is kept.
+    /// Errors: `Malformed`, `Invalid`.
     pub fn decode(bytes: &[u8]) -> Result<Self, InstallError> {
         if bytes.len() > Self::BYTES_MAX {
             return Err(InstallError::Malformed(Malformed::TooLarge {
@@ -139,11 +144,11 @@ impl Install {
         Ok(install)
     }
 
-    /// Sequences that the dedup window must span: all that can be on their way at once.
+    /// Required size of the dedup window: the maximum number of frames in flight.
     pub(crate) fn window(&self) -> u64 {
         let ms = u64::try_from(self.deadline.as_millis()).unwrap_or(u64::MAX);
-        let on_way = u64::from(self.rate).saturating_mul(ms).div_ceil(1_000);
-        on_way.saturating_add(u64::from(self.burst))
+        let in_flight = u64::from(self.rate).saturating_mul(ms).div_ceil(1_000);
+        in_flight.saturating_add(u64::from(self.burst))
     }
 
     fn clamp(&mut self) {
@@ -156,7 +161,7 @@ impl Install {
         }
     }
 
-    /// Errors: `Invalid`, with the first fault.
+    /// Errors: `Invalid`, with the first inconsistency found.
     pub(crate) fn check(&self) -> Result<(), InstallError> {
         let links = self.after.0.len();
         let is_link = |link: u8| usize::from(link) < links;
@@ -167,14 +172,14 @@ impl Install {
         let fault = if self.flow.flow >= Config::FLOWS {
             "is for a flow above 15"
         } else if self.epoch.trailing_zeros() >= 16 {
-            "has an epoch that frames cannot name"
+            "has an epoch whose low 16 bits are zero"
         } else if self.window() > Dedup::BITS_MAX {
-            "has more frames on their way than can be told apart"
-        } else if has_twins(before) || has_twins(after) {
-            "names a neighbour twice"
+            "has more frames in flight than the dedup window holds"
+        } else if has_duplicates(before) || has_duplicates(after) {
+            "lists a neighbour twice"
         } else if !hot.clone().all(is_link) || !standby.clone().all(is_link) {
-            "uses a link that it does not name"
-        } else if has_twins(hot) || has_twins(standby) {
+            "uses an unlisted link"
+        } else if has_duplicates(hot) || has_duplicates(standby) {
             "uses a link twice"
         } else {
             return Ok(());
@@ -183,7 +188,7 @@ impl Install {
     }
 }
 
-fn has_twins<T: Ord>(items: impl Iterator<Item = T>) -> bool {
+fn has_duplicates<T: Ord>(items: impl Iterator<Item = T>) -> bool {
     let mut items: Vec<T> = items.collect();
     items.sort_unstable();
     items.windows(2).any(|two| two[0] == two[1])
@@ -209,7 +214,7 @@ impl Serialize for Install {
 }
 
 impl<'de> Deserialize<'de> for Install {
-    /// As [`Install::decode`].
+    /// Clamps and validates like [`Install::decode`].
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         let mut install: Self = pack::deserialize(from)?;
         install.clamp();
@@ -286,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_message_fits_its_limit() {
+    fn largest_message_fits_the_size_limit() {
         let mut install = install();
         let many = 0..u32::try_from(Install::LINKS_MAX).unwrap();
         install.before.0 = many
@@ -314,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_that_contradicts_itself_is_refused() {
+    fn rejects_inconsistent_plans() {
         let of = |change: fn(&mut Install)| {
             let mut install = install();
             change(&mut install);
@@ -322,10 +327,10 @@ mod tests {
         };
         for (change, what) in [
             ((|i| i.flow.flow = 16) as fn(&mut Install), "above 15"),
-            (|i| i.epoch = 3 << 16, "cannot name"),
-            (|i| i.rate = 1_000_000, "told apart"),
+            (|i| i.epoch = 3 << 16, "low 16 bits"),
+            (|i| i.rate = 1_000_000, "dedup window"),
             (|i| i.after.0[1].peer = id(3), "neighbour twice"),
-            (|i| i.hot.0[0].link = 2, "does not name"),
+            (|i| i.hot.0[0].link = 2, "unlisted link"),
             (|i| i.standby.0 = vec![1, 1], "link twice"),
         ] {
             assert!(of(change).contains(what), "{}", of(change));
@@ -338,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn times_from_a_peer_are_clamped() {
+    fn clamps_durations_from_a_peer() {
         let mut install = install();
         install.after.0[0].timeout_us = 0;
         install.after.0[1].delay_us = u32::MAX;
@@ -349,7 +354,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn changed_bytes_are_read_or_refused(at in 0_usize..200, byte in any::<u8>()) {
+        fn corrupt_message_is_rejected_or_valid(at in 0_usize..200, byte in any::<u8>()) {
             let mut bytes = install().encode();
             let at = at % bytes.len();
             bytes[at] = byte;

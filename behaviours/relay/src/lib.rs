@@ -1,69 +1,82 @@
-//! Frames over the edges of an overlay: the forwarding core, sans-IO.
+//! The sans-IO forwarding core, which moves frames along the edges of an overlay.
 //!
-//! [`Forward`] is one node's part. It is no [`opus_core::Machine`], for frames never pass through
-//! the swarm's task, but it is driven alike: inputs and the time go in (`command`, `link_up`,
-//! `link_down`, `on_frame`, `send`, `handle_timeout`), and after each the driver fetches what came
-//! of it (`poll_wake` and `poll_send`, `poll_deliver`, `poll_event`, `poll_timeout`).
+//! Each node has one [`Forward`]. Frames bypass the swarm's task, so it is not an
+//! [`opus_core::Machine`], but it is driven in the same way. The driver passes in an input and the
+//! time (`command`, `link_up`, `link_down`, `on_frame`, `send`, `handle_timeout`). It then drains
+//! the outputs (`poll_wake` and `poll_send`, `poll_deliver`, `poll_event`, `poll_timeout`).
 //!
-//! **Flows.** A source sends up to 16 flows. On the wire a flow is a 64-bit tag, the cut BLAKE3
-//! of overlay, source and number. Nobody announces tags: every member knows the overlay and, from
-//! the root's announcement, the source (`Command::Root`), and computes the 16 tags. A clash with a
-//! flow that is known already is refused. Sequences rise by one from `boots << 40 | 1`, so that a
-//! restarted source jumps forward and nothing is ever reset.
+//! # Flows
 //!
-//! **Edges.** Data comes from the parent, for 2 s more from the parent before, and from nobody
-//! else; who sends without being an edge for longer than both ends need to learn of a change is
-//! reported. Each copy is the received frame with other hop fields; the payload is shared until it
-//! is written out.
+//! A source sends up to 16 flows. On the wire, a flow is identified by a 64-bit tag: the truncated
+//! BLAKE3 hash of overlay, source and flow number. Each member computes the tags itself once it
+//! learns the source ([`Command::Root`]). A source whose tags collide with a known flow is refused.
+//! Sequence numbers start at `boots << 40 | 1`. Each *incarnation* of a source therefore jumps
+//! forward, and no state needs a reset.
 //!
-//! **Timed classes** (reliability below 1): at most once, in order, nothing after its deadline.
-//! Time left falls by residence and link delays, so that no clocks are compared. Frames wait in a
-//! bounded queue per neighbour: what no longer fits its deadline is dropped first, then the oldest.
-//! At a sink's node a missing frame is waited for until its own deadline; gaps stay visible. A new
-//! neighbour gets the last few that are still in time, and frames that overtake the news of their
-//! edge or of their sender wait for it.
+//! # Edges
 //!
-//! **Plans.** Frames of a timed flow can follow a plan over several paths instead of the tree's
-//! edges. Its source tells each node its part ([`Install`], made by [`parts`]) and then follows it
-//! ([`Forward::follow`]). First copies go over hot links, later ones nowhere; a node that mends
-//! sends again over a standby link what a neighbour did not acknowledge. What comes of a plan is
-//! what `opus_model::rule` predicts. Children of the tree that the plan does not reach have the
-//! frames over the tree as before: `served.rs`.
+//! A node accepts data from its parent, and for 2 s from its previous parent. Other senders are
+//! reported if they persist for longer than an edge change takes to propagate. A forwarded copy
+//! differs only in its hop fields, and shares the payload until it is written.
 //!
-//! **The complete class** (reliability 1): each frame once, in order, repaired until acknowledged.
-//! See [`Forward::send`] for the back-pressure. Frames above the *stable* position, which all sinks
-//! have, stay in every node's backup ring. Acknowledgements rise as the least of each branch, so
-//! the source knows the slowest sink without knowing the sinks. A child that is lost without
-//! goodbye keeps its claim for 30 s, or until its branches are attached here or below. A child that
-//! attaches says what it needs next and gets it from the ring; if our ring begins later, it is
-//! rewound and the frames are fetched from above. What is gone for good is skipped with
-//! `Event::Lost`; nothing stalls for ever.
+//! # Timed classes
 //!
-//! **Trust.** Frames carry a tag made with the overlay's key and checked where they are delivered,
-//! and wherever a frame would move a window by more than its width. A relay can drop and delay; it
-//! is a member and holds the key, so a *malicious member* could also forge: the sealed payload of
-//! the application's ends is the remedy, not this crate.
+//! With a reliability below 1, frames are delivered at most once, in order, and never after their
+//! deadline. Each hop subtracts its residence time and link delay from the remaining time, so
+//! clocks need no synchronisation. Each neighbour has a bounded queue, which drops expired frames
+//! first and then the oldest. A node with sinks waits for a missing frame until that frame's
+//! deadline, and the sinks see the gap. A new neighbour receives the last few unexpired frames.
+//! Frames that arrive before their edge or sender is known are buffered briefly.
 //!
-//! **Deliberately not here:** which edges there are (`opus-overlay`), which class and how many
-//! copies a flow gets (`opus-site`), sockets and channels (the drivers), who brings plans to their
-//! nodes and checks the source's signature, and parity (its frame kind is accepted and ignored).
+//! # Plans
 //!
-//! **Weaknesses.**
-//! - A lost child that has sinks holds the source for up to 30 s once its window is full, also when
-//!   its process never comes back: nobody can tell. `Command::ChildLeft` ends that.
-//! - The old parent of a child that moved keeps its claim for 3 s. If the new parent dies before it
-//!   spoke for the child, and is not a child of the old one, a child that notices later has a gap.
-//! - A branch that is attached again *outside* of the branch of its former grandparent is not seen
-//!   there, and its hold runs to its end; nothing is lost, the source may wait.
-//! - A ring keeps slices of the transport's read buffers: small frames between large ones keep the
-//!   large buffers.
-//! - A relay without sinks does not check tags, so a frame forged on the way occupies its sequence
-//!   there; a sink's node finds out, reports its parent and asks again in vain.
-//! - Time left is as good as the link delays it is told (`Command::Delay`).
-//! - A frame of a planned flow counts as lost when three later ones of its neighbour have come.
-//!   Links that reorder further than that make neighbours send frames twice in vain.
+//! A timed flow can follow a multipath plan instead of the tree. The source splits the plan with
+//! [`split_plan`], sends each node its [`Install`] message, and then calls [`Forward::follow`].
+//! Nodes forward first copies over primary links and suppress duplicates. A retransmitting node
+//! sends unacknowledged frames over a standby link. `opus_model::rule` predicts the outcome. The
+//! tree continues to serve the children that the plan omits.
 //!
-//! Source: Opus 3.4; sections 5, 8, 9 and 10 of the design's relay page.
+//! # The complete class
+//!
+//! With reliability 1, frames are delivered exactly once, in order, and retransmitted until
+//! acknowledged. [`Forward::send`] applies back-pressure. Every node keeps the frames above the
+//! *stable* position, up to which all sinks have acknowledged. Each node reports the minimum of its
+//! branch, so the source tracks the slowest sink without knowing the sinks.
+//!
+//! Frames are held for a lost child for 30 s, or until its branches reattach at or below this node.
+//! An attaching child reports the next frame that it needs. If the local ring starts later, the
+//! node rewinds it and fetches the frames from upstream. Unrecoverable frames are skipped with
+//! [`Event::Lost`], so a flow never stalls forever.
+//!
+//! # Trust
+//!
+//! Frames carry an authentication tag under the overlay's key. A node verifies it before delivery,
+//! and before a frame moves a window by more than its width. Relays can drop and delay frames. They
+//! also hold the key, so a malicious member can forge frames. Applications that need protection
+//! from members must seal their payloads end to end.
+//!
+//! # Out of scope
+//!
+//! `opus-overlay` chooses the edges. `opus-site` chooses class and redundancy, distributes plans
+//! and authenticates their source. The drivers own sockets and channels. Parity frames are accepted
+//! and ignored.
+//!
+//! # Limitations
+//! - A lost child with sinks blocks the source for up to 30 s once the window is full, even if it
+//!   never returns. [`Command::ChildLeft`] ends the wait.
+//! - After a parent switch, the old parent holds frames for 3 s. The child can see a gap if the new
+//!   parent crashes before reporting it and is not a child of the old parent.
+//! - A node does not notice when a lost branch reattaches outside its own subtree. The hold then
+//!   runs until it expires: no frame is lost, but the source may wait.
+//! - Rings keep slices of the transport's read buffers, so small frames can pin large buffers.
+//! - A relay without sinks does not verify tags, so a forged frame occupies its sequence number
+//!   there. A node with sinks detects this and reports its parent, but cannot obtain the real
+//!   frame.
+//! - Remaining time is only as accurate as the link delays from [`Command::Delay`].
+//! - A planned frame counts as lost once three later frames have arrived on its link. Deeper
+//!   reordering causes needless retransmissions.
+//!
+//! Source: Opus 3.4.
 
 #![forbid(unsafe_code)]
 

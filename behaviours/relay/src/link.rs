@@ -1,5 +1,5 @@
-//! A neighbour downstream as a complete flow sees it: what it has, what is on its way to it, and
-//! its claim on the ring.
+//! A complete flow's state for one downstream neighbour: acknowledgements, frames in flight and
+//! holds.
 
 use std::collections::VecDeque;
 
@@ -12,118 +12,119 @@ use crate::{
     ring::Ring,
 };
 
-/// State of a sequence that was never written to this neighbour.
+/// The frame has not been written to this neighbour.
 const NEVER: u64 = 0;
-/// State of a sequence that waits in `resend`.
+/// The frame is queued in `resend`.
 const PENDING: u64 = u64::MAX - 1;
-/// State of a sequence that the neighbour has.
+/// The neighbour has the frame.
 const HAVE: u64 = u64::MAX;
 
-/// Whether a link is there.
+/// Whether a downstream neighbour is attached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Presence {
-    /// An edge to this neighbour.
+    /// Attached by an edge.
     Here(PeerIndex),
-    /// Lost without goodbye: its claim is kept until then.
+    /// Lost without notice; frames are held until this time.
     Held(Time),
-    /// The neighbour began anew; the claim of its former branches is kept until then.
+    /// The neighbour restarted; frames are held for its former branches until this time.
     Orphans(Time),
 }
 
 /// The neighbour's own sinks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sinks {
-    /// It has none.
+    /// It has no sinks.
     None,
-    /// It has some: frames are due to them.
+    /// It has sinks that need frames.
     Some,
-    /// It said goodbye: nothing is due to them, whatever it has.
+    /// It left gracefully, so its sinks need no more frames.
     Left,
 }
 
-/// How far a link can be counted on.
+/// How current our knowledge of the neighbour's position is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Standing {
-    /// It never told us its position: it has no claim beyond its start.
+pub(crate) enum SyncState {
+    /// No digest has arrived yet; only its start position counts.
     New,
-    /// It told us before the channel came up anew.
-    Unsure,
-    /// It has told us since the channel came up.
+    /// Its last digest predates the current channel.
+    Unconfirmed,
+    /// A digest has arrived on the current channel.
     Confirmed,
-    /// It made no progress for too long and does not count until it speaks again.
+    /// It stalled for too long, and is ignored until its next digest.
     Cut,
 }
 
-/// See the module.
+/// A child, or a hold that stands in for one.
 #[derive(Debug)]
-pub(crate) struct Link {
+pub(crate) struct Downstream {
     pub(crate) id: NodeId,
     pub(crate) presence: Presence,
-    /// Where it begins if it has no position: ours when it became our child.
+    /// Its start if it has no position: our position when it became a child.
     pub(crate) start: Option<u64>,
-    /// Its position as it told last.
+    /// Position in its last digest.
     pub(crate) position: Option<u64>,
-    /// Where it is, or would like to begin, as far as it told.
-    pub(crate) wish: Option<u64>,
-    /// The first sequence for which it has no room; `u64::MAX` if it has a whole window.
+    /// Position or requested start in its last digest.
+    pub(crate) requested_start: Option<u64>,
+    /// First sequence number beyond its credit; `u64::MAX` for a whole window.
     credit_end: u64,
-    /// Its first missing sequence.
+    /// First sequence number that the neighbour lacks.
     base: u64,
-    /// For each sequence from `base` on: the hop sequence it was written with, or a state.
+    /// For each frame from `base` on: the hop sequence number of its last write, or one of `NEVER`,
+    /// `PENDING` and `HAVE`.
     sent: VecDeque<u64>,
-    /// Sequences to be written again, oldest first.
+    /// Frames to retransmit, oldest first.
     resend: VecDeque<u64>,
-    /// All sinks of its branch have everything up to this.
+    /// All sinks of its branch have all frames up to this sequence number.
     ack: u64,
-    pub(crate) standing: Standing,
-    /// Its last digest's hop sequence: an older one that comes later is stale.
-    last: Option<u32>,
+    pub(crate) sync: SyncState,
+    /// Hop sequence number of its last digest, to detect reordered ones.
+    last_hop: Option<u32>,
     pub(crate) sinks: Sinks,
     pub(crate) branches: Vec<u64>,
-    /// The stable position that it knows, and that we told it.
+    /// Stable position in its last digest.
     pub(crate) stable_seen: u64,
-    pub(crate) stable_told: u64,
-    heard: Time,
-    progressed: Time,
-    /// It told that it has another parent; the edge is about to go.
+    pub(crate) stable_sent: u64,
+    digest_at: Time,
+    progress_at: Time,
+    /// Whether it announced a parent switch, so that the edge is about to close.
     pub(crate) moved: bool,
-    /// In the neighbour's `ready` queue.
+    /// Whether the flow is in the neighbour's `ready` queue.
     pub(crate) queued: bool,
-    /// A top waits in the neighbour's `control` queue.
-    pub(crate) top_wanted: bool,
+    /// Whether a top is in the neighbour's `control` queue.
+    pub(crate) top_queued: bool,
 }
 
-impl Link {
-    /// A new child that begins at `start` unless it says otherwise.
+impl Downstream {
+    /// Creates a child that starts at `start` unless it reports a position.
     pub(crate) fn new(now: Time, id: NodeId, peer: PeerIndex, start: Option<u64>) -> Self {
         Self {
             id,
             presence: Presence::Here(peer),
             start,
             position: None,
-            wish: None,
+            requested_start: None,
             credit_end: u64::MAX,
             base: start.unwrap_or(0),
             sent: VecDeque::new(),
             resend: VecDeque::new(),
             ack: start.map_or(0, |start| start.saturating_sub(1)),
-            standing: Standing::New,
-            last: None,
+            sync: SyncState::New,
+            last_hop: None,
             sinks: Sinks::None,
             branches: Vec::new(),
             stable_seen: 0,
-            stable_told: 0,
-            heard: now,
-            progressed: now,
+            stable_sent: 0,
+            digest_at: now,
+            progress_at: now,
             moved: false,
             queued: false,
-            top_wanted: false,
+            top_queued: false,
         }
     }
 
-    /// Its name in digests: the last 8 bytes of its id.
-    pub(crate) fn name(&self) -> u64 {
-        name_of(self.id)
+    /// Its short id in digests.
+    pub(crate) fn short_id(&self) -> u64 {
+        short_id_of(self.id)
     }
 
     pub(crate) fn peer(&self) -> Option<PeerIndex> {
@@ -133,7 +134,7 @@ impl Link {
         }
     }
 
-    /// Whether this is what the child `id` itself is due.
+    /// Whether this entry is for the child `id` itself rather than for its orphans.
     pub(crate) fn is_of(&self, id: NodeId) -> bool {
         self.id == id && !self.is_orphans()
     }
@@ -146,7 +147,7 @@ impl Link {
         matches!(self.presence, Presence::Orphans(_))
     }
 
-    /// How long a claim of somebody who is not here is kept.
+    /// Expiry of the hold; `None` while attached.
     pub(crate) fn held_until(&self) -> Option<Time> {
         match self.presence {
             Presence::Here(_) => None,
@@ -160,19 +161,19 @@ impl Link {
         self.branches.iter().filter(is_gone).copied().collect()
     }
 
-    /// The claim of `branches`, which this neighbour has forgotten, as far as it spoke for them.
+    /// Creates a hold for `branches`, which this neighbour forgot, at its last acknowledgement.
     pub(crate) fn orphans(&self, now: Time, branches: Vec<u64>, until: Time) -> Self {
         Self {
             presence: Presence::Orphans(until),
             ack: self.ack,
-            standing: Standing::Unsure,
+            sync: SyncState::Unconfirmed,
             branches,
-            // No peer is looked up for a claim of which nobody is here.
+            // The peer index is a placeholder: `presence` is overridden above.
             ..Self::new(now, self.id, PeerIndex::default(), self.start)
         }
     }
 
-    /// Takes over a later claim of the same kind.
+    /// Merges a later orphan hold into this one.
     pub(crate) fn join(&mut self, later: &Self) {
         self.presence = later.presence;
         self.ack = self.ack.min(later.ack);
@@ -183,7 +184,7 @@ impl Link {
         }
     }
 
-    /// A lost child is back: it begins after what it acknowledged unless it says otherwise.
+    /// Reattaches a lost child. It resumes after its acknowledgement unless it reports otherwise.
     pub(crate) fn revive(&mut self, now: Time, peer: PeerIndex) {
         self.presence = Presence::Here(peer);
         self.sinks = Sinks::None;
@@ -191,27 +192,27 @@ impl Link {
         self.unconfirm(now);
     }
 
-    /// The channel is new, or gone: nothing is on its way. If the neighbour itself begins anew, it
-    /// does so after what it acknowledged.
+    /// Resets the link after its channel opened or closed, so no frames are in flight. A restarted
+    /// neighbour resumes after its last acknowledgement.
     pub(crate) fn unconfirm(&mut self, now: Time) {
-        if self.standing != Standing::New && self.ack > 0 {
+        if self.sync != SyncState::New && self.ack > 0 {
             self.start = Some(self.ack.saturating_add(1));
         }
-        if self.standing == Standing::Confirmed {
-            self.standing = Standing::Unsure;
+        if self.sync == SyncState::Confirmed {
+            self.sync = SyncState::Unconfirmed;
         }
         self.queued = false;
-        self.top_wanted = false;
+        self.top_queued = false;
         self.position = None;
-        self.last = None;
+        self.last_hop = None;
         self.sent.clear();
         self.resend.clear();
-        self.stable_told = 0;
-        self.heard = now;
-        self.progressed = now;
+        self.stable_sent = 0;
+        self.digest_at = now;
+        self.progress_at = now;
     }
 
-    /// The flow got its position `start`.
+    /// Initialises the link when the flow gets its first position.
     pub(crate) fn open(&mut self, start: u64) {
         if self.start.is_none() {
             self.start = Some(start);
@@ -224,41 +225,42 @@ impl Link {
         }
     }
 
-    /// What its branch has, no less than what the ring can no longer give.
+    /// The branch's acknowledgement, raised to cover frames that the ring has already evicted.
     pub(crate) fn acked(&self, ring_first: u64) -> u64 {
-        if self.standing == Standing::Cut {
+        if self.sync == SyncState::Cut {
             return u64::MAX;
         }
         self.ack.max(ring_first.saturating_sub(1))
     }
 
-    /// Where it wants to be served from: its position, its wish, or its start.
-    pub(crate) fn wants(&self, digest: &Digest) -> Option<u64> {
+    /// The first frame to serve: its position, or the earlier of its requested and assigned start.
+    pub(crate) fn first_needed(&self, digest: &Digest) -> Option<u64> {
         match digest.position {
             Some(position) => Some(position),
-            None => match (self.start, digest.wish) {
-                (Some(start), Some(wish)) => Some(start.min(wish)),
-                (start, wish) => start.or(wish),
+            None => match (self.start, digest.requested_start) {
+                (Some(start), Some(requested_start)) => Some(start.min(requested_start)),
+                (start, requested_start) => start.or(requested_start),
             },
         }
     }
 
-    /// Whether a digest with this hop sequence was overtaken by a later one; notes it.
+    /// Whether a later digest has already arrived. Otherwise records `hop_seq`.
     pub(crate) fn is_stale(&mut self, hop_seq: u32) -> bool {
-        is_overtaken(&mut self.last, hop_seq)
+        is_overtaken(&mut self.last_hop, hop_seq)
     }
 
-    /// Takes its digest. `hop_told`: frames written to it, of which it has seen the last.
-    pub(crate) fn on_digest(&mut self, now: Time, ring: &Ring, digest: &Digest, hop_told: u64) {
-        let wants = self.wants(digest);
+    /// Handles a digest. `hop_received` is the highest hop sequence number that the neighbour has
+    /// seen.
+    pub(crate) fn on_digest(&mut self, now: Time, ring: &Ring, digest: &Digest, hop_received: u64) {
+        let wants = self.first_needed(digest);
         self.position = digest.position;
-        self.wish = digest.position.or(digest.wish);
+        self.requested_start = digest.position.or(digest.requested_start);
         self.credit_end = u64::MAX;
         if digest.position.is_none() && ring.position().is_some() {
             self.start = wants.map(|wants| ring.available_from(wants));
         }
-        self.heard = now;
-        let before = std::mem::replace(&mut self.standing, Standing::Confirmed);
+        self.digest_at = now;
+        let before = std::mem::replace(&mut self.sync, SyncState::Confirmed);
         self.sinks = match (self.sinks, digest.has_sink) {
             (Sinks::Left, _) => Sinks::Left,
             (Sinks::None | Sinks::Some, true) => Sinks::Some,
@@ -275,15 +277,16 @@ impl Link {
             Some(_) => digest.ack,
             None => base.saturating_sub(1),
         };
-        if ack > self.ack || before == Standing::Cut {
-            self.progressed = now;
+        if ack > self.ack || before == SyncState::Cut {
+            self.progress_at = now;
         }
         self.ack = ack;
-        self.rebase(base, before == Standing::Confirmed);
-        self.compare(ring, digest, hop_told);
+        self.rebase(base, before == SyncState::Confirmed);
+        self.detect_losses(ring, digest, hop_received);
     }
 
-    /// Drops what lies before `base`; all if it went back or is new.
+    /// Drops the entries before `base`, or all entries if `base` moved backwards or `keep` is
+    /// false.
     fn rebase(&mut self, base: u64, keep: bool) {
         let gone = base
             .checked_sub(self.base)
@@ -300,8 +303,9 @@ impl Link {
         self.base = base;
     }
 
-    /// Finds what is lost: written no later than what it has seen, and not there.
-    fn compare(&mut self, ring: &Ring, digest: &Digest, hop_told: u64) {
+    /// Queues the lost frames: those missing from `digest` but written no later than
+    /// `hop_received`.
+    fn detect_losses(&mut self, ring: &Ring, digest: &Digest, hop_received: u64) {
         let end = digest.end().unwrap_or(0).min(ring.end().unwrap_or(0));
         let known = usize::try_from(end.saturating_sub(self.base)).unwrap_or(0);
         if known > self.sent.len() {
@@ -313,14 +317,14 @@ impl Link {
                 Some(false) if *state == HAVE => *state = NEVER,
                 Some(false) | None => {}
             }
-            if *state <= hop_told && digest.has(seq) == Some(false) {
+            if *state <= hop_received && digest.has(seq) == Some(false) {
                 *state = PENDING;
                 self.resend.push_back(seq);
             }
         }
     }
 
-    /// A hole of the ring was filled at `seq`: it is due here too if it was passed over.
+    /// Queues `seq`, which has just filled a gap in the ring, if it was skipped on this link.
     pub(crate) fn on_filled(&mut self, seq: u64) {
         if let Some(state) = self.state_mut(seq)
             && *state == NEVER
@@ -330,14 +334,14 @@ impl Link {
         }
     }
 
-    /// The next sequence to write, and whether it is a resend.
+    /// The next frame to write, and whether it is a retransmission.
     pub(crate) fn next(&mut self, ring: &Ring) -> Option<(u64, bool)> {
-        if self.standing != Standing::Confirmed {
+        if self.sync != SyncState::Confirmed {
             return None;
         }
         while let Some(&seq) = self.resend.front() {
             if seq >= self.credit_end {
-                // Sequences that it has room for may wait behind this one.
+                // Frames within the credit may be queued behind this one.
                 let end = self.credit_end;
                 let fits = self.resend.iter().position(|seq| *seq < end)?;
                 self.resend.swap(0, fits);
@@ -356,7 +360,8 @@ impl Link {
         fits.then_some((cursor, false))
     }
 
-    /// `seq`, as [`Self::next`] gave it, was written with hop sequence `hop`.
+    /// Records that `seq`, as returned by [`Self::next`], was written with hop sequence number
+    /// `hop`.
     pub(crate) fn on_written(&mut self, seq: u64, hop: u64) {
         if seq == self.cursor() {
             self.sent.push_back(hop);
@@ -368,30 +373,30 @@ impl Link {
         self.resend.pop_front();
     }
 
-    /// Whether it has yet to tell us where it stands, or that it knows where it begins.
-    pub(crate) fn is_unsure(&self) -> bool {
-        self.standing != Standing::Confirmed || self.wish.is_none()
+    /// Whether the neighbour has yet to report a position or a start.
+    pub(crate) fn is_unconfirmed(&self) -> bool {
+        self.sync != SyncState::Confirmed || self.requested_start.is_none()
     }
 
-    /// Whether frames up to before `end` are not acknowledged.
+    /// Whether the ring has frames that this branch has not acknowledged.
     pub(crate) fn is_behind(&self, ring: &Ring) -> bool {
         let first = ring.first().unwrap_or(0);
         ring.end()
             .is_some_and(|end| self.acked(first) < end.saturating_sub(1))
     }
 
-    /// Whether a child that is behind has been silent or stuck for too long.
+    /// Whether a lagging child has been silent or stalled for too long.
     ///
-    /// Silent: `slow`. One that talks waits for somebody below it, whom it will cut itself: three
-    /// times `slow`.
+    /// A silent child gets `slow`. A responsive child gets three times as long, because it is
+    /// waiting for a descendant that it will cut off itself.
     pub(crate) fn is_slow(&self, now: Time, slow: std::time::Duration) -> bool {
-        now - self.heard > slow || now - self.progressed > slow * 3
+        now - self.digest_at > slow || now - self.progress_at > slow * 3
     }
 
-    /// It is not behind: its time begins with the next frame.
-    pub(crate) fn rest(&mut self, now: Time) {
-        self.progressed = now;
-        self.heard = self.heard.max(now);
+    /// Restarts the stall timers while the child is up to date.
+    pub(crate) fn reset_stall_timers(&mut self, now: Time) {
+        self.progress_at = now;
+        self.digest_at = self.digest_at.max(now);
     }
 
     fn cursor(&self) -> u64 {
@@ -404,12 +409,12 @@ impl Link {
     }
 }
 
-/// Name of a node in digests: the last 8 bytes of its id.
-pub(crate) fn name_of(id: NodeId) -> u64 {
+/// A node's short id in digests: the last 8 bytes of its id.
+pub(crate) fn short_id_of(id: NodeId) -> u64 {
     u64_at(&id.0, 24)
 }
 
-/// Whether `hop_seq` comes before `last`, which is raised otherwise.
+/// Whether `hop_seq` precedes `last`. Otherwise advances `last`.
 pub(crate) fn is_overtaken(last: &mut Option<u32>, hop_seq: u32) -> bool {
     let overtaken = last.is_some_and(|last| hop_seq.wrapping_sub(last) >= 1 << 31);
     if !overtaken {

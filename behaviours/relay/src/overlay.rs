@@ -1,7 +1,7 @@
-//! One overlay at this node: its edges, its local programs, and its flows by source.
+//! One overlay at this node: its edges, local applications and flows.
 //!
-//! There are two slots for sources: the current one and, for one hold after a change, the former
-//! one, whose frames are brought to the end over whatever edges there are.
+//! An overlay has two source slots. One is for the current source. The other keeps the former
+//! source for one hold period, so that its last frames can finish over any remaining edge.
 
 use opus_core::{NodeId, OverlayId, Time};
 use opus_model::Class;
@@ -11,11 +11,11 @@ use crate::{
     command::{Event, FlowId},
     complete::{Complete, Role},
     config::Config,
-    feeds::Feeds,
-    flow::{Ctx, FlowRef, Name},
+    feeds::EagerPeers,
+    flow::{Ctx, FlowName, FlowRef},
     header::flow_tag,
     peer::PeerIndex,
-    sink::Sink,
+    sink::LocalSink,
     source::{Batch, SendError, Sent},
     timed::Timed,
 };
@@ -24,7 +24,7 @@ mod frames;
 mod many;
 mod plans;
 
-/// Slots for the one source, and the one before.
+/// Number of slots for the current and the former source.
 pub(crate) const STREAMS: usize = 2;
 
 /// A flow of either class.
@@ -36,14 +36,14 @@ pub(crate) enum Flow {
 
 /// The flows of one source.
 #[derive(Debug)]
-pub(crate) struct Stream {
+pub(crate) struct SourceFlows {
     pub(crate) source: NodeId,
-    /// It is a former source: forgotten then.
+    /// Expiry time, if this is a former source.
     pub(crate) retired: Option<Time>,
     pub(crate) flows: [Option<Flow>; Config::FLOWS as usize],
 }
 
-impl Stream {
+impl SourceFlows {
     fn new(source: NodeId) -> Self {
         Self {
             source,
@@ -52,7 +52,7 @@ impl Stream {
         }
     }
 
-    /// The sequence after all that its flows have used.
+    /// The next sequence number that none of its flows has used.
     pub(crate) fn seq_next(&self) -> u64 {
         let next = |flow: &Flow| match flow {
             Flow::Timed(flow) => flow.snapshot(false).next,
@@ -69,34 +69,34 @@ impl Stream {
     }
 }
 
-/// See the module.
+/// State of one open overlay.
 #[derive(Debug)]
-pub(crate) struct Overlay {
+pub(crate) struct OpenOverlay {
     pub(crate) id: OverlayId,
     pub(crate) class: Class,
     pub(crate) key: [u8; 32],
-    /// The key before: a former source's frames are still on their way under it.
+    /// The previous key, still needed for a former source's frames in flight.
     pub(crate) former_key: Option<[u8; 32]>,
     slot: u16,
     pub(crate) parent: Option<PeerIndex>,
-    /// The parent before, and until when it may send.
+    /// The previous parent, and the end of its grace period.
     previous: Option<(PeerIndex, Time)>,
-    /// Children, in the order of the edges' event.
+    /// Children in the order of [`crate::Command::Edges`].
     pub(crate) children: Vec<PeerIndex>,
-    /// Parent and children: where timed frames go.
+    /// Parent and children: the targets of timed frames.
     neighbours: Vec<PeerIndex>,
-    /// `STREAMS`, and behind them one for each of many senders.
-    pub(crate) streams: Vec<Option<Stream>>,
+    /// `STREAMS` source slots, followed by one slot per sender of a multi-sender overlay.
+    pub(crate) streams: Vec<Option<SourceFlows>>,
     /// The slot of the current source.
     pub(crate) current: usize,
-    /// Where many send.
-    many: Option<Box<Mesh>>,
-    /// A local source is attached: its flows start here.
+    /// The mesh of a multi-sender overlay.
+    mesh: Option<Box<Mesh>>,
+    /// First sequence number of the local source, while one is attached.
     source_first: Option<u64>,
-    pub(crate) sinks: Vec<Sink>,
+    pub(crate) sinks: Vec<LocalSink>,
 }
 
-impl Overlay {
+impl OpenOverlay {
     pub(crate) fn new(slot: u16, id: OverlayId, class: Class, key: [u8; 32]) -> Self {
         Self {
             id,
@@ -110,13 +110,13 @@ impl Overlay {
             neighbours: Vec::new(),
             streams: vec![None, None],
             current: 0,
-            many: None,
+            mesh: None,
             source_first: None,
             sinks: Vec::new(),
         }
     }
 
-    /// Frames are made with `key` from here on.
+    /// Switches to `key` and keeps the previous key for verification.
     pub(crate) fn set_key(&mut self, key: [u8; 32]) {
         if self.key != key {
             self.former_key = Some(std::mem::replace(&mut self.key, key));
@@ -125,7 +125,7 @@ impl Overlay {
 
     /// Whether data and tops of source slot `stream` may come from `peer`.
     pub(crate) fn is_upstream(&self, now: Time, stream: usize, peer: PeerIndex) -> bool {
-        if Self::is_of_many(stream) {
+        if Self::is_mesh_slot(stream) {
             return self.is_meshed(now, peer);
         }
         let is_former = self.streams[stream]
@@ -138,15 +138,15 @@ impl Overlay {
             || (is_former && self.children.contains(&peer))
     }
 
-    /// Whether `peer` is a neighbour where many send.
+    /// Whether `peer` is a mesh neighbour, or a former one within its grace period.
     fn is_meshed(&self, now: Time, peer: PeerIndex) -> bool {
-        let mesh = self.many.as_ref();
+        let mesh = self.mesh.as_ref();
         mesh.is_some_and(|mesh| mesh.may_send(now, peer))
     }
 
     /// Whether digests of source slot `stream` may come from `peer`.
     pub(crate) fn is_downstream(&self, now: Time, stream: usize, peer: PeerIndex) -> bool {
-        if Self::is_of_many(stream) {
+        if Self::is_mesh_slot(stream) {
             return self.is_meshed(now, peer);
         }
         let is_former = self.streams[stream]
@@ -155,7 +155,7 @@ impl Overlay {
         self.children.contains(&peer) || (is_former && self.parent == Some(peer))
     }
 
-    /// The flow at `at`, made if its source is known.
+    /// Returns the flow at `at`, creating it if its source is known.
     pub(crate) fn flow(&mut self, ctx: &mut Ctx<'_>, at: FlowRef) -> Option<&mut Flow> {
         let stream = self.streams[at.stream as usize].as_ref()?;
         if stream.flows.get(at.flow as usize)?.is_none() {
@@ -179,7 +179,7 @@ impl Overlay {
             source,
             flow: at.flow,
         };
-        let name = Name {
+        let name = FlowName {
             at,
             id,
             tag: flow_tag(id.overlay, source, at.flow),
@@ -188,38 +188,38 @@ impl Overlay {
             Class::Timed { deadline } => deadline,
             Class::Complete => {
                 let mut flow = Complete::new(name);
-                let (ups, downs) = self.ends(ctx, former);
+                let (upstreams, downstreams) = self.endpoints(ctx, former);
                 flow.role = if former { Role::Former } else { Role::Relay };
-                flow.set_neighbours(ctx, &ups, &downs);
+                flow.set_neighbours(ctx, &upstreams, &downstreams);
                 for sink in &self.sinks {
                     flow.add_sink(ctx, sink.att, sink.resume.filter(|_| at.flow == 0));
                 }
                 return Flow::Complete(Box::new(flow));
             }
         };
-        let mesh = self.many.as_ref();
-        let mesh = mesh.filter(|_| Self::is_of_many(at.stream as usize));
-        let feeds = mesh.map(|mesh| Feeds::new(mesh.copies, mesh.neighbours.clone()));
-        Flow::Timed(Box::new(Timed::new(name, deadline, feeds)))
+        let mesh = self.mesh.as_ref();
+        let mesh = mesh.filter(|_| Self::is_mesh_slot(at.stream as usize));
+        let eager = mesh.map(|mesh| EagerPeers::new(mesh.copies, mesh.neighbours.clone()));
+        Flow::Timed(Box::new(Timed::new(name, deadline, eager)))
     }
 
-    /// The slot of our own flows.
+    /// Slot of the local source.
     fn own(&self) -> usize {
-        let many = self.many.as_ref().and_then(|mesh| mesh.own);
+        let many = self.mesh.as_ref().and_then(|mesh| mesh.own);
         many.unwrap_or(self.current)
     }
 
-    /// Where timed frames of slot `stream` go.
+    /// Neighbours that receive the timed frames of slot `stream`.
     fn targets(&self, stream: usize) -> &[PeerIndex] {
-        match &self.many {
-            Some(mesh) if Self::is_of_many(stream) => &mesh.neighbours,
+        match &self.mesh {
+            Some(mesh) if Self::is_mesh_slot(stream) => &mesh.neighbours,
             Some(_) | None => &self.neighbours,
         }
     }
 
-    /// Where frames of a current or former source come from and go to.
-    #[expect(clippy::type_complexity, reason = "two lists of one kind")]
-    fn ends(
+    /// Upstream and downstream neighbours for the current or the former source.
+    #[expect(clippy::type_complexity, reason = "a pair of lists of the same type")]
+    fn endpoints(
         &self,
         ctx: &Ctx<'_>,
         former: bool,
@@ -236,7 +236,7 @@ impl Overlay {
         (named(self.parent.as_slice()), named(&self.children))
     }
 
-    /// New edges.
+    /// Replaces the tree edges.
     pub(crate) fn set_edges(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -261,43 +261,43 @@ impl Overlay {
         }
         self.neighbours = self.parent.iter().chain(&self.children).copied().collect();
         for &peer in &self.neighbours {
-            ctx.peers.hold(peer);
+            ctx.peers.add_edge(peer);
         }
         self.connect(ctx);
         self.renew_served(ctx);
         let is_new = |child: &PeerIndex| !before.contains(child);
-        let newborn: Vec<PeerIndex> = self.children.iter().copied().filter(is_new).collect();
-        self.welcome(ctx, &newborn);
-        // Released last: an index that goes must not be named by a flow any more.
+        let added: Vec<PeerIndex> = self.children.iter().copied().filter(is_new).collect();
+        self.send_recent(ctx, &added);
+        // Release last, when no flow refers to these indices any more.
         for peer in before {
-            ctx.peers.unhold(peer);
+            ctx.peers.remove_edge(peer);
         }
     }
 
-    /// Tells the complete flows who their neighbours are.
+    /// Passes the current neighbours to all complete flows.
     fn connect(&mut self, ctx: &mut Ctx<'_>) {
-        let current = self.ends(ctx, false);
-        let former = self.ends(ctx, true);
+        let current = self.endpoints(ctx, false);
+        let former = self.endpoints(ctx, true);
         for stream in self.streams.iter_mut().flatten() {
-            let (ups, downs) = if stream.retired.is_some() {
+            let (upstreams, downstreams) = if stream.retired.is_some() {
                 &former
             } else {
                 &current
             };
             for flow in stream.flows.iter_mut().flatten() {
                 if let Flow::Complete(flow) = flow {
-                    flow.set_neighbours(ctx, ups, downs);
+                    flow.set_neighbours(ctx, upstreams, downstreams);
                 }
             }
         }
     }
 
-    /// A child said goodbye; the edges' event may come before or after.
+    /// Handles a child's graceful leave, before or after its edge is removed.
     pub(crate) fn child_left(&mut self, ctx: &mut Ctx<'_>, child: NodeId) {
         self.each_complete(|flow, _| flow.on_child_left(ctx, child));
     }
 
-    /// A child told that it has another parent; the edges' event may come before or after.
+    /// Handles a child's parent switch, before or after its edge is removed.
     pub(crate) fn child_moved(&mut self, ctx: &mut Ctx<'_>, child: NodeId) {
         self.each_complete(|flow, _| flow.on_child_moved(ctx, child));
         ctx.arm_tick();
@@ -309,18 +309,18 @@ impl Overlay {
         self.each_route(|route, stats| route.on_channel(ctx, peer, stats));
         self.forget_served(peer);
         if !ctx.peers.get(peer).up {
-            self.forget_feed(ctx, peer);
+            self.on_mesh_channel_down(ctx, peer);
         } else if self.children.contains(&peer) {
-            self.welcome(ctx, &[peer]);
+            self.send_recent(ctx, &[peer]);
         } else if self.is_meshed(ctx.now, peer) {
-            self.each_fed(|flow| flow.welcome(ctx, peer));
+            self.each_mesh_flow(|flow| flow.send_recent(ctx, peer));
         }
         if self.parent == Some(peer) {
             self.renew_served(ctx);
         }
     }
 
-    fn each_complete(&mut self, mut act: impl FnMut(&mut Complete, &mut [Sink])) {
+    fn each_complete(&mut self, mut act: impl FnMut(&mut Complete, &mut [LocalSink])) {
         for stream in self.streams.iter_mut().flatten() {
             for flow in stream.flows.iter_mut().flatten() {
                 match flow {
@@ -331,21 +331,22 @@ impl Overlay {
         }
     }
 
-    /// Makes `source` the current one. Returns a stream that had to go, whose tags the caller
-    /// forgets, and whether the stream is new, whose tags the caller learns.
+    /// Makes `source` the current source. Returns the evicted stream, if any, and whether a new
+    /// stream was created. The caller updates the flow tags for both.
     pub(crate) fn set_source(
         &mut self,
         ctx: &mut Ctx<'_>,
         source: NodeId,
-    ) -> (Option<Stream>, bool) {
-        let is_current =
-            |slot: &Option<Stream>| slot.as_ref().is_some_and(|stream| stream.source == source);
+    ) -> (Option<SourceFlows>, bool) {
+        let is_current = |slot: &Option<SourceFlows>| {
+            slot.as_ref().is_some_and(|stream| stream.source == source)
+        };
         if is_current(&self.streams[self.current]) {
             return (None, false);
         }
         self.source_first = None;
         let until = ctx.now + ctx.config.hold;
-        let (_, all) = self.ends(ctx, true);
+        let (_, all) = self.endpoints(ctx, true);
         if let Some(former) = &mut self.streams[self.current] {
             former.retired = Some(until);
             for flow in former.flows.iter_mut().flatten() {
@@ -358,7 +359,7 @@ impl Overlay {
         ctx.arm_tick();
         let slot = &mut self.streams[self.current];
         if is_current(slot) {
-            // It was the source before the former one: its flows go on.
+            // The former source has returned, so its flows continue.
             if let Some(stream) = slot {
                 stream.retired = None;
                 for flow in stream.flows.iter_mut().flatten() {
@@ -370,11 +371,11 @@ impl Overlay {
             self.connect(ctx);
             return (None, false);
         }
-        let mut dropped = slot.replace(Stream::new(source));
+        let mut dropped = slot.replace(SourceFlows::new(source));
         if let Some(stream) = &mut dropped {
             close_stream(ctx, stream);
         }
-        // A sink that resumes asks for flow 0 before its first frame comes.
+        // A resuming sink must request flow 0 before the first frame arrives.
         if self.class == Class::Complete && !self.sinks.is_empty() {
             let at = self.at(0);
             let _made: Option<&mut Flow> = self.flow(ctx, at);
@@ -382,7 +383,7 @@ impl Overlay {
         (dropped, true)
     }
 
-    /// The place of flow number `flow` of our own source.
+    /// Index of the local source's flow number `flow`.
     fn own_at(&self, flow: u8) -> FlowRef {
         FlowRef {
             stream: u8::try_from(self.own()).expect("senders are far below 254"),
@@ -390,7 +391,7 @@ impl Overlay {
         }
     }
 
-    /// The place of flow number `flow` of the current source.
+    /// Index of the current source's flow number `flow`.
     pub(crate) fn at(&self, flow: u8) -> FlowRef {
         FlowRef {
             overlay: self.slot,
@@ -399,7 +400,7 @@ impl Overlay {
         }
     }
 
-    /// A local source attached; this node is the current source already.
+    /// Attaches a local source. This node must already be the current source or a listed sender.
     pub(crate) fn begin(&mut self, ctx: &mut Ctx<'_>, seq_first: u64) {
         self.source_first = Some(seq_first);
         let own = self.own();
@@ -418,7 +419,7 @@ impl Overlay {
         self.source_first = None;
     }
 
-    /// Takes frames of the local source.
+    /// Sends frames from the local source.
     pub(crate) fn send(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -445,7 +446,7 @@ impl Overlay {
         }
     }
 
-    /// The sequence that the local source's next frame gets.
+    /// Next sequence number of the local source.
     pub(crate) fn next_seq(&mut self, ctx: &mut Ctx<'_>, number: u8) -> Option<u64> {
         self.source_first?;
         let at = self.at(number);
@@ -455,9 +456,9 @@ impl Overlay {
         })
     }
 
-    /// A local sink attached.
+    /// Attaches a local sink.
     pub(crate) fn add_sink(&mut self, ctx: &mut Ctx<'_>, att: u32, resume: Option<u64>) {
-        self.sinks.push(Sink::new(ctx.now, att, resume));
+        self.sinks.push(LocalSink::new(ctx.now, att, resume));
         for stream in self
             .streams
             .iter_mut()
@@ -474,20 +475,20 @@ impl Overlay {
             let at = self.at(0);
             let _made: Option<&mut Flow> = self.flow(ctx, at);
         }
-        self.each_complete_fed(ctx);
+        self.distribute_complete(ctx);
     }
 
-    fn each_complete_fed(&mut self, ctx: &mut Ctx<'_>) {
-        self.each_complete(|flow, sinks| flow.feed(ctx, sinks));
+    fn distribute_complete(&mut self, ctx: &mut Ctx<'_>) {
+        self.each_complete(|flow, sinks| flow.distribute(ctx, sinks));
     }
 
-    /// A local sink is gone.
+    /// Detaches a local sink.
     pub(crate) fn remove_sink(&mut self, ctx: &mut Ctx<'_>, att: u32) {
         self.sinks.retain(|sink| sink.att != att);
         self.each_complete(|flow, _| flow.remove_sink(ctx, att));
     }
 
-    /// The application behind `att` took `frames` deliveries.
+    /// Records that sink `att` consumed `frames` deliveries.
     pub(crate) fn taken(&mut self, ctx: &mut Ctx<'_>, att: u32, frames: u32) {
         let Some(sink) = self.sinks.iter_mut().find(|sink| sink.att == att) else {
             return;
@@ -506,21 +507,21 @@ impl Overlay {
         for stream in self.streams.iter_mut().flatten() {
             for flow in stream.flows.iter_mut().flatten() {
                 if let Flow::Complete(flow) = flow {
-                    flow.pump(ctx, sink);
+                    flow.deliver(ctx, sink);
                     flow.on_acked(ctx);
                 }
             }
         }
     }
 
-    /// Looks after all flows. Returns a former source's stream whose time is over, and whether to
-    /// look again.
-    pub(crate) fn on_tick(&mut self, ctx: &mut Ctx<'_>) -> (Option<Stream>, bool) {
+    /// Runs the periodic work of all flows. Returns an expired former source, if any, and whether
+    /// another tick is needed.
+    pub(crate) fn on_tick(&mut self, ctx: &mut Ctx<'_>) -> (Option<SourceFlows>, bool) {
         let mut busy = false;
-        let mesh = self.many.as_ref().map_or(&[][..], |mesh| &mesh.neighbours);
+        let mesh = self.mesh.as_ref().map_or(&[][..], |mesh| &mesh.neighbours);
         for (at, stream) in self.streams.iter_mut().enumerate() {
             let Some(stream) = stream else { continue };
-            let neighbours = if Self::is_of_many(at) {
+            let neighbours = if Self::is_mesh_slot(at) {
                 mesh
             } else {
                 &self.neighbours
@@ -534,41 +535,42 @@ impl Overlay {
             }
         }
         if self.class == Class::Complete {
-            busy |= self.sinks.iter().any(Sink::is_owing);
+            busy |= self.sinks.iter().any(LocalSink::has_unconsumed);
             let slow = ctx.config.slow;
             while let Some(sink) = self.sinks.iter().find(|sink| sink.is_slow(ctx.now, slow)) {
                 let (overlay, att) = (self.id, sink.att);
-                ctx.out.tell(Event::SlowSink { overlay, att });
+                ctx.out.emit(Event::SlowSink { overlay, att });
                 self.remove_sink(ctx, att);
             }
         }
-        let is_over = |stream: &mut Stream| stream.retired.is_some_and(|until| until <= ctx.now);
-        let mut over = self
+        let is_expired =
+            |stream: &mut SourceFlows| stream.retired.is_some_and(|until| until <= ctx.now);
+        let mut expired = self
             .streams
             .iter_mut()
-            .find_map(|slot| slot.take_if(is_over));
-        if let Some(stream) = &mut over {
+            .find_map(|slot| slot.take_if(is_expired));
+        if let Some(stream) = &mut expired {
             close_stream(ctx, stream);
         }
-        (over, busy)
+        (expired, busy)
     }
 
-    /// The overlay goes.
+    /// Closes all flows and releases all neighbours.
     pub(crate) fn close(&mut self, ctx: &mut Ctx<'_>) {
         for stream in self.streams.iter_mut().flatten() {
             close_stream(ctx, stream);
         }
         for &peer in &self.neighbours {
-            ctx.peers.unhold(peer);
+            ctx.peers.remove_edge(peer);
         }
-        for peer in self.many.take().into_iter().flat_map(|mesh| mesh.held()) {
-            ctx.peers.unhold(peer);
+        for peer in self.mesh.take().into_iter().flat_map(|mesh| mesh.held()) {
+            ctx.peers.remove_edge(peer);
         }
     }
 }
 
-/// The flows of a source go.
-fn close_stream(ctx: &mut Ctx<'_>, stream: &mut Stream) {
+/// Closes the flows of one source.
+fn close_stream(ctx: &mut Ctx<'_>, stream: &mut SourceFlows) {
     for flow in stream.flows.iter_mut().flatten() {
         match flow {
             Flow::Timed(flow) => flow.close(ctx),

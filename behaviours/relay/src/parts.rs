@@ -1,4 +1,4 @@
-//! From a plan over a whole network to what each of its nodes is told.
+//! Splits a network-wide plan into one [`Install`] message per node.
 
 use std::time::Duration;
 
@@ -10,29 +10,32 @@ use crate::{
     install::{After, Before, Hot, Install},
 };
 
-/// What a plan does not say of its flow.
+/// Parameters of a flow that the plan itself does not contain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME-PUB Terms PlanParams
 pub struct Terms {
-    /// Its name.
+    /// The flow.
     pub flow: FlowId,
-    /// The plan's number.
+    /// Plan number.
     pub epoch: u64,
-    /// Frames a second.
+    /// Sustained rate in frames per second.
     pub rate: u32,
-    /// Frames at once.
+    /// Burst size in frames.
     pub burst: u32,
 }
 
-/// What each node that takes part in `plan` is told, by position in the network.
+/// Returns the part of each node in `plan`, with the node's index in the network.
 ///
-/// `names`: of the network's nodes. Links between the same two nodes are one here: the first named
-/// counts. Of more than [`Install::LINKS_MAX`] links of a node those named last are left out.
-/// Panics if the plan names a link that the network has not, or a node without name.
+/// `names` maps node indices to ids. Of parallel links between two nodes, only the first is used.
+/// Links beyond [`Install::LINKS_MAX`] per node are omitted.
+///
+/// Panics if the plan refers to an unknown link, or to a node that `names` lacks.
+// RENAME-PUB parts split_plan
 pub fn parts(
     reach: &Reach<'_>,
     plan: &Plan,
     names: &[NodeId],
-    terms: Terms,
+    params: Terms,
 ) -> Vec<(usize, Install)> {
     let links = reach.network.links();
     let standby = plan.standby.iter().flat_map(|at| at.links.iter().copied());
@@ -45,7 +48,7 @@ pub fn parts(
     nodes.dedup();
     nodes
         .into_iter()
-        .map(|node| (node, part(reach, plan, names, terms, (node, &used))))
+        .map(|node| (node, part(reach, plan, names, params, (node, &used))))
         .collect()
 }
 
@@ -53,54 +56,54 @@ fn part(
     reach: &Reach<'_>,
     plan: &Plan,
     names: &[NodeId],
-    terms: Terms,
+    params: Terms,
     (node, used): (usize, &[usize]),
 ) -> Install {
     let links = reach.network.links();
     let mut before: Vec<Before> = Vec::new();
     let mut after: Vec<After> = Vec::new();
     for &link in used {
-        let of = &links[link];
-        let (from, to) = (names[of.from], names[of.to]);
+        let edge = &links[link];
+        let (from, to) = (names[edge.from], names[edge.to]);
         let is_new = |peer: NodeId| !before.iter().any(|before| before.peer == peer);
-        if of.to == node && before.len() < Install::LINKS_MAX && is_new(from) {
-            let awaits = plan.standby(of.from).is_some();
+        if edge.to == node && before.len() < Install::LINKS_MAX && is_new(from) {
+            let awaits = plan.standby(edge.from).is_some();
             before.push(Before { peer: from, awaits });
         }
         let is_new = !after.iter().any(|after| after.peer == to);
-        if of.from == node && after.len() < Install::LINKS_MAX && is_new {
+        if edge.from == node && after.len() < Install::LINKS_MAX && is_new {
             after.push(After {
                 peer: to,
-                delay_us: micros(of.delay_ms),
+                delay_us: micros(edge.delay_ms),
                 timeout_us: micros(reach.timeout_ms(link)),
-                remaining_us: micros(reach.remaining_ms[of.to]),
+                remaining_us: micros(reach.remaining_ms[edge.to]),
             });
         }
     }
-    let place = |link: usize| {
-        let of = &links[link];
-        let at = after.iter().position(|after| after.peer == names[of.to]);
-        let at = at.filter(|_| of.from == node)?;
+    let index_of = |link: usize| {
+        let edge = &links[link];
+        let at = after.iter().position(|after| after.peer == names[edge.to]);
+        let at = at.filter(|_| edge.from == node)?;
         u8::try_from(at).ok()
     };
     let mut hot: Vec<Hot> = Vec::new();
-    for of in &plan.hot {
-        if let Some(link) = place(of.link)
+    for edge in &plan.hot {
+        if let Some(link) = index_of(edge.link)
             && !hot.iter().any(|hot| hot.link == link)
         {
-            let lazy = of.mode == Mode::Lazy;
+            let lazy = edge.mode == Mode::Lazy;
             hot.push(Hot { link, lazy });
         }
     }
     let mut standby: Vec<u8> = Vec::new();
     for link in plan.standby(node).into_iter().flatten() {
-        standby.extend(place(*link).filter(|link| !standby.contains(link)));
+        standby.extend(index_of(*link).filter(|link| !standby.contains(link)));
     }
     Install {
-        flow: terms.flow,
-        epoch: terms.epoch,
-        rate: terms.rate,
-        burst: terms.burst,
+        flow: params.flow,
+        epoch: params.epoch,
+        rate: params.rate,
+        burst: params.burst,
         deadline: Duration::from_micros(micros(reach.flow.deadline_ms).into()),
         mends: plan.standby(node).is_some(),
         before: Few(before),
@@ -111,7 +114,7 @@ fn part(
     }
 }
 
-/// Rounded; a minute at most, also for what is infinite.
+/// Converts to whole microseconds, clamped to one minute even if `ms` is infinite.
 fn micros(ms: f64) -> u32 {
     #[expect(
         clippy::cast_possible_truncation,

@@ -1,4 +1,4 @@
-//! Neighbours: what waits for each, and what the hop fields of its frames tell.
+//! Per-neighbour state: send queues and the hop sequence in each direction.
 
 mod named;
 
@@ -13,81 +13,81 @@ use opus_core::{NodeId, Time};
 use crate::{
     config::Config,
     flow::FlowRef,
-    fold::Fold,
-    header::{STRIPED, low},
+    fold::IdHasher,
+    header::{PARALLEL, low},
     queue::Queue,
-    tries::Tries,
+    tries::LinkLosses,
 };
 
 /// Index of a neighbour in [`Peers`].
 pub(crate) type PeerIndex = u32;
 
-/// How long a least transit time is remembered: clocks drift 3 ms in a minute.
+/// Window for the minimum transit time. It is short because clocks drift by 3 ms per minute.
 const CLOCK_MEMORY: Duration = Duration::from_secs(30);
-/// Queueing on a link beyond this is taken for a clock that was set.
+/// An apparent queueing delay above this value means that a clock was reset.
 const QUEUEING_US_MAX: u32 = 60_000_000;
 
-/// A control frame that waits; its content is made when it is written, so that it is never stale.
+/// A queued control frame. Its payload is built when it is written, so it is never stale.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Want {
+pub(crate) enum PendingControl {
     /// A digest of this flow.
     Digest(FlowRef),
     /// A top of this flow.
     Top(FlowRef),
-    /// This frame of a planned flow is here.
+    /// Acknowledges this frame of a planned flow.
     Ack(FlowRef, u64),
-    /// This frame of a planned flow can go nowhere from here.
+    /// Reports that this frame of a planned flow cannot be forwarded.
     Cannot(FlowRef, u64),
-    /// Frames were lost on the way from it: their hop sequences as [`Hops::take_holes`] gives them.
+    /// Reports lost frames by hop sequence number, as from [`HopReceiver::take_gaps`].
     Nack(FlowRef, u32, u64),
 }
 
-/// Frames written to a neighbour that can be asked for by hop sequence: a round trip of 40 ms at
-/// 25,000 frames a second. Beyond, a missing acknowledgement mends what is lost.
+/// Number of recent frames that a neighbour can request by hop sequence number. This covers a 40 ms
+/// round trip at 25,000 frames/s. Acknowledgement timeouts recover older losses.
 const WRITTEN: usize = 1_024;
 
 /// One neighbour.
 #[derive(Debug)]
-pub(crate) struct Peer {
+pub(crate) struct RelayPeer {
     pub(crate) id: NodeId,
-    /// A frame channel can be used.
+    /// Whether a frame channel is usable.
     pub(crate) up: bool,
-    /// Frames written to it so far; never reset.
+    /// Frames written so far; never reset.
     pub(crate) hop_out: u64,
-    /// Flow tag and sequence of the last [`WRITTEN`] frames, by hop sequence; empty before the
-    /// first frame that could be sent again.
+    /// Flow tag and sequence number of the last [`WRITTEN`] frames, indexed by hop sequence number.
+    /// Allocated with the first retransmittable frame.
     written: Vec<(u64, u64)>,
-    /// Flags that all frames written at present bear: [`STRIPED`] or none.
+    /// Hop flags for the frames being written: [`PARALLEL`] or 0.
     pub(crate) hop_flags: u8,
-    /// The stripe that was written to last.
+    /// The parallel stream that was written last.
     pub(crate) turn: usize,
-    /// What became of these.
-    pub(crate) tries: Tries,
-    hops: Hops,
-    /// One way, from the probe.
+    /// Losses among the written frames.
+    pub(crate) losses: LinkLosses,
+    hops: HopHistory,
+    /// One-way delay from the probe.
     pub(crate) delay: Duration,
-    /// Timed frames.
+    /// Queued timed frames.
     pub(crate) timed: Queue,
-    /// Control frames; each flow wants at most one digest and top at a time, and `route` bounds
-    /// its answers.
-    pub(crate) control: VecDeque<Want>,
-    /// Complete flows with frames for it; each at most once.
+    /// Queued control frames. Each flow queues at most one digest and one top, and `route` bounds
+    /// its replies.
+    pub(crate) control: VecDeque<PendingControl>,
+    /// Complete flows with frames to send, each listed once.
     pub(crate) ready: VecDeque<FlowRef>,
-    /// The driver knows that something waits.
+    /// Whether the driver has been notified of pending frames.
     woken: bool,
-    /// The channel is to be opened though nothing waits: that takes a round trip or two, for which
-    /// the first frames of a new edge have no time.
+    /// Whether to open the channel before there are frames. Opening takes one or two round trips,
+    /// which the first frames on a new edge cannot afford.
     opens: bool,
-    /// Since when frames came that fit no edge, and the last one.
+    /// First and latest arrival in the current run of frames that match no edge.
     stray: Option<(Time, Time)>,
-    clock: Clock,
-    /// Edges of overlays that name it.
+    clock: QueueingEstimator,
+    /// Number of overlay edges and plan links that refer to this neighbour.
     pub(crate) edges: u32,
-    /// The source whose plans alone name it.
-    named_by: Option<NodeId>,
+    /// The source whose plan added this neighbour, while only plans refer to it.
+    planned_by: Option<NodeId>,
 }
 
-impl Peer {
+impl RelayPeer {
     fn new(id: NodeId, config: &Config) -> Self {
         Self {
             id,
@@ -96,8 +96,8 @@ impl Peer {
             written: Vec::new(),
             hop_flags: 0,
             turn: 0,
-            tries: Tries::default(),
-            hops: Hops::default(),
+            losses: LinkLosses::default(),
+            hops: HopHistory::default(),
             delay: Duration::ZERO,
             timed: Queue::new(config.queue_frames, config.queue_bytes),
             control: VecDeque::new(),
@@ -105,14 +105,14 @@ impl Peer {
             woken: false,
             opens: false,
             stray: None,
-            clock: Clock::default(),
+            clock: QueueingEstimator::default(),
             edges: 0,
-            named_by: None,
+            planned_by: None,
         }
     }
 
-    /// Notes a frame's hop fields; `hop_seq` is `None` if it came over a stripe. Returns how long
-    /// it was on the way.
+    /// Records the hop fields of a received frame and returns its transit time. `hop_seq` is `None`
+    /// for a frame from a parallel stream.
     pub(crate) fn on_hop(
         &mut self,
         now: Time,
@@ -126,20 +126,21 @@ impl Peer {
         self.delay + self.clock.queueing(now, hop_clock)
     }
 
-    /// A hop sequence before which nothing is on its way any more: what came at least `gap` ago.
+    /// The highest hop sequence number received at least `gap` ago. No earlier frame is still in
+    /// flight.
     pub(crate) fn hop_settled(&self, now: Time, gap: Duration) -> Option<u32> {
         self.hops.settled(now, gap)
     }
 
-    /// The hop sequence of the next frame written; over a stripe it means nothing.
+    /// Assigns the next hop sequence number. The result is meaningless on a parallel stream.
     pub(crate) fn next_hop(&mut self) -> u64 {
         self.note_written((0, 0));
         self.hop_out
     }
 
-    /// The same for a frame that can be sent again, by flow tag and sequence.
+    /// Like [`Self::next_hop`], for a retransmittable frame given by flow tag and sequence number.
     pub(crate) fn next_hop_of(&mut self, frame: (u64, u64)) -> u64 {
-        if self.written.is_empty() && self.hop_flags & STRIPED == 0 {
+        if self.written.is_empty() && self.hop_flags & PARALLEL == 0 {
             self.written = vec![(0, 0); WRITTEN];
         }
         self.note_written(frame);
@@ -147,39 +148,39 @@ impl Peer {
     }
 
     fn note_written(&mut self, frame: (u64, u64)) {
-        if self.hop_flags & STRIPED != 0 {
+        if self.hop_flags & PARALLEL != 0 {
             return;
         }
         self.hop_out += 1;
-        let place = low(self.hop_out) as usize % WRITTEN;
-        if let Some(written) = self.written.get_mut(place) {
+        let index = low(self.hop_out) as usize % WRITTEN;
+        if let Some(written) = self.written.get_mut(index) {
             *written = frame;
         }
     }
 
-    /// The frame that was written with hop sequence `hop`, if it can be sent again.
+    /// The retransmittable frame that was written with hop sequence number `hop`, if still known.
     pub(crate) fn written(&self, hop: u32) -> Option<(u64, u64)> {
-        let told = self.hop_told(hop);
-        let is_recent = told > 0 && self.hop_out - told < WRITTEN as u64;
+        let hop_seq = self.hop_received(hop);
+        let is_recent = hop_seq > 0 && self.hop_out - hop_seq < WRITTEN as u64;
         let frame = self.written.get(hop as usize % WRITTEN);
         frame.copied().filter(|&(tag, _)| is_recent && tag != 0)
     }
 
-    /// Whether frames from it may be lost.
-    pub(crate) fn has_holes(&self) -> bool {
-        self.hops.holes != 0
+    /// Whether the received hop sequence has unreported gaps.
+    pub(crate) fn has_gaps(&self) -> bool {
+        self.hops.gaps != 0
     }
 
-    /// Frames from it that are lost; see [`Hops::take_holes`].
-    pub(crate) fn take_holes(&mut self) -> Option<(u32, u64)> {
-        self.hops.take_holes()
+    /// Takes the lost frames; see [`HopHistory::take_gaps`].
+    pub(crate) fn take_gaps(&mut self) -> Option<(u32, u64)> {
+        self.hops.take_gaps()
     }
 
-    /// The frame count that the low half `seen`, told by the peer, means. 0, nothing, if it was not
-    /// written yet: the peer made it up, or remembers an earlier channel.
-    pub(crate) fn hop_told(&self, seen: u32) -> u64 {
+    /// Expands a 32-bit hop sequence number from the peer to 64 bits. Returns 0 for a number that
+    /// was never written, which is invented or from an earlier channel.
+    pub(crate) fn hop_received(&self, seen: u32) -> u64 {
         let back = u64::from(low(self.hop_out).wrapping_sub(seen));
-        // Half of the range back is more than any channel holds.
+        // No channel holds half of the number range in flight.
         if back < 1 << 31 {
             self.hop_out.saturating_sub(back)
         } else {
@@ -187,8 +188,8 @@ impl Peer {
         }
     }
 
-    /// A frame that fits no edge. True if such frames have come without a pause for longer than an
-    /// honest peer needs to learn of a changed edge.
+    /// Records a frame that matches no edge. Returns whether such frames have kept arriving for
+    /// longer than an honest peer needs to learn of an edge change.
     pub(crate) fn is_stray_for(&mut self, now: Time, grace: Duration) -> bool {
         let (since, last) = self.stray.unwrap_or((now, now));
         let since = if now - last > grace / 2 { now } else { since };
@@ -201,38 +202,38 @@ impl Peer {
         !self.control.is_empty() || !self.timed.is_empty() || !self.ready.is_empty()
     }
 
-    /// Drops what waits; flags at the flows are the caller's.
+    /// Drops all queues and link state. The caller resets the flows' queued flags.
     fn clear(&mut self) {
         self.timed.clear();
         self.control.clear();
         self.ready.clear();
-        self.tries = Tries::default();
-        self.hops = Hops::default();
-        self.clock = Clock::default();
+        self.losses = LinkLosses::default();
+        self.hops = HopHistory::default();
+        self.clock = QueueingEstimator::default();
         self.woken = false;
     }
 }
 
-/// The highest hop sequence received since the channel came up, and what it was a while ago:
-/// frames written later may overtake, so that only an older value proves a loss.
+/// Hop sequence numbers received on the current channel. Later frames can overtake earlier ones, so
+/// only an older value of the highest number proves a loss.
 #[derive(Debug, Default)]
-struct Hops {
+struct HopHistory {
     highest: Option<u32>,
     last: Time,
-    /// `highest` at an earlier time, renewed each `gap`.
+    /// Snapshot of `highest`, renewed every `gap`.
     mark: Option<u32>,
     marked: Time,
-    /// The mark before.
+    /// The previous snapshot.
     before: Option<u32>,
-    /// Bit i: hop sequence `highest - i` came.
+    /// Bit i is set if frame `highest - i` arrived.
     seen: u64,
-    /// Bit i: it did not, and was not asked for.
-    holes: u64,
+    /// Bit i is set if frame `highest - i` is missing and not yet reported.
+    gaps: u64,
 }
 
-impl Hops {
+impl HopHistory {
     fn note(&mut self, now: Time, hop_seq: u32, gap: Duration) {
-        self.note_hole(hop_seq);
+        self.track_gaps(hop_seq);
         let is_newer = |seen: u32| hop_seq.wrapping_sub(seen) < 1 << 31;
         if self.highest.is_none_or(is_newer) {
             self.highest = Some(hop_seq);
@@ -245,30 +246,30 @@ impl Hops {
         self.last = now;
     }
 
-    fn note_hole(&mut self, hop_seq: u32) {
+    fn track_gaps(&mut self, hop_seq: u32) {
         let ahead = hop_seq.wrapping_sub(self.highest.unwrap_or(hop_seq));
         let back = ahead.wrapping_neg();
         if back < 64 {
             self.seen |= 1 << back;
-            self.holes &= !(1 << back);
+            self.gaps &= !(1 << back);
         } else if ahead < 64 {
             self.seen = self.seen << ahead | 1;
-            self.holes = self.holes << ahead | ((1 << ahead) - 2);
+            self.gaps = self.gaps << ahead | ((1 << ahead) - 2);
         } else if ahead < 1 << 31 {
-            // The link was out: what is still worth it is sent again for want of answers.
-            (self.seen, self.holes) = (1, 0);
+            // After an outage, the sender's acknowledgement timeouts recover what is still useful.
+            (self.seen, self.gaps) = (1, 0);
         }
     }
 
-    /// Frames that did not come although three later ones did, each once: bit i of the second is
-    /// the first minus i.
-    fn take_holes(&mut self) -> Option<(u32, u64)> {
+    /// Takes the frames that are missing although three later ones arrived. Returns the highest hop
+    /// sequence number and a bitmap in which bit i stands for `highest - i`.
+    fn take_gaps(&mut self) -> Option<(u32, u64)> {
         let but_one = self.seen & self.seen.wrapping_sub(1);
         let but_two = but_one & but_one.wrapping_sub(1);
-        // Above the lowest bit that is left; nothing if three did not come.
+        // Keep the gaps older than the third-newest frame; none if fewer than three arrived.
         let third = but_two & but_two.wrapping_neg();
-        let passed = self.holes & !(third | third.wrapping_sub(1));
-        self.holes &= !passed;
+        let passed = self.gaps & !(third | third.wrapping_sub(1));
+        self.gaps &= !passed;
         self.highest
             .filter(|_| passed != 0)
             .map(|highest| (highest, passed))
@@ -285,18 +286,18 @@ impl Hops {
     }
 }
 
-/// How much longer than the least a frame took, from two clocks that agree in speed only: the
-/// least difference of the last 30 to 60 s counts as no queueing.
+/// Estimates queueing delay from two unsynchronised clocks that run at the same rate. The minimum
+/// clock difference of the last 30 to 60 s counts as zero queueing.
 #[derive(Debug, Default)]
-struct Clock {
-    /// The first difference; all others are relative to it.
+struct QueueingEstimator {
+    /// The first clock difference; later ones are relative to it.
     origin: Option<u32>,
-    least: i32,
-    least_before: i32,
+    min: i32,
+    min_before: i32,
     since: Time,
 }
 
-impl Clock {
+impl QueueingEstimator {
     fn queueing(&mut self, now: Time, hop_clock: u32) -> Duration {
         let difference = low(now.0).wrapping_sub(hop_clock);
         let origin = *self.origin.get_or_insert_with(|| {
@@ -306,12 +307,12 @@ impl Clock {
         let relative = difference.wrapping_sub(origin).cast_signed();
         if now - self.since > CLOCK_MEMORY {
             self.since = now;
-            self.least_before = self.least;
-            self.least = relative;
+            self.min_before = self.min;
+            self.min = relative;
         }
-        self.least = self.least.min(relative);
-        let least = self.least.min(self.least_before);
-        let queueing = relative.wrapping_sub(least).cast_unsigned();
+        self.min = self.min.min(relative);
+        let min = self.min.min(self.min_before);
+        let queueing = relative.wrapping_sub(min).cast_unsigned();
         if queueing > QUEUEING_US_MAX {
             *self = Self::default();
             return Duration::ZERO;
@@ -320,12 +321,12 @@ impl Clock {
     }
 }
 
-/// All neighbours: at most `peers_max`. Overflow: a new one is not taken.
+/// Table of at most `peers_max` neighbours. Overflow: new neighbours are rejected.
 #[derive(Debug)]
 pub(crate) struct Peers {
-    slots: Vec<Peer>,
+    slots: Vec<RelayPeer>,
     free: Vec<PeerIndex>,
-    index: HashMap<NodeId, PeerIndex, BuildHasherDefault<Fold>>,
+    index: HashMap<NodeId, PeerIndex, BuildHasherDefault<IdHasher>>,
     wakes: VecDeque<PeerIndex>,
 }
 
@@ -343,31 +344,31 @@ impl Peers {
         self.index.get(&id).copied()
     }
 
-    /// The index of `id`, made if absent and there is room.
+    /// Returns the index of `id`, adding it if the table has space.
     pub(crate) fn intern(&mut self, id: NodeId, config: &Config) -> Option<PeerIndex> {
         if let Some(found) = self.find(id) {
-            self.get_mut(found).named_by = None;
+            self.get_mut(found).planned_by = None;
             return Some(found);
         }
         if self.index.len() >= config.peers_max {
             return None;
         }
         let at = if let Some(at) = self.free.pop() {
-            self.slots[at as usize] = Peer::new(id, config);
+            self.slots[at as usize] = RelayPeer::new(id, config);
             at
         } else {
-            self.slots.push(Peer::new(id, config));
+            self.slots.push(RelayPeer::new(id, config));
             u32::try_from(self.slots.len() - 1).ok()?
         };
         self.index.insert(id, at);
         Some(at)
     }
 
-    pub(crate) fn get(&self, at: PeerIndex) -> &Peer {
+    pub(crate) fn get(&self, at: PeerIndex) -> &RelayPeer {
         &self.slots[at as usize]
     }
 
-    pub(crate) fn get_mut(&mut self, at: PeerIndex) -> &mut Peer {
+    pub(crate) fn get_mut(&mut self, at: PeerIndex) -> &mut RelayPeer {
         &mut self.slots[at as usize]
     }
 
@@ -378,7 +379,7 @@ impl Peers {
         self.open(at);
     }
 
-    /// Has the driver open the channel to `at` if an edge needs it.
+    /// Asks the driver to open the channel to `at` if an edge needs it.
     fn open(&mut self, at: PeerIndex) {
         let peer = self.get_mut(at);
         peer.opens = peer.up && peer.edges > 0;
@@ -387,22 +388,22 @@ impl Peers {
         }
     }
 
-    /// Forgets a neighbour that has neither channel nor edge.
+    /// Removes a neighbour that has neither a channel nor an edge.
     pub(crate) fn release(&mut self, at: PeerIndex) {
         let peer = self.get_mut(at);
         if peer.up || peer.edges > 0 {
             return;
         }
         peer.clear();
-        peer.named_by = None;
+        peer.planned_by = None;
         let id = peer.id;
         if self.index.remove(&id).is_some() {
             self.free.push(at);
         }
     }
 
-    /// Adds an edge to `at`: it is no stray from here on.
-    pub(crate) fn hold(&mut self, at: PeerIndex) {
+    /// Adds an edge reference to `at` and clears its record of stray frames.
+    pub(crate) fn add_edge(&mut self, at: PeerIndex) {
         let peer = self.get_mut(at);
         peer.edges += 1;
         peer.stray = None;
@@ -411,14 +412,14 @@ impl Peers {
         }
     }
 
-    /// Takes an edge away.
-    pub(crate) fn unhold(&mut self, at: PeerIndex) {
+    /// Removes an edge reference.
+    pub(crate) fn remove_edge(&mut self, at: PeerIndex) {
         let peer = self.get_mut(at);
         peer.edges = peer.edges.saturating_sub(1);
         self.release(at);
     }
 
-    /// Something waits for `at`: the driver is told once until it has fetched all.
+    /// Notifies the driver of frames for `at`, once until it has drained them.
     pub(crate) fn wake(&mut self, at: PeerIndex) {
         let peer = &mut self.slots[at as usize];
         if peer.up && !peer.woken {
@@ -427,7 +428,7 @@ impl Peers {
         }
     }
 
-    /// The driver has fetched all that waited for `at`.
+    /// Records that the driver has drained the queues of `at`.
     pub(crate) fn drained(&mut self, at: PeerIndex) {
         self.get_mut(at).woken = false;
     }
@@ -450,8 +451,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn queueing_is_what_a_frame_took_beyond_the_least() {
-        let mut clock = Clock::default();
+    fn queueing_is_transit_time_above_the_minimum() {
+        let mut clock = QueueingEstimator::default();
         let at = |us: u64| low(us + 4_000_000_000);
         assert_eq!(clock.queueing(Time(1_000), at(0)), Duration::ZERO);
         assert_eq!(
@@ -466,8 +467,8 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_set_starts_the_estimate_anew() {
-        let mut clock = Clock::default();
+    fn clock_reset_restarts_the_estimate() {
+        let mut clock = QueueingEstimator::default();
         assert_eq!(clock.queueing(Time(1_000), 1_000), Duration::ZERO);
         assert_eq!(clock.queueing(Time(2_000), 2_000_000_000), Duration::ZERO);
         let late = clock.queueing(Time(3_000), 1_000);
@@ -475,44 +476,44 @@ mod tests {
     }
 
     #[test]
-    fn a_hop_sequence_that_was_never_written_is_not_believed() {
-        let mut peer = Peer::new(NodeId::from_index(1), &Config::default());
+    fn ignores_hop_sequence_that_was_never_written() {
+        let mut peer = RelayPeer::new(NodeId::from_index(1), &Config::default());
         peer.hop_out = (1 << 32) + 5;
-        assert_eq!(peer.hop_told(3), (1 << 32) + 3);
-        assert_eq!(peer.hop_told(u32::MAX), (1 << 32) - 1);
-        assert_eq!(peer.hop_told(6), 0);
+        assert_eq!(peer.hop_received(3), (1 << 32) + 3);
+        assert_eq!(peer.hop_received(u32::MAX), (1 << 32) - 1);
+        assert_eq!(peer.hop_received(6), 0);
     }
 
     #[test]
-    fn a_hole_is_told_once_when_three_later_frames_have_come() {
-        let mut hops = Hops::default();
-        let mut told = |hop: u32| {
+    fn reports_gap_once_after_three_later_frames() {
+        let mut hops = HopHistory::default();
+        let mut receive = |hop: u32| {
             hops.note(Time(1), hop, Duration::from_millis(10));
-            hops.take_holes()
+            hops.take_gaps()
         };
         let start = u32::MAX - 2;
         let at = |n: u32| start.wrapping_add(n);
-        assert_eq!([0, 1, 4, 6].map(|n| told(at(n))), [None; 4]);
-        // 2 and 3 are passed by 4, 6 and 7; 5 by two only.
-        assert_eq!(told(at(7)), Some((at(7), 0b11_0000)));
-        assert_eq!(told(at(5)), None, "late, not lost");
-        assert_eq!([8, 9, 3, 10].map(|n| told(at(n))), [None; 4]);
+        assert_eq!([0, 1, 4, 6].map(|n| receive(at(n))), [None; 4]);
+        // Three frames (4, 6, 7) have overtaken 2 and 3, but only two have overtaken 5.
+        assert_eq!(receive(at(7)), Some((at(7), 0b11_0000)));
+        assert_eq!(receive(at(5)), None, "late, not lost");
+        assert_eq!([8, 9, 3, 10].map(|n| receive(at(n))), [None; 4]);
         assert_eq!(
-            [500, 501, 502, 503].map(|n| told(at(n))),
+            [500, 501, 502, 503].map(|n| receive(at(n))),
             [None; 4],
             "an outage"
         );
     }
 
     #[test]
-    fn what_was_written_is_found_by_its_hop_sequence_for_a_while() {
-        let mut peer = Peer::new(NodeId::from_index(1), &Config::default());
+    fn finds_recent_frames_by_hop_sequence() {
+        let mut peer = RelayPeer::new(NodeId::from_index(1), &Config::default());
         peer.hop_out = u64::from(u32::MAX) - 1;
         peer.next_hop();
         for seq in 1..=1_023 {
             peer.next_hop_of((7, seq));
         }
-        assert_eq!(peer.written(u32::MAX), None, "cannot be sent again");
+        assert_eq!(peer.written(u32::MAX), None, "not retransmittable");
         assert_eq!(peer.written(0), Some((7, 1)));
         assert_eq!(peer.written(1_022), Some((7, 1_023)));
         assert_eq!(peer.written(1_023), None, "not written yet");
@@ -523,23 +524,26 @@ mod tests {
     }
 
     #[test]
-    fn a_channel_opens_with_its_edge_and_not_with_the_first_frame() {
+    fn channel_opens_as_soon_as_it_has_an_edge() {
         let config = Config::default();
         let mut peers = Peers::new();
         let at = peers.intern(NodeId::from_index(1), &config).unwrap();
         peers.set_up(at, true);
-        assert_eq!(peers.poll_wake(), None, "nobody needs it");
-        peers.hold(at);
+        assert_eq!(peers.poll_wake(), None, "no edge needs the channel");
+        peers.add_edge(at);
         assert_eq!(peers.poll_wake(), Some(NodeId::from_index(1)));
         peers.drained(at);
         assert_eq!(peers.poll_wake(), None);
         peers.set_up(at, false);
         peers.set_up(at, true);
-        assert!(peers.poll_wake().is_some(), "it broke, and is needed");
+        assert!(
+            peers.poll_wake().is_some(),
+            "an edge needs the reopened channel"
+        );
     }
 
     #[test]
-    fn the_driver_is_woken_once_until_it_has_fetched_all() {
+    fn wakes_driver_once_until_drained() {
         let config = Config::default();
         let mut peers = Peers::new();
         let at = peers.intern(NodeId::from_index(4), &config).unwrap();
@@ -549,7 +553,10 @@ mod tests {
             stream: 0,
             flow: 0,
         };
-        peers.get_mut(at).control.push_back(Want::Top(flow));
+        peers
+            .get_mut(at)
+            .control
+            .push_back(PendingControl::Top(flow));
         peers.wake(at);
         peers.wake(at);
         assert_eq!(peers.poll_wake(), Some(NodeId::from_index(4)));

@@ -1,7 +1,7 @@
-//! Timed frames that wait for one neighbour: bounded, and what no longer fits goes first.
+//! Bounded send queue of timed frames for one neighbour.
 //!
-//! A frame waits for a quarter of the time it has left when it comes, no longer: a queue in which
-//! frames grow old until their deadline would only send frames that are late two hops further.
+//! A frame may wait for a quarter of the time that it has left on arrival. If frames could wait
+//! until their deadline, a backlog would send only frames that expire two hops later.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -10,42 +10,42 @@ use opus_core::Time;
 
 use crate::header::LEFT_UNIT_US;
 
-/// A timed frame on its way to a neighbour.
+/// A timed frame queued for a neighbour.
 #[derive(Clone, Debug)]
 pub(crate) struct Queued {
-    /// Without length field; hop fields are those of the hop before.
+    /// The frame without its length field, with the previous hop's fields.
     pub(crate) frame: Bytes,
-    /// When it is useless, by our clock.
+    /// Deadline on the local clock.
     pub(crate) expires: Time,
-    /// When it must have left this node.
+    /// Latest time to leave this node.
     pub(crate) leaves_by: Time,
-    /// Hops left, for the copy.
+    /// Hop limit for the outgoing copy.
     pub(crate) hop_limit: u8,
-    /// The acknowledgement can wait a little.
-    pub(crate) patient: bool,
-    /// This node can send it again if it is asked to.
-    pub(crate) kept: bool,
+    /// Whether the receiver may delay its acknowledgement.
+    pub(crate) delay_ack: bool,
+    /// Whether this node can retransmit the frame on request.
+    pub(crate) retransmittable: bool,
 }
 
 impl Queued {
-    /// A frame that came at `now` and is useless at `expires`.
+    /// Wraps a frame that arrived at `now` and has the deadline `expires`.
     pub(crate) fn new(now: Time, frame: Bytes, expires: Time, hop_limit: u8) -> Self {
         Self {
             frame,
             expires,
             leaves_by: now + (expires - now) / 4,
             hop_limit,
-            patient: false,
-            kept: false,
+            delay_ack: false,
+            retransmittable: false,
         }
     }
 
-    /// Whether it can be sent at `now` over a link of `delay`.
+    /// Whether the frame is still in time if sent at `now` over a link with `delay`.
     pub(crate) fn fits(&self, now: Time, delay: Duration) -> bool {
         now <= self.leaves_by && now + delay < self.expires
     }
 
-    /// Time left at `now`, 10 us.
+    /// Remaining time at `now`, in units of 10 us.
     pub(crate) fn left(&self, now: Time) -> u32 {
         left_units(now, self.expires)
     }
@@ -57,15 +57,15 @@ pub(crate) fn left_units(now: Time, expires: Time) -> u32 {
     u32::try_from(units).unwrap_or(u32::MAX)
 }
 
-/// A queue of at most `frames_max` frames and `bytes_max` bytes. Overflow: expired frames are
-/// dropped first, wherever they stand; then the oldest.
+/// A queue of at most `frames_max` frames and `bytes_max` bytes. Overflow: all expired frames are
+/// dropped first, then the oldest.
 #[derive(Clone, Debug)]
 pub(crate) struct Queue {
     frames_max: usize,
     bytes_max: usize,
     frames: VecDeque<Queued>,
     bytes: usize,
-    /// No frame here must have left before: spares most scans of a full queue.
+    /// Lower bound on `leaves_by` of all frames. Avoids most scans of a full queue.
     leaves_min: Time,
 }
 
@@ -80,14 +80,14 @@ impl Queue {
         }
     }
 
-    /// Adds a frame; returns how many others had to go.
+    /// Adds a frame and returns how many frames were dropped for it.
     pub(crate) fn push(&mut self, now: Time, item: Queued) -> u64 {
         let mut dropped = 0;
         let len = item.frame.len();
-        if !self.has_room(len) && self.leaves_min <= now {
+        if !self.has_space(len) && self.leaves_min <= now {
             dropped += self.drop_expired(now);
         }
-        while !self.has_room(len) {
+        while !self.has_space(len) {
             let Some(oldest) = self.frames.pop_front() else {
                 break;
             };
@@ -100,7 +100,7 @@ impl Queue {
         dropped
     }
 
-    /// The oldest frame, whatever its state.
+    /// Removes the oldest frame, even if it has expired.
     pub(crate) fn pop(&mut self) -> Option<Queued> {
         let item = self.frames.pop_front()?;
         self.bytes -= item.frame.len();
@@ -133,7 +133,7 @@ impl Queue {
         self.leaves_min = Time::MAX;
     }
 
-    fn has_room(&self, len: usize) -> bool {
+    fn has_space(&self, len: usize) -> bool {
         self.frames.len() < self.frames_max
             && (self.bytes + len <= self.bytes_max || self.frames.is_empty())
     }
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_queue_drops_what_is_expired_before_what_is_old() {
+    fn full_queue_drops_expired_frames_first() {
         let mut queue = Queue::new(3, 1_000);
         for (expires, byte) in [(900, 1), (100, 2), (900, 3)] {
             assert_eq!(queue.push(Time(0), item(expires, byte)), 0);
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_bounded_too_but_one_frame_always_fits() {
+    fn byte_limit_always_admits_one_frame() {
         let mut queue = Queue::new(9, 250);
         for byte in 1..=5 {
             queue.push(Time(0), item(900, byte));

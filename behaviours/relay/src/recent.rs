@@ -1,7 +1,7 @@
-//! The last frames of a timed flow, for neighbours that come while these are still in time.
+//! The most recent frames of a timed flow, kept for new neighbours.
 //!
-//! Whoever attaches a program sends or listens at once, but edges take some round trips to come
-//! about. What was sent meanwhile goes over a new edge as soon as it is there.
+//! Applications send and receive as soon as they attach, but edges take a few round trips to form.
+//! Frames sent in the meantime cross a new edge as soon as it exists, unless they have expired.
 
 use std::collections::VecDeque;
 
@@ -9,22 +9,22 @@ use opus_core::Time;
 
 use crate::{config::Config, flow::Ctx, queue::Queued};
 
-/// Frames of a flow: a quarter of a second at 50 a second. Fewer than make a node ask a slow
-/// neighbour to stop. Overflow: the oldest goes.
+/// Maximum frames per flow: a quarter of a second at 50 frames/s, and too few to trigger a prune.
+/// Overflow: the oldest is dropped.
 const FRAMES_MAX: usize = 12;
-/// Their bytes. They count among those of all backup rings, and take half of that room at most.
-/// Overflow: as above.
+/// Maximum bytes per flow. They count towards the node's buffer total and may use half of it.
+/// Overflow: the oldest frame is dropped.
 const BYTES_MAX: usize = Config::PAYLOAD_MAX;
 
-/// See the module.
+/// Recent frames of one flow, oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct Recent {
+pub(crate) struct RecentFrames {
     frames: VecDeque<Queued>,
     bytes: usize,
 }
 
-impl Recent {
-    /// Keeps a frame that went on to all neighbours there are.
+impl RecentFrames {
+    /// Stores a frame that was forwarded to all current neighbours.
     pub(crate) fn keep(&mut self, ctx: &mut Ctx<'_>, item: Queued) {
         let bytes = item.frame.len();
         let is_full = |recent: &Self, ctx: &Ctx<'_>| {
@@ -42,7 +42,7 @@ impl Recent {
         self.frames.push_back(item);
     }
 
-    /// Forgets what is past its deadline. Whether there is more.
+    /// Drops expired frames. Returns whether any remain.
     pub(crate) fn expire(&mut self, ctx: &mut Ctx<'_>) -> bool {
         let is_over = |item: &Queued, now: Time| item.expires <= now;
         while self
@@ -59,7 +59,7 @@ impl Recent {
         while self.pop(ctx) {}
     }
 
-    /// What is kept, in the order in which it came.
+    /// The frames in order of arrival.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Queued> {
         self.frames.iter()
     }

@@ -1,5 +1,4 @@
-//! How a complete flow speaks with its neighbours: digests up, tops down, holds, and what follows
-//! when edges and channels come and go.
+//! Control traffic of a complete flow: digests, tops, and reactions to edge and channel changes.
 
 use bytes::BytesMut;
 use opus_core::NodeId;
@@ -7,27 +6,27 @@ use opus_core::NodeId;
 use crate::{
     ack::{BRANCHES_MAX, Digest, Top, WORDS_MAX},
     command::Event,
-    complete::{Complete, Cursor, Role, Told, Up, slots_max},
-    flow::{Control, Ctx, Timer},
+    complete::{Complete, Cursor, LastDigest, Role, Upstream, slots_max},
+    flow::{ControlHeader, Ctx, Timer},
     forward::Verdict,
     header::{FLAG_ACK_NOW, FLAG_COMPLETE, Header, Kind},
-    link::{Link, Presence, Standing, is_overtaken},
-    peer::{PeerIndex, Want},
-    sink::Sink,
+    link::{Downstream, Presence, SyncState, is_overtaken},
+    peer::{PeerIndex, PendingControl},
+    sink::LocalSink,
 };
 
-/// Ticks between digests to a parent that does not answer, at most: 6 s.
-const PATIENCE_MAX: u32 = 30;
+/// Maximum ticks between digests to an unresponsive parent: 6 s.
+const BACKOFF_TICKS_MAX: u32 = 30;
 
 impl Complete {
-    /// A digest from the neighbour `from`, which is downstream.
+    /// Handles a digest from the downstream neighbour `from`.
     pub(crate) fn on_digest(
         &mut self,
         ctx: &mut Ctx<'_>,
         from: PeerIndex,
         header: &Header,
         digest: &Digest,
-        hop_told: u64,
+        hop_received: u64,
     ) -> Verdict {
         let here = Presence::Here(from);
         let Some(index) = self.links.iter().position(|link| link.presence == here) else {
@@ -39,77 +38,77 @@ impl Complete {
         self.rewind_for(ctx, index, digest);
         self.keep_orphans(ctx, index, digest);
         let link = &mut self.links[index];
-        link.on_digest(ctx.now, &self.ring, digest, hop_told);
-        // It must hear where it stands unless it needs exactly what we can give.
+        link.on_digest(ctx.now, &self.ring, digest, hop_received);
+        // The child needs a top unless the ring can serve its position directly.
         let position = digest.position;
         if position.is_none_or(|at| self.ring.available_from(at) != at) {
-            self.want_top(ctx, index);
+            self.queue_top(ctx, index);
         }
-        self.ready(ctx, index);
+        self.mark_ready(ctx, index);
         self.release_holds();
         self.on_acked(ctx);
         Verdict::Accepted
     }
 
-    /// A child needs frames from before our ring: they are fetched for it from upstream.
+    /// Rewinds the ring if a child needs earlier frames, and requests them from upstream.
     fn rewind_for(&mut self, ctx: &mut Ctx<'_>, index: usize, digest: &Digest) {
-        let wants = self.links[index].wants(digest);
-        let (Some(wants), Some(first)) = (wants, self.ring.first()) else {
+        let needed = self.links[index].first_needed(digest);
+        let (Some(needed), Some(first)) = (needed, self.ring.first()) else {
             return;
         };
-        if wants < first
-            && wants >= self.gone
+        if needed < first
+            && needed >= self.rewind_min
             && self.role != Role::Source
-            && self.ring.rewind(wants, slots_max(ctx))
+            && self.ring.rewind(needed, slots_max(ctx))
         {
-            self.want_digests(ctx);
+            self.queue_digests(ctx);
         }
     }
 
-    /// A top from the neighbour `from`, which is upstream.
+    /// Handles a top from the upstream neighbour `from`.
     pub(crate) fn on_top(
         &mut self,
         ctx: &mut Ctx<'_>,
         from: PeerIndex,
         header: &Header,
         top: &Top,
-        sinks: &mut [Sink],
+        sinks: &mut [LocalSink],
     ) -> Verdict {
-        let Some(up) = self.ups.iter_mut().find(|up| up.peer == from) else {
+        let Some(up) = self.upstreams.iter_mut().find(|up| up.peer == from) else {
             return Verdict::Dropped;
         };
-        if is_overtaken(&mut up.last, header.hop_seq) {
+        if is_overtaken(&mut up.last_hop, header.hop_seq) {
             return Verdict::Duplicate;
         }
         up.confirmed = true;
         up.unanswered = 0;
         up.segments = top.segments;
-        up.heard = top.heard;
+        up.echoed_position = top.heard;
         up.start = top.start.or(up.start);
         let promised = self.promised.into_iter().chain(top.start).min();
         if self.ring.position().is_none() && self.promised != promised {
             self.promised = promised;
-            self.want_tops(ctx);
+            self.queue_tops(ctx);
         }
         if header.flags & FLAG_ACK_NOW != 0 {
-            // After the time for reordering: what is missing then is missing.
-            self.asked = true;
+            // Reply after the reordering delay, so that reported gaps are real losses.
+            self.digest_due = true;
             self.schedule_gap(ctx);
         }
         if top.stable > self.stable && self.role != Role::Source {
             self.stable = top.stable;
-            self.settle(ctx);
+            self.evict_stable(ctx);
             let behind = ctx.config.window_frames as u64 / 8;
             for index in 0..self.links.len() {
-                if self.links[index].stable_told.saturating_add(behind) <= self.stable {
-                    self.want_top(ctx, index);
+                if self.links[index].stable_sent.saturating_add(behind) <= self.stable {
+                    self.queue_top(ctx, index);
                 }
             }
         }
-        if self.ring.has_hole() {
+        if self.ring.has_gap() {
             self.skip_what_is_gone(ctx);
-            self.feed(ctx, sinks);
-            self.settle(ctx);
+            self.distribute(ctx, sinks);
+            self.evict_stable(ctx);
         }
         ctx.arm_tick();
         Verdict::Accepted
@@ -131,8 +130,8 @@ impl Complete {
         }
         Digest {
             position,
-            wish: if position.is_none() {
-                self.wish()
+            requested_start: if position.is_none() {
+                self.requested_start()
             } else {
                 None
             },
@@ -146,41 +145,41 @@ impl Complete {
         }
     }
 
-    /// The earliest sequence that anybody here or below asks for while we have no position.
-    pub(crate) fn wish(&self) -> Option<u64> {
-        let links = self.links.iter().filter_map(|link| link.wish);
+    /// Earliest start requested at or below this node, for a flow without a position.
+    pub(crate) fn requested_start(&self) -> Option<u64> {
+        let links = self.links.iter().filter_map(|link| link.requested_start);
         let cursors = self.cursors.iter().filter_map(|cursor| cursor.next);
         links.chain(cursors).chain(self.promised).min()
     }
 
-    /// Names of the nodes below that have told us where they stand, children first.
+    /// Short ids of the descendants that have sent a digest, children first.
     fn branches(&self) -> Vec<u64> {
         let here = || {
             self.links
                 .iter()
-                .filter(|link| link.peer().is_some() && link.standing != Standing::New)
+                .filter(|link| link.peer().is_some() && link.sync != SyncState::New)
         };
-        let children = here().map(Link::name);
+        let children = here().map(Downstream::short_id);
         let below = here().flat_map(|link| link.branches.iter().copied());
         children.chain(below).take(BRANCHES_MAX).collect()
     }
 
-    /// Writes the digest that was wanted for `peer`.
+    /// Writes the digest queued for `peer`.
     pub(crate) fn write_digest(&mut self, ctx: &mut Ctx<'_>, peer: PeerIndex, out: &mut BytesMut) {
         let Some(index) = self
-            .ups
+            .upstreams
             .iter()
-            .position(|up| up.peer == peer && up.digest_wanted)
+            .position(|up| up.peer == peer && up.digest_queued)
         else {
             return;
         };
         let digest = self.digest(ctx, peer);
-        self.told = self.state();
-        let up = &mut self.ups[index];
-        up.digest_wanted = false;
+        self.last_digest = self.state();
+        let up = &mut self.upstreams[index];
+        up.digest_queued = false;
         up.unanswered = up.unanswered.saturating_add(1);
-        up.patience = up.unanswered.min(PATIENCE_MAX);
-        let control = Control {
+        up.backoff_ticks = up.unanswered.min(BACKOFF_TICKS_MAX);
+        let control = ControlHeader {
             kind: Kind::Digest,
             flags: FLAG_COMPLETE,
             seq: digest.position.unwrap_or(0),
@@ -188,19 +187,20 @@ impl Complete {
         ctx.write_control(peer, self.name.tag, control, &digest.encode(), out);
     }
 
-    /// Writes the top that was wanted for `peer`.
+    /// Writes the top queued for `peer`.
     pub(crate) fn write_top(&mut self, ctx: &mut Ctx<'_>, peer: PeerIndex, out: &mut BytesMut) {
         let here = Presence::Here(peer);
         let Some(link) = self
             .links
             .iter_mut()
-            .find(|link| link.presence == here && link.top_wanted)
+            .find(|link| link.presence == here && link.top_queued)
         else {
             return;
         };
-        link.top_wanted = false;
-        link.stable_told = self.stable;
-        let asks = link.is_unsure() || link.is_behind(&self.ring) || link.stable_seen < self.stable;
+        link.top_queued = false;
+        link.stable_sent = self.stable;
+        let needs_digest =
+            link.is_unconfirmed() || link.is_behind(&self.ring) || link.stable_seen < self.stable;
         let top = Top {
             stable: self.stable,
             start: link
@@ -210,20 +210,20 @@ impl Complete {
             heard: link.position,
             segments: self.ring.segments(),
         };
-        let control = Control {
+        let control = ControlHeader {
             kind: Kind::Top,
-            flags: FLAG_COMPLETE | if asks { FLAG_ACK_NOW } else { 0 },
+            flags: FLAG_COMPLETE | if needs_digest { FLAG_ACK_NOW } else { 0 },
             seq: self.ring.position().unwrap_or(0),
         };
         ctx.write_control(peer, self.name.tag, control, &top.encode(), out);
     }
 
-    fn state(&self) -> Told {
+    fn state(&self) -> LastDigest {
         let position = self.ring.position();
-        Told {
+        LastDigest {
             position,
-            wish: if position.is_none() {
-                self.wish()
+            requested_start: if position.is_none() {
+                self.requested_start()
             } else {
                 None
             },
@@ -232,16 +232,16 @@ impl Complete {
         }
     }
 
-    /// Queues a digest to each neighbour upstream.
-    pub(crate) fn want_digests(&mut self, ctx: &mut Ctx<'_>) {
-        for up in &mut self.ups {
-            if !up.digest_wanted {
-                up.digest_wanted = ctx.want(up.peer, Want::Digest(self.name.at));
+    /// Queues a digest for each upstream neighbour.
+    pub(crate) fn queue_digests(&mut self, ctx: &mut Ctx<'_>) {
+        for up in &mut self.upstreams {
+            if !up.digest_queued {
+                up.digest_queued = ctx.queue_control(up.peer, PendingControl::Digest(self.name.at));
             }
         }
     }
 
-    /// A digest at once if enough has changed since the last one; else the tick will send it.
+    /// Queues a digest after enough progress. Otherwise the next tick sends it.
     pub(crate) fn digest_if_due(&mut self, ctx: &mut Ctx<'_>) {
         ctx.arm_tick();
         let position = self.ring.position().unwrap_or(0);
@@ -252,27 +252,33 @@ impl Complete {
             .digest_frames
             .min(ctx.config.window_frames as u64 / 8);
         let every = every.clamp(1, eighth as u64);
-        let ahead = position.saturating_sub(self.told.position.unwrap_or(0)) >= every;
-        if ahead || self.acked().unwrap_or(0).saturating_sub(self.told.acked) >= every {
-            self.want_digests(ctx);
+        let ahead = position.saturating_sub(self.last_digest.position.unwrap_or(0)) >= every;
+        if ahead
+            || self
+                .acked()
+                .unwrap_or(0)
+                .saturating_sub(self.last_digest.acked)
+                >= every
+        {
+            self.queue_digests(ctx);
         }
     }
 
-    pub(crate) fn want_top(&mut self, ctx: &mut Ctx<'_>, index: usize) {
+    pub(crate) fn queue_top(&mut self, ctx: &mut Ctx<'_>, index: usize) {
         let at = self.name.at;
         let link = &mut self.links[index];
-        if let Some(peer) = link.peer().filter(|_| !link.top_wanted) {
-            link.top_wanted = ctx.want(peer, Want::Top(at));
+        if let Some(peer) = link.peer().filter(|_| !link.top_queued) {
+            link.top_queued = ctx.queue_control(peer, PendingControl::Top(at));
         }
     }
 
-    pub(crate) fn want_tops(&mut self, ctx: &mut Ctx<'_>) {
+    pub(crate) fn queue_tops(&mut self, ctx: &mut Ctx<'_>) {
         for index in 0..self.links.len() {
-            self.want_top(ctx, index);
+            self.queue_top(ctx, index);
         }
     }
 
-    /// A hole will be told to the parent unless reordering fills it first.
+    /// Schedules a gap report, unless a reordered frame fills the gap first.
     pub(crate) fn schedule_gap(&mut self, ctx: &mut Ctx<'_>) {
         if !self.gap_set {
             self.gap_set = true;
@@ -284,13 +290,16 @@ impl Complete {
 
     pub(crate) fn on_gap(&mut self, ctx: &mut Ctx<'_>) {
         self.gap_set = false;
-        if std::mem::take(&mut self.asked) || self.ring.has_hole() || self.ring.position().is_none()
+        if std::mem::take(&mut self.digest_due)
+            || self.ring.has_gap()
+            || self.ring.position().is_none()
         {
-            self.want_digests(ctx);
+            self.queue_digests(ctx);
         }
     }
 
-    /// Looks after digests, tops, holds and slowness. Returns whether to look again.
+    /// Sends periodic digests and tops, expires holds and cuts off stalled branches. Returns
+    /// whether another tick is needed.
     pub(crate) fn on_tick(&mut self, ctx: &mut Ctx<'_>) -> bool {
         let mut busy = self.tick_up(ctx);
         let held = self.links.len();
@@ -304,23 +313,23 @@ impl Complete {
             };
             let behind = link.is_behind(&self.ring);
             if !behind {
-                link.rest(ctx.now);
+                link.reset_stall_timers(ctx.now);
             } else if self.role != Role::Former
-                && link.standing != Standing::Cut
+                && link.sync != SyncState::Cut
                 && link.is_slow(ctx.now, ctx.config.slow)
             {
-                link.standing = Standing::Cut;
+                link.sync = SyncState::Cut;
                 changed = true;
                 let overlay = self.name.id.overlay;
                 let child = link.id;
-                ctx.out.tell(Event::SlowBranch { overlay, child });
+                ctx.out.emit(Event::SlowBranch { overlay, child });
             }
             let link = &self.links[index];
-            let unsure = link.is_unsure() || behind || link.stable_seen < self.stable;
-            let knows = self.ring.position().or(self.promised).is_some();
-            if unsure && link.standing != Standing::Cut && knows {
+            let needs_top = link.is_unconfirmed() || behind || link.stable_seen < self.stable;
+            let has_start = self.ring.position().or(self.promised).is_some();
+            if needs_top && link.sync != SyncState::Cut && has_start {
                 busy |= ctx.peers.get(peer).up || behind;
-                self.want_top(ctx, index);
+                self.queue_top(ctx, index);
             }
         }
         if changed {
@@ -330,51 +339,52 @@ impl Complete {
     }
 
     fn tick_up(&mut self, ctx: &mut Ctx<'_>) -> bool {
-        let news = self.state() != self.told || self.ring.has_hole();
+        let changed = self.state() != self.last_digest || self.ring.has_gap();
         let mut busy = false;
         let at = self.name.at;
-        for up in &mut self.ups {
+        for up in &mut self.upstreams {
             if !ctx.peers.get(up.peer).up {
                 continue;
             }
-            if up.confirmed && !news {
+            if up.confirmed && !changed {
                 continue;
             }
             busy = true;
-            up.patience = up.patience.saturating_sub(1);
-            if !up.digest_wanted && (up.confirmed || up.patience == 0) {
-                up.digest_wanted = ctx.want(up.peer, Want::Digest(at));
+            up.backoff_ticks = up.backoff_ticks.saturating_sub(1);
+            if !up.digest_queued && (up.confirmed || up.backoff_ticks == 0) {
+                up.digest_queued = ctx.queue_control(up.peer, PendingControl::Digest(at));
             }
         }
         busy
     }
 
-    /// The edges changed: frames come from `ups` and go to `downs`.
+    /// Replaces the upstream and downstream neighbours.
     pub(crate) fn set_neighbours(
         &mut self,
         ctx: &mut Ctx<'_>,
-        ups: &[(NodeId, PeerIndex)],
-        downs: &[(NodeId, PeerIndex)],
+        upstreams: &[(NodeId, PeerIndex)],
+        downstreams: &[(NodeId, PeerIndex)],
     ) {
-        self.ups.retain(|up| ups.iter().any(|(id, _)| *id == up.id));
-        for &(id, peer) in ups {
-            if !self.ups.iter().any(|up| up.id == id) {
-                self.ups.push(Up::new(id, peer));
+        self.upstreams
+            .retain(|up| upstreams.iter().any(|(id, _)| *id == up.id));
+        for &(id, peer) in upstreams {
+            if !self.upstreams.iter().any(|up| up.id == id) {
+                self.upstreams.push(Upstream::new(id, peer));
             }
         }
-        self.hold_all_but(ctx, downs);
+        self.hold_all_but(ctx, downstreams);
         let start = self.ring.position().or(self.promised);
-        for &(id, peer) in downs {
+        for &(id, peer) in downstreams {
             match self.links.iter_mut().find(|link| link.is_of(id)) {
                 Some(link) if link.peer().is_none() => link.revive(ctx.now, peer),
                 Some(_) => {}
-                None => self.links.push(Link::new(ctx.now, id, peer, start)),
+                None => self.links.push(Downstream::new(ctx.now, id, peer, start)),
             }
         }
         self.release_holds();
         self.extend_holds(ctx);
-        self.want_digests(ctx);
-        self.want_tops(ctx);
+        self.queue_digests(ctx);
+        self.queue_tops(ctx);
         self.on_acked(ctx);
     }
 
@@ -383,45 +393,51 @@ impl Complete {
         for index in 0..self.links.len() {
             if self.links[index].peer() == Some(peer) {
                 self.links[index].unconfirm(ctx.now);
-                self.want_top(ctx, index);
+                self.queue_top(ctx, index);
             }
         }
-        for up in self.ups.iter_mut().filter(|up| up.peer == peer) {
-            *up = Up::new(up.id, up.peer);
-            up.digest_wanted = ctx.want(peer, Want::Digest(self.name.at));
+        for up in self.upstreams.iter_mut().filter(|up| up.peer == peer) {
+            *up = Upstream::new(up.id, up.peer);
+            up.digest_queued = ctx.queue_control(peer, PendingControl::Digest(self.name.at));
         }
         ctx.arm_tick();
     }
 
-    /// A local sink reads from here on: after `resume` if the ring reaches back or can be filled.
+    /// Attaches a local sink. It starts after `resume` if those frames are buffered or can be
+    /// fetched.
     pub(crate) fn add_sink(&mut self, ctx: &mut Ctx<'_>, att: u32, resume: Option<u64>) {
-        let wish = resume.map(|seq| seq.saturating_add(1).min(u64::MAX - 2));
+        let requested_start = resume.map(|seq| seq.saturating_add(1).min(u64::MAX - 2));
         let next = match (self.ring.position(), self.ring.first()) {
             (Some(position), Some(first)) => {
-                let wish = wish.filter(|&wish| wish <= position).unwrap_or(position);
-                if wish < first && wish >= self.gone && self.role != Role::Source {
-                    self.ring.rewind(wish, slots_max(ctx));
+                let requested_start = requested_start
+                    .filter(|&requested_start| requested_start <= position)
+                    .unwrap_or(position);
+                if requested_start < first
+                    && requested_start >= self.rewind_min
+                    && self.role != Role::Source
+                {
+                    self.ring.rewind(requested_start, slots_max(ctx));
                 }
-                Some(wish)
+                Some(requested_start)
             }
-            (Some(_) | None, None) | (None, Some(_)) => wish,
+            (Some(_) | None, None) | (None, Some(_)) => requested_start,
         };
         self.cursors.push(Cursor {
             att,
             next,
             acked: next.map_or(0, |next| next - 1),
         });
-        self.want_digests(ctx);
+        self.queue_digests(ctx);
         self.on_acked(ctx);
     }
 
-    /// A local sink is gone.
+    /// Detaches a local sink.
     pub(crate) fn remove_sink(&mut self, ctx: &mut Ctx<'_>, att: u32) {
         self.cursors.retain(|cursor| cursor.att != att);
         self.on_acked(ctx);
     }
 
-    /// A local sink has taken everything up to `seq`.
+    /// Records that a local sink has consumed all frames up to `seq`.
     pub(crate) fn on_taken(&mut self, att: u32, seq: u64) {
         if let Some(cursor) = self.cursors.iter_mut().find(|cursor| cursor.att == att) {
             let handed = cursor.next.is_some_and(|next| seq < next);
@@ -433,15 +449,15 @@ impl Complete {
         }
     }
 
-    /// The stream is of a former source from here on: any neighbour may have what we lack, and
-    /// lack what we have.
+    /// Marks the flow as a former source's. Every neighbour becomes both upstream and downstream,
+    /// since any of them may have frames that the others lack.
     pub(crate) fn retire(&mut self, ctx: &mut Ctx<'_>, all: &[(NodeId, PeerIndex)]) {
         self.role = Role::Former;
         self.set_neighbours(ctx, all, all);
     }
 }
 
-impl Up {
+impl Upstream {
     pub(crate) fn new(id: NodeId, peer: PeerIndex) -> Self {
         Self {
             id,
@@ -449,11 +465,11 @@ impl Up {
             confirmed: false,
             segments: crate::segments::Segments::default(),
             start: None,
-            heard: None,
-            last: None,
-            digest_wanted: false,
+            echoed_position: None,
+            last_hop: None,
+            digest_queued: false,
             unanswered: 0,
-            patience: 0,
+            backoff_ticks: 0,
         }
     }
 }

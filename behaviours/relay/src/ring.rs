@@ -1,9 +1,9 @@
-//! The backup ring of a complete flow: the frames that some sink may still need, by sequence.
+//! The ring buffer of a complete flow, which holds the frames that some sink may still need.
 //!
-//! It is the dedup window, the reorder buffer, the queue to every child and the store for repair
-//! in one. Sequences are contiguous within a *segment*; a restarted source begins a new one. A
-//! ring has at most two: the closed `old` one, without holes, and the current one, whose holes are
-//! fetched from the parent. `position` is the first hole: all before it is here or was.
+//! It serves as dedup window, reorder buffer, send queue and retransmission buffer at once.
+//! Sequence numbers are contiguous within a *segment*, and a restarted source begins a new one. A
+//! ring has at most two segments. The `old` one is closed and has no gaps. Gaps in the current one
+//! are filled from the parent. `position` is the first gap: all earlier frames were received.
 
 use std::collections::VecDeque;
 
@@ -12,59 +12,59 @@ use opus_core::Time;
 
 use crate::{
     header::{LEFT_MAX, LEFT_UNIT_US},
-    segments::{Segments, epoch},
+    segments::{Segments, incarnation},
 };
 
 /// A frame in the ring.
 #[derive(Clone, Debug)]
-pub(crate) struct Entry {
-    /// Without length field; hop fields are those of the hop before.
+pub(crate) struct RingEntry {
+    /// The frame without its length field, with the previous hop's fields.
     pub(crate) frame: Bytes,
-    /// When it came.
+    /// Arrival time.
     pub(crate) arrived: Time,
-    /// Time left when it came, 10 us; tells the age ([`LEFT_MAX`]).
+    /// Remaining time on arrival, in units of 10 us. Gives the frame's age; see [`LEFT_MAX`].
     pub(crate) left: u32,
-    /// Hops left, for copies.
+    /// Hop limit for outgoing copies.
     pub(crate) hop_limit: u8,
-    /// It filled a hole.
+    /// Whether the frame filled a gap.
     pub(crate) repaired: bool,
-    /// Its tag was checked and fits.
-    pub(crate) genuine: bool,
+    /// Whether its tag has been verified.
+    pub(crate) authentic: bool,
 }
 
-impl Entry {
-    /// Time left at `now`, 10 us.
+impl RingEntry {
+    /// Remaining time at `now`, in units of 10 us.
     pub(crate) fn left(&self, now: Time) -> u32 {
         let stay = now.0.saturating_sub(self.arrived.0) / LEFT_UNIT_US;
         self.left
             .saturating_sub(u32::try_from(stay).unwrap_or(u32::MAX))
     }
 
-    /// Time since the source's `send`, by residence and link delays, microseconds.
+    /// Microseconds since the source's `send`, summed from residence times and link delays.
     pub(crate) fn age_us(&self, now: Time) -> u64 {
         u64::from(LEFT_MAX - self.left(now).min(LEFT_MAX)) * LEFT_UNIT_US
     }
 }
 
-/// What became of a frame.
+/// Result of [`Ring::insert`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Inserted {
-    /// Taken, at the end of all before.
+    /// Stored in sequence.
     Next,
-    /// Taken; it filled a hole before a later frame.
+    /// Stored in a gap.
     Filled,
-    /// Taken; there is a hole before it.
+    /// Stored after a gap.
     Ahead,
-    /// Was here already.
+    /// Received before.
     Duplicate,
-    /// Further ahead than the ring holds, or of another epoch.
+    /// Too far ahead, or from another incarnation of the source.
     Beyond,
 }
 
 #[derive(Debug)]
 struct Segment {
     first: u64,
-    slots: VecDeque<Option<Entry>>,
+    slots: VecDeque<Option<RingEntry>>,
 }
 
 impl Segment {
@@ -85,12 +85,12 @@ impl Segment {
         (index < self.slots.len()).then_some(index)
     }
 
-    fn get(&self, seq: u64) -> Option<&Entry> {
+    fn get(&self, seq: u64) -> Option<&RingEntry> {
         self.slots.get(self.index(seq)?)?.as_ref()
     }
 }
 
-/// See the module.
+/// Frames of one complete flow, indexed by sequence number.
 #[derive(Debug, Default)]
 pub(crate) struct Ring {
     old: Option<Segment>,
@@ -101,14 +101,14 @@ pub(crate) struct Ring {
 }
 
 impl Ring {
-    /// Begins at `first` with nothing; only once.
+    /// Starts the empty ring at `first`. Must be called only once.
     pub(crate) fn open(&mut self, first: u64) {
         debug_assert!(self.current.is_none(), "a ring is opened once");
         self.current = Some(Segment::new(first));
         self.position = first;
     }
 
-    /// The first sequence of the current segment that is not here; `None` before `open`.
+    /// First missing sequence number of the current segment; `None` before `open`.
     pub(crate) fn position(&self) -> Option<u64> {
         self.current.as_ref().map(|_| self.position)
     }
@@ -132,12 +132,12 @@ impl Ring {
         self.bytes
     }
 
-    /// Whether frames after a hole are here.
-    pub(crate) fn has_hole(&self) -> bool {
+    /// Whether the ring holds frames after a gap.
+    pub(crate) fn has_gap(&self) -> bool {
         self.end().is_some_and(|end| end > self.position)
     }
 
-    pub(crate) fn get(&self, seq: u64) -> Option<&Entry> {
+    pub(crate) fn get(&self, seq: u64) -> Option<&RingEntry> {
         let current = self.current.as_ref()?;
         if seq >= current.first {
             return current.get(seq);
@@ -160,7 +160,7 @@ impl Ring {
         }
     }
 
-    /// What children may be told: the segments that this ring can give.
+    /// The ranges that this ring can serve to children.
     pub(crate) fn segments(&self) -> Segments {
         let mut segments = Segments::default();
         if let Some(old) = &self.old {
@@ -172,7 +172,7 @@ impl Ring {
         segments
     }
 
-    /// Whether `seq` is further ahead than `slots_max` sequences of the current segment.
+    /// Whether `seq` lies `slots_max` or more beyond the start of the current segment.
     pub(crate) fn is_beyond(&self, seq: u64, slots_max: usize) -> bool {
         let first = self
             .current
@@ -181,8 +181,8 @@ impl Ring {
         seq.saturating_sub(first) >= slots_max as u64
     }
 
-    /// Puts a frame in its place. At most `slots_max` sequences in the current segment.
-    pub(crate) fn insert(&mut self, seq: u64, mut entry: Entry, slots_max: usize) -> Inserted {
+    /// Stores a frame. The current segment spans at most `slots_max` sequence numbers.
+    pub(crate) fn insert(&mut self, seq: u64, mut entry: RingEntry, slots_max: usize) -> Inserted {
         let position = self.position;
         let Some(current) = &mut self.current else {
             return Inserted::Beyond;
@@ -218,7 +218,7 @@ impl Ring {
         what
     }
 
-    /// Moves the position over what is here.
+    /// Advances the position past all contiguous frames.
     fn advance(&mut self) {
         let Some(current) = &self.current else { return };
         while current.get(self.position).is_some() {
@@ -226,8 +226,8 @@ impl Ring {
         }
     }
 
-    /// Opens room for sequences from `seq` on, before those held: a child needs them and this
-    /// node never had them. At most `slots_max` in all. Returns whether it was possible.
+    /// Extends the ring back to `seq`, for a child that needs frames which this node never had.
+    /// Fails if the ring would exceed `slots_max` or span two incarnations.
     pub(crate) fn rewind(&mut self, seq: u64, slots_max: usize) -> bool {
         let Some(current) = &mut self.current else {
             return false;
@@ -236,7 +236,7 @@ impl Ring {
             return false;
         };
         let fits = usize::try_from(back).is_ok_and(|back| back + current.slots.len() <= slots_max);
-        if !fits || self.old.is_some() || epoch(seq) != epoch(current.first) {
+        if !fits || self.old.is_some() || incarnation(seq) != incarnation(current.first) {
             return false;
         }
         for _ in 0..back {
@@ -247,12 +247,12 @@ impl Ring {
         true
     }
 
-    /// Gives up all before `seq`, which lies in the current segment or begins a new one.
+    /// Skips all frames before `seq`, which lies in the current segment or begins a new one.
     pub(crate) fn jump(&mut self, seq: u64) {
         let Some(current) = &mut self.current else {
             return;
         };
-        if epoch(seq) == epoch(current.first) && seq <= current.end() {
+        if incarnation(seq) == incarnation(current.first) && seq <= current.end() {
             while self.first().is_some_and(|first| first < seq) {
                 self.pop_front();
             }
@@ -260,7 +260,7 @@ impl Ring {
             self.advance();
             return;
         }
-        // The old segment keeps what has no hole before it.
+        // The closed segment keeps only the frames before its first gap.
         let keep = usize::try_from(self.position.saturating_sub(current.first)).unwrap_or(0);
         for entry in current
             .slots
@@ -293,7 +293,7 @@ impl Ring {
         }
     }
 
-    /// Frames and their bytes after `stable`.
+    /// Number of sequence numbers after `stable`.
     pub(crate) fn outstanding(&self, stable: u64) -> usize {
         let count = |segment: &Segment| {
             let from = segment.first.max(stable.saturating_add(1));
@@ -302,7 +302,7 @@ impl Ring {
         self.old.as_ref().map_or(0, count) + self.current.as_ref().map_or(0, count)
     }
 
-    /// Drops the first slot; false if there is none.
+    /// Drops the first slot. Returns `false` if the ring is empty.
     fn pop_front(&mut self) -> bool {
         if let Some(old) = &mut self.old {
             let entry = old.slots.pop_front();
@@ -326,7 +326,7 @@ impl Ring {
         true
     }
 
-    fn account(&mut self, gone: Option<Entry>) {
+    fn account(&mut self, gone: Option<RingEntry>) {
         if let Some(entry) = gone {
             self.frames -= 1;
             self.bytes -= entry.frame.len();
@@ -341,14 +341,14 @@ mod tests {
     const E1: u64 = 1 << 40;
     const E2: u64 = 2 << 40;
 
-    fn entry(len: usize) -> Entry {
-        Entry {
+    fn entry(len: usize) -> RingEntry {
+        RingEntry {
             frame: Bytes::from(vec![0; len]),
             arrived: Time(0),
             left: LEFT_MAX,
             hop_limit: 9,
             repaired: false,
-            genuine: true,
+            authentic: true,
         }
     }
 
@@ -362,10 +362,10 @@ mod tests {
     }
 
     #[test]
-    fn the_position_is_the_first_hole() {
+    fn position_is_the_first_gap() {
         let mut ring = ring(&[1, 2, 5]);
         assert_eq!(ring.position(), Some(E1 + 3));
-        assert!(ring.has_hole());
+        assert!(ring.has_gap());
         assert_eq!(ring.insert(E1 + 3, entry(10), 100), Inserted::Filled);
         assert_eq!(ring.insert(E1 + 3, entry(10), 100), Inserted::Duplicate);
         assert_eq!(ring.insert(E1 + 4, entry(10), 100), Inserted::Filled);
@@ -387,14 +387,14 @@ mod tests {
     }
 
     #[test]
-    fn a_new_epoch_keeps_the_old_one_until_it_is_stable() {
+    fn keeps_previous_incarnation_until_it_is_stable() {
         let mut ring = ring(&[1, 2, 4]);
         ring.jump(E2 + 1);
         assert_eq!(ring.insert(E2 + 1, entry(10), 100), Inserted::Next);
         assert_eq!(ring.first(), Some(E1 + 1));
         assert!(
             ring.get(E1 + 4).is_none(),
-            "behind a hole that nobody can fill"
+            "follows a gap that cannot be filled"
         );
         assert_eq!(ring.available_from(E1 + 2), E1 + 2);
         assert_eq!(ring.available_from(E1 + 3), E2 + 1);
@@ -405,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn a_jump_within_the_epoch_drops_what_is_before() {
+    fn jump_within_an_incarnation_drops_earlier_frames() {
         let mut ring = ring(&[1, 4, 5]);
         ring.jump(E1 + 4);
         assert_eq!(
@@ -416,14 +416,14 @@ mod tests {
     }
 
     #[test]
-    fn a_rewind_opens_holes_before_what_is_here() {
+    fn rewind_opens_a_gap_before_the_stored_frames() {
         let mut ring = Ring::default();
         ring.open(E1 + 50);
         ring.insert(E1 + 50, entry(10), 100);
-        assert!(!ring.rewind(E1 - 1, 100), "another epoch");
+        assert!(!ring.rewind(E1 - 1, 100), "another incarnation");
         assert!(ring.rewind(E1 + 40, 100));
         assert_eq!(ring.position(), Some(E1 + 40));
         assert!(ring.get(E1 + 50).is_some());
-        assert!(!ring.rewind(E1 + 1, 20), "more than the ring may hold");
+        assert!(!ring.rewind(E1 + 1, 20), "exceeds the ring's capacity");
     }
 }

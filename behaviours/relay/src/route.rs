@@ -1,23 +1,24 @@
-//! A flow that follows a plan over several paths: this node's part.
+//! Multipath forwarding of a timed flow according to this node's part of a plan.
 //!
-//! The first copy of a frame goes over the hot links; later ones are not forwarded, but tell that
-//! their senders hold the frame. A node that mends keeps the frame, and sends it over a standby
-//! link, or once more, when a neighbour does not acknowledge it in time. If it can do nothing more
-//! it says *cannot* to where the frame came from, which then tries another way. All decisions are
-//! in [`part`]; `opus_model::rule` predicts what comes of them.
+//! The first copy of a frame goes out over the primary links. Duplicates are suppressed, but show
+//! that their senders have the frame. A retransmitting node buffers the frame. If a neighbour does
+//! not acknowledge it in time, the node uses a standby link or repeats the send. When no option
+//! remains, it sends `Cannot` upstream, and that node tries another path. [`rule`] makes these
+//! decisions, and `opus_model::rule` predicts their outcome.
 //!
-//! Up to three plans are known at a time, each for the length of its lease, so that frames of the
-//! plan before find their way while the next one is told. A frame of an unknown one follows the
-//! newest.
+//! A node keeps up to three plans, each until its lease ends. Frames of the previous plan thus stay
+//! routable while the next one is distributed. Frames of an unknown plan follow the newest one.
 //!
-//! A frame that is lost while later ones arrive is asked for by the neighbour, once, and sent again
-//! over the same link: that is sooner than a missing acknowledgement, and the link works.
+//! If a frame is lost while later ones arrive, the receiver requests it once. The sender repeats it
+//! on the same link, which evidently works. This is faster than an acknowledgement timeout.
 //!
-//! An acknowledgement names one frame and which of the 64 before it are here, wherever they came
-//! from, so that a lost one is made good by the next.
+//! An acknowledgement covers one frame and the 64 before it, whichever path they took. The next
+//! acknowledgement therefore makes up for a lost one.
 //!
-//! Weaknesses: acknowledgements are under no tag, so a neighbour can make a node believe that it
-//! holds a frame, as it could drop it. Source: Opus 3.4, restricted flooding.
+//! Acknowledgements are not authenticated. A neighbour can falsely claim to have a frame, but it
+//! could equally drop the frame.
+//!
+//! Source: Opus 3.4, restricted flooding.
 
 mod answers;
 mod backup;
@@ -29,59 +30,59 @@ use std::time::Duration;
 use opus_core::{Bucket, Time};
 
 use self::{
-    answers::Answers,
-    backup::{Backup, Kept},
-    part::{Links, Marks, Part, Patience, Way, bit, each},
+    answers::DelayedAcks,
+    backup::{RetransmitBuffer, SentFrame},
+    part::{AckMode, FrameMarks, Links, PlanPart, RetryPath, bit, each},
 };
 use crate::{
-    flow::{Ctx, Name, Timer},
+    flow::{Ctx, FlowName, Timer},
     install::{Install, InstallError},
-    peer::{PeerIndex, Want},
+    peer::{PeerIndex, PendingControl},
     queue::Queued,
     stats::FlowStats,
 };
 
-/// Plans known at a time.
+/// Maximum number of plans kept per flow.
 const PARTS_MAX: usize = 3;
-/// A plan is forgotten unless it is told again.
+/// Lifetime of a plan unless it is renewed.
 const LEASE: Duration = Duration::from_secs(60);
 
-/// See the module.
+/// Installed plans and retransmission state of one flow.
 #[derive(Debug)]
-pub(crate) struct Route {
-    name: Name,
+pub(crate) struct PlanRouter {
+    name: FlowName,
     deadline: Duration,
-    /// By rising epoch.
-    parts: Vec<Part>,
-    /// The newest epoch ever seen: older messages are replays.
+    /// Installed plans by ascending epoch.
+    parts: Vec<PlanPart>,
+    /// Highest epoch ever seen; older messages are replays.
     newest: u64,
-    /// At the source: the epoch that frames follow.
+    /// At the source: the epoch that new frames follow.
     followed: Option<u64>,
     /// Whether this node has resigned from all known plans.
     resigned: bool,
-    /// What may be forwarded a second.
+    /// Enforces the plan's frame rate.
     bucket: Bucket,
-    /// Frames that can still be sent again.
-    kept: Backup,
-    /// Acknowledgements that wait for others.
-    answers: Answers,
-    /// When the timer for missing answers was found to be late: those due by then wait no more.
-    held_up: Option<Time>,
+    /// Frames that can still be retransmitted.
+    kept: RetransmitBuffer,
+    /// Delayed acknowledgements.
+    acks: DelayedAcks,
+    /// When the timeout was found to have fired late. Frames due by then get no second extension.
+    stalled_at: Option<Time>,
 }
 
-/// A frame on its way through this node.
+/// One copy of a frame passing through this node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FrameCopy<'a> {
     pub(crate) seq: u64,
-    /// Epoch that it names.
+    /// Plan epoch in its header.
     pub(crate) epoch: u16,
-    /// `None`: sent here.
+    /// The sender; `None` at the source.
     pub(crate) from: Option<PeerIndex>,
     pub(crate) item: &'a Queued,
 }
 
-impl Route {
-    pub(crate) fn new(name: Name, deadline: Duration) -> Self {
+impl PlanRouter {
+    pub(crate) fn new(name: FlowName, deadline: Duration) -> Self {
         Self {
             name,
             deadline,
@@ -90,13 +91,13 @@ impl Route {
             followed: None,
             resigned: false,
             bucket: Bucket::new(1, 1),
-            kept: Backup::default(),
-            answers: Answers::default(),
-            held_up: None,
+            kept: RetransmitBuffer::default(),
+            acks: DelayedAcks::default(),
+            stalled_at: None,
         }
     }
 
-    /// Takes a plan, checked already; the same one again renews its lease.
+    /// Installs a validated plan, or renews its lease.
     ///
     /// Errors: `Old`, `Full`. State is unchanged.
     pub(crate) fn install(
@@ -120,15 +121,15 @@ impl Route {
         for id in before.chain(after) {
             let Some(peer) = ctx.peers.intern_planned(id, source, ctx.config) else {
                 for peer in peers {
-                    ctx.peers.unhold(peer);
+                    ctx.peers.remove_edge(peer);
                 }
                 return Err(InstallError::Full);
             };
-            ctx.peers.hold(peer);
+            ctx.peers.add_edge(peer);
             peers.push(peer);
         }
         let (before, after) = peers.split_at(install.before.0.len());
-        let mut part = Part::new(install, until, before, after);
+        let mut part = PlanPart::new(install, until, before, after);
         for (link, &peer) in after.iter().enumerate() {
             if !ctx.peers.get(peer).up {
                 part.down |= bit(link);
@@ -145,8 +146,8 @@ impl Route {
         Ok(())
     }
 
-    /// At the source: frames follow the plan of `epoch` from here on, if it is known.
-    /// 0: no plan.
+    /// At the source: switches to the plan of `epoch`, or to no plan for 0. Returns `false` if the
+    /// plan is unknown.
     pub(crate) fn follow(&mut self, epoch: u64) -> bool {
         if epoch == 0 {
             self.followed = None;
@@ -159,74 +160,76 @@ impl Route {
         is_known
     }
 
-    /// No frame goes on by the known plans, neither as a first copy nor as a retransmission.
+    /// Stops forwarding and retransmitting under all installed plans.
     pub(crate) fn stop_relaying(&mut self, ctx: &mut Ctx<'_>) {
         self.resigned = true;
-        self.parts.iter_mut().for_each(Part::stop_relaying);
+        self.parts.iter_mut().for_each(PlanPart::stop_relaying);
         self.kept.clear(ctx);
     }
 
-    /// What the source's frames name; 0 if they follow no plan.
+    /// Epoch for the source's new frames; 0 without a plan.
     pub(crate) fn epoch(&self, now: Time) -> u16 {
-        let followed = |part: &&Part| Some(part.epoch) == self.followed && part.until > now;
+        let followed = |part: &&PlanPart| Some(part.epoch) == self.followed && part.until > now;
         self.parts
             .iter()
             .find(followed)
-            .map_or(0, |part| low(part.epoch))
+            .map_or(0, |part| wire_epoch(part.epoch))
     }
 
-    /// What frames name of the plans that serve this node, so that the tree need not.
+    /// Wire epochs of the plans that serve this node in place of the tree.
     pub(crate) fn serving(&self, now: Time) -> impl Iterator<Item = u16> {
-        let serving = move |part: &&Part| part.serves && part.until > now;
+        let serving = move |part: &&PlanPart| part.serves && part.until > now;
         self.parts
             .iter()
             .filter(serving)
-            .map(|part| low(part.epoch))
+            .map(|part| wire_epoch(part.epoch))
     }
 
-    /// Whether a frame goes on by a plan: one that is known here, or one sent by a neighbour that
-    /// the plans name. What came over the tree under an unknown plan goes on over the tree.
+    /// Whether to forward a copy by plan: its epoch is known, or a plan lists its sender. A frame
+    /// of an unknown plan that arrived over the tree stays on the tree.
     pub(crate) fn is_for(&self, copy: &FrameCopy<'_>) -> bool {
-        let is_planned = self.knows(copy.epoch) || copy.from.is_some_and(|it| self.is_before(it));
+        let is_planned = self.knows(copy.epoch) || copy.from.is_some_and(|it| self.is_inbound(it));
         copy.epoch != 0 && is_planned && !self.is_left_out(copy)
     }
 
-    /// Whether a frame follows a plan that was made without this node after it resigned. It came
-    /// over the tree then, and its sender would take an answer for an offence.
+    /// Whether the frame's plan was made without this node after it resigned. Such a frame arrived
+    /// over the tree, and its sender would treat a reply as an offence.
     fn is_left_out(&self, copy: &FrameCopy<'_>) -> bool {
         self.resigned && !self.knows(copy.epoch)
     }
 
     fn knows(&self, epoch: u16) -> bool {
-        self.parts.iter().any(|part| low(part.epoch) == epoch)
+        self.parts
+            .iter()
+            .any(|part| wire_epoch(part.epoch) == epoch)
     }
 
     /// Whether `peer` may send frames of the flow.
-    pub(crate) fn is_before(&self, peer: PeerIndex) -> bool {
-        let mut before = self.parts.iter().flat_map(|part| &part.before);
+    pub(crate) fn is_inbound(&self, peer: PeerIndex) -> bool {
+        let mut before = self.parts.iter().flat_map(|part| &part.inbound);
         before.any(|before| before.0 == peer)
     }
 
     /// Whether the flow's frames may go to `peer`.
-    pub(crate) fn is_after(&self, peer: PeerIndex) -> bool {
+    pub(crate) fn is_outbound(&self, peer: PeerIndex) -> bool {
         self.parts.iter().any(|part| part.link_to(peer).is_some())
     }
 
-    /// The neighbours to which frames of the newest plan go.
-    pub(crate) fn heads(&self) -> Vec<PeerIndex> {
+    /// Outbound neighbours of the newest plan.
+    pub(crate) fn next_hops(&self) -> Vec<PeerIndex> {
         let newest = self.parts.last().filter(|part| part.relays()).into_iter();
         newest
-            .flat_map(|part| &part.after)
+            .flat_map(|part| &part.outbound)
             .map(|link| link.peer)
             .collect()
     }
 
-    /// Whether one more frame is within the rate of the plan; takes its share.
+    /// Takes a token from the plan's rate limit, if one is available.
     pub(crate) fn admits(&mut self, now: Time) -> bool {
         self.bucket.take(now)
     }
 
-    /// A first copy: it goes on, and is kept if this node mends.
+    /// Forwards a first copy, and buffers it if this node retransmits.
     pub(crate) fn on_first(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -236,48 +239,51 @@ impl Route {
         let Some(at) = self.part_of(ctx.now, copy.epoch) else {
             return;
         };
-        let is_over = copy.from.is_some() && !self.admits(ctx.now);
-        if copy.item.hop_limit == 0 || is_over {
+        let is_over_rate = copy.from.is_some() && !self.admits(ctx.now);
+        if copy.item.hop_limit == 0 || is_over_rate {
             stats.dropped += 1;
             self.acknowledge(ctx, &copy);
             return;
         }
         let part = &mut self.parts[at];
-        let mut marks = Marks {
+        let mut marks = FrameMarks {
             holds: copy.from.and_then(|from| part.link_to(from)).map_or(0, bit),
-            ..Marks::default()
+            ..FrameMarks::default()
         };
         let first = part.first(&marks, ctx.now, copy.item.expires);
         let mut due = None;
         for link in each(first.sends) {
             let sent = send(ctx, part, link, copy.item, stats);
-            due = earliest(due, note(ctx.now, part, link, (copy.seq, sent), &mut marks));
+            due = earliest(
+                due,
+                record_send(ctx.now, part, link, (copy.seq, sent), &mut marks),
+            );
         }
         marks.awaited &= !first.covered;
-        let (epoch, mends) = (part.epoch, part.mends);
+        let (epoch, mends) = (part.epoch, part.retransmits);
         match copy.from {
             Some(from) if first.is_stuck => {
-                self.answer(ctx, from, Want::Cannot(self.name.at, copy.seq));
+                self.reply(ctx, from, PendingControl::Cannot(self.name.at, copy.seq));
             }
             Some(_) | None => self.acknowledge(ctx, &copy),
         }
         if mends && first.sends != 0 {
-            let kept = Kept {
+            let kept = SentFrame {
                 seq: copy.seq,
                 item: copy.item.clone(),
                 epoch,
                 from: copy.from,
                 marks,
             };
-            // A deadline longer than there is something to mend: answers still tell of the links.
+            // Keep records for an extra deadline, because late replies still show link health.
             self.kept.expire(ctx, self.deadline);
             self.kept.insert(ctx, kept);
             self.wake_at(ctx, due);
         }
     }
 
-    /// A further copy: its sender holds the frame.
-    pub(crate) fn on_further(
+    /// Handles a duplicate, which shows that its sender has the frame.
+    pub(crate) fn on_duplicate(
         &mut self,
         ctx: &mut Ctx<'_>,
         copy: FrameCopy<'_>,
@@ -291,22 +297,23 @@ impl Route {
         {
             let part = &self.parts[at];
             let holds = part.link_to(from).map_or(0, bit);
-            let marks = Marks {
+            let marks = FrameMarks {
                 holds,
-                ..Marks::default()
+                ..FrameMarks::default()
             };
-            for link in each(part.further(&marks, ctx.now, copy.item.expires)) {
+            for link in each(part.duplicate_links(&marks, ctx.now, copy.item.expires)) {
                 send(ctx, part, link, copy.item, stats);
             }
         }
         self.on_holder(ctx.now, from, copy.seq);
     }
 
-    /// `from` has `seq`, and of the 64 before it those in `others`, the latest in the lowest bit.
+    /// Handles an acknowledgement for `seq`. `others` is the bitmap of the 64 preceding frames,
+    /// with `seq - 1` in the lowest bit.
     pub(crate) fn on_ack(&mut self, now: Time, from: PeerIndex, seq: u64, others: u64) {
-        let place = self.on_holder(now, from, seq);
-        let link = place.map(|(at, link)| &self.parts[at].after[link]);
-        // Most of them were in the acknowledgement before.
+        let location = self.on_holder(now, from, seq);
+        let link = location.map(|(at, link)| &self.parts[at].outbound[link]);
+        // Skip the frames that the previous acknowledgement already covered.
         let mut noted = link.map_or(0, |link| link.noted_before(seq)) & others;
         let mut rest = others & !noted;
         while rest != 0 {
@@ -317,12 +324,12 @@ impl Route {
             }
             rest &= rest - 1;
         }
-        if let Some((at, link)) = place {
-            self.parts[at].after[link].note(seq, noted);
+        if let Some((at, link)) = location {
+            self.parts[at].outbound[link].note(seq, noted);
         }
     }
 
-    /// `from` has `seq` and can do nothing with it.
+    /// Handles a report that `from` has `seq` but cannot forward it.
     pub(crate) fn on_cannot(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -330,19 +337,19 @@ impl Route {
         seq: u64,
         stats: &mut FlowStats,
     ) {
-        if let Some((at, link)) = self.place(from, seq)
+        if let Some((at, link)) = self.locate(from, seq)
             && let Some(kept) = self.kept.get_mut(seq)
             && kept.marks.refused & bit(link) == 0
         {
             kept.marks.refused |= bit(link);
             kept.marks.holds |= bit(link);
             kept.marks.awaited &= !bit(link);
-            self.parts[at].after[link].on_cannot(seq);
-            self.mend(ctx, (at, link), seq, Way::Other, stats);
+            self.parts[at].outbound[link].on_cannot(seq);
+            self.retransmit(ctx, (at, link), seq, RetryPath::Other, stats);
         }
     }
 
-    /// `seq` was lost on its way to `peer`, which has frames that were sent later.
+    /// Handles a report that `seq` was lost on the link to `peer`, while later frames arrived.
     pub(crate) fn on_lost(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -350,16 +357,16 @@ impl Route {
         seq: u64,
         stats: &mut FlowStats,
     ) {
-        // Of two copies it is not known which one is meant: only a single one is given up.
-        if let Some((at, link)) = self.place(peer, seq)
-            && self.give_up(at, link, (seq, false))
+        // After two sends it is unclear which copy was lost, so only a first send counts.
+        if let Some((at, link)) = self.locate(peer, seq)
+            && self.stop_awaiting(at, link, (seq, false))
         {
-            self.parts[at].after[link].on_answer(ctx.now, seq);
-            self.mend(ctx, (at, link), seq, Way::Same, stats);
+            self.parts[at].outbound[link].on_reply(ctx.now, seq);
+            self.retransmit(ctx, (at, link), seq, RetryPath::Same, stats);
         }
     }
 
-    /// The channel to `peer` came up or went down: what was sent there is not waited for.
+    /// Handles a channel change. Frames outstanding on a closed channel are retransmitted at once.
     pub(crate) fn on_channel(&mut self, ctx: &mut Ctx<'_>, peer: PeerIndex, stats: &mut FlowStats) {
         let up = ctx.peers.get(peer).up;
         for at in 0..self.parts.len() {
@@ -371,17 +378,16 @@ impl Route {
                 continue;
             }
             self.parts[at].down |= bit(link);
-            let awaited = std::mem::take(&mut self.parts[at].after[link].awaited);
+            let awaited = std::mem::take(&mut self.parts[at].outbound[link].awaited);
             for sent in awaited.into_iter().flatten() {
-                if self.give_up(at, link, (sent.seq, sent.again)) {
-                    self.mend(ctx, (at, link), sent.seq, Way::Other, stats);
+                if self.stop_awaiting(at, link, (sent.seq, sent.again)) {
+                    self.retransmit(ctx, (at, link), sent.seq, RetryPath::Other, stats);
                 }
             }
         }
     }
 
-    /// Forgets frames long past their deadline and plans past their lease; tells whether to look
-    /// again.
+    /// Drops expired frame records and plans. Returns whether another tick is needed.
     pub(crate) fn on_tick(&mut self, ctx: &mut Ctx<'_>) -> bool {
         self.kept.expire(ctx, self.deadline);
         while let Some(at) = self.parts.iter().position(|part| part.until <= ctx.now) {
@@ -390,21 +396,23 @@ impl Route {
         !self.parts.is_empty() || !self.kept.is_empty()
     }
 
-    /// The flow goes.
+    /// Releases all plans, frames and timers.
     pub(crate) fn close(&mut self, ctx: &mut Ctx<'_>) {
         while !self.parts.is_empty() {
             self.drop_part(ctx, 0);
         }
         self.kept.clear(ctx);
-        ctx.timers.clear(Timer::Mend(self.name.at));
-        ctx.timers.clear(Timer::Answer(self.name.at));
+        ctx.timers.clear(Timer::AckTimeout(self.name.at));
+        ctx.timers.clear(Timer::DelayedAck(self.name.at));
     }
 
-    /// The plan that a frame of `epoch` follows, which is good for another lease then: its source
-    /// follows it, even if nothing else that it says arrives. Those before it end two deadlines
-    /// later.
+    /// Selects the plan for a frame of `epoch` and renews its lease: the frame proves that the
+    /// source still uses it, even if renewals are lost. Older plans expire two deadlines later.
     fn part_of(&mut self, now: Time, epoch: u16) -> Option<usize> {
-        let known = self.parts.iter().rposition(|part| low(part.epoch) == epoch);
+        let known = self
+            .parts
+            .iter()
+            .rposition(|part| wire_epoch(part.epoch) == epoch);
         let at = known.or(self.parts.len().checked_sub(1))?;
         let until = now + 2 * self.deadline;
         for before in &mut self.parts[..at] {
@@ -416,14 +424,14 @@ impl Route {
         Some(at)
     }
 
-    /// The part that the kept frame `seq` follows, and its link to `peer`.
-    fn place(&self, peer: PeerIndex, seq: u64) -> Option<(usize, usize)> {
+    /// Indices of the plan that the buffered frame `seq` follows, and of its link to `peer`.
+    fn locate(&self, peer: PeerIndex, seq: u64) -> Option<(usize, usize)> {
         let epoch = self.kept.get(seq)?.epoch;
         let at = self.parts.iter().position(|part| part.epoch == epoch)?;
         Some((at, self.parts[at].link_to(peer)?))
     }
 
-    /// `peer` has `seq`. Returns the plan and link over which it goes there, if it is kept.
+    /// Records that `peer` has `seq`. Returns the plan and link indices if the frame is buffered.
     fn on_holder(&mut self, now: Time, peer: PeerIndex, seq: u64) -> Option<(usize, usize)> {
         let kept = self.kept.get_mut(seq)?;
         let at = self
@@ -433,12 +441,13 @@ impl Route {
         let link = self.parts[at].link_to(peer)?;
         kept.marks.holds |= bit(link);
         kept.marks.awaited &= !bit(link);
-        self.parts[at].after[link].on_answer(now, seq);
+        self.parts[at].outbound[link].on_reply(now, seq);
         Some((at, link))
     }
 
-    /// Whether an answer to `seq`, sent over `link` once or `again`, was awaited; it is no longer.
-    fn give_up(&mut self, at: usize, link: usize, (seq, again): (u64, bool)) -> bool {
+    /// Stops awaiting the reply to the first or second (`again`) send of `seq` over `link`. Returns
+    /// whether it was awaited.
+    fn stop_awaiting(&mut self, at: usize, link: usize, (seq, again): (u64, bool)) -> bool {
         let epoch = self.parts[at].epoch;
         let kept = self.kept.get_mut(seq).filter(|kept| kept.epoch == epoch);
         kept.is_some_and(|kept| {
@@ -450,14 +459,14 @@ impl Route {
         })
     }
 
-    /// Sends `seq` again: another way than over `link`, or there once more, whichever `way`
-    /// prefers. If there is none, says so.
-    fn mend(
+    /// Retransmits `seq` over a standby link or over `link` again, as `retry` prefers. Sends
+    /// `Cannot` upstream if neither is possible.
+    fn retransmit(
         &mut self,
         ctx: &mut Ctx<'_>,
         (at, link): (usize, usize),
         seq: u64,
-        way: Way,
+        retry: RetryPath,
         stats: &mut FlowStats,
     ) {
         let Some(kept) = self.kept.get_mut(seq) else {
@@ -465,7 +474,7 @@ impl Route {
         };
         let part = &mut self.parts[at];
         let expires = kept.item.expires;
-        if let Some(link) = part.instead((link, way), &kept.marks, ctx.now, expires) {
+        if let Some(link) = part.retry_link((link, retry), &kept.marks, ctx.now, expires) {
             let item = Queued::new(
                 ctx.now,
                 kept.item.frame.clone(),
@@ -474,77 +483,77 @@ impl Route {
             );
             let sent = send(ctx, part, link, &item, stats);
             stats.resent += 1;
-            let due = note(ctx.now, part, link, (seq, sent), &mut kept.marks);
+            let due = record_send(ctx.now, part, link, (seq, sent), &mut kept.marks);
             self.wake_at(ctx, due);
         } else if kept.marks.is_lost()
             && ctx.now < expires
             && let Some(from) = kept.from.take()
         {
-            self.answer(ctx, from, Want::Cannot(self.name.at, seq));
+            self.reply(ctx, from, PendingControl::Cannot(self.name.at, seq));
         }
     }
 
     fn drop_part(&mut self, ctx: &mut Ctx<'_>, at: usize) {
         let part = self.parts.remove(at);
-        let before = part.before.iter().map(|before| before.0);
-        for peer in before.chain(part.after.iter().map(|link| link.peer)) {
-            ctx.peers.unhold(peer);
+        let before = part.inbound.iter().map(|before| before.0);
+        for peer in before.chain(part.outbound.iter().map(|link| link.peer)) {
+            ctx.peers.remove_edge(peer);
             if !self.is_awaited_by(peer) {
-                self.answers.forget(peer);
+                self.acks.forget(peer);
             }
         }
     }
 
-    /// An answer is missing at `due`. Answers that come leave the timer as it is: it finds nothing
-    /// then and is set to the next one, which costs less than to move it with each frame.
+    /// Arms the acknowledgement timeout for `due`. Replies leave the timer alone, because a
+    /// spurious wake-up is cheaper than moving it for every frame.
     fn wake_at(&self, ctx: &mut Ctx<'_>, due: Option<Time>) {
         if let Some(due) = due {
-            ctx.timers.set_earliest(Timer::Mend(self.name.at), due);
+            ctx.timers
+                .set_earliest(Timer::AckTimeout(self.name.at), due);
         }
     }
 }
 
-/// Queues a copy for the head of `link`. Returns how long its answer can wait.
+/// Queues a copy on `link`. Returns how long its acknowledgement may be delayed.
 fn send(
     ctx: &mut Ctx<'_>,
-    part: &Part,
+    part: &PlanPart,
     link: usize,
     item: &Queued,
     stats: &mut FlowStats,
-) -> Patience {
-    let to = part.after[link].peer;
-    let patience = if part.mends {
-        part.patience(link, ctx.now, item.expires)
+) -> AckMode {
+    let to = part.outbound[link].peer;
+    let ack_mode = if part.retransmits {
+        part.ack_mode(link, ctx.now, item.expires)
     } else {
-        Patience::Urgent
+        AckMode::Immediate
     };
     let item = Queued {
-        patient: patience != Patience::Urgent,
-        kept: part.mends,
+        delay_ack: ack_mode != AckMode::Immediate,
+        retransmittable: part.retransmits,
         ..item.clone()
     };
     stats.dropped += ctx.peers.get_mut(to).timed.push(ctx.now, item);
     stats.copies += 1;
     ctx.peers.wake(to);
-    patience
+    ack_mode
 }
 
-/// Notes that `seq` was sent over `link`, and how long its answer can wait. Returns until when it
-/// is awaited, if it is.
-fn note(
+/// Records that `seq` was sent over `link`. Returns the deadline of its reply, if one is awaited.
+fn record_send(
     now: Time,
-    part: &mut Part,
+    part: &mut PlanPart,
     link: usize,
-    (seq, patience): (u64, Patience),
-    marks: &mut Marks,
+    (seq, ack_mode): (u64, AckMode),
+    marks: &mut FrameMarks,
 ) -> Option<Time> {
     let sent: Links = bit(link);
     let again = marks.tried & sent != 0;
     marks.twice |= marks.tried & sent;
     marks.tried |= sent;
     let due = part
-        .mends
-        .then(|| part.after[link].wait((seq, again), now, patience))
+        .retransmits
+        .then(|| part.outbound[link].wait((seq, again), now, ack_mode))
         .flatten();
     if due.is_some() {
         marks.awaited |= sent;
@@ -556,7 +565,7 @@ fn earliest(one: Option<Time>, other: Option<Time>) -> Option<Time> {
     one.into_iter().chain(other).min()
 }
 
-/// What frames name of an epoch.
-fn low(epoch: u64) -> u16 {
+/// The part of an epoch that frames carry.
+fn wire_epoch(epoch: u64) -> u16 {
     u16::try_from(epoch & 0xffff).expect("16 bits")
 }

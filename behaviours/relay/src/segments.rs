@@ -1,11 +1,12 @@
-//! Runs of sequences that a node can give: at most two, the second of a later life of the source.
+//! Ranges of sequence numbers that a node can serve: one per incarnation of the source, at most
+//! two.
 
-/// The life of the source's node that a sequence belongs to: `boots` of `boots << 40 | n`.
-pub(crate) const fn epoch(seq: u64) -> u64 {
+/// The source's incarnation for a sequence number: `boots` in `boots << 40 | n`.
+pub(crate) const fn incarnation(seq: u64) -> u64 {
     seq >> 40
 }
 
-/// At most two half-open runs, rising. The last one grows.
+/// At most two half-open ranges in ascending order. The last one is still growing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Segments {
     runs: [(u64, u64); 2],
@@ -13,10 +14,10 @@ pub(crate) struct Segments {
 }
 
 impl Segments {
-    /// Most runs.
+    /// Maximum number of ranges.
     pub(crate) const MAX: usize = 2;
 
-    /// Adds a run after those here; beyond [`Self::MAX`] it is not taken.
+    /// Appends a range. Ranges beyond [`Self::MAX`] are ignored.
     pub(crate) fn push(&mut self, first: u64, end: u64) {
         if let Some(run) = self.runs.get_mut(self.len) {
             *run = (first, end.max(first));
@@ -28,8 +29,8 @@ impl Segments {
         &self.runs[..self.len]
     }
 
-    /// If the giver has nothing at `position` but something after: where that begins. A receiver
-    /// at `position` will never get what lies between.
+    /// The start of the next range, if `position` lies before a range and in none. A receiver at
+    /// `position` will never get the frames in between.
     pub(crate) fn resumes_after(&self, position: u64) -> Option<u64> {
         for (i, &(first, end)) in self.runs().iter().enumerate() {
             let is_last = i + 1 == self.len;
@@ -49,19 +50,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_receiver_skips_only_what_the_giver_has_not() {
+    fn receiver_skips_only_unavailable_frames() {
         let mut segments = Segments::default();
         assert_eq!(segments.resumes_after(5), None);
         segments.push(10, 20);
         assert_eq!(segments.resumes_after(5), Some(10));
         assert_eq!(segments.resumes_after(15), None);
-        assert_eq!(segments.resumes_after(25), None, "ahead of the giver");
+        assert_eq!(segments.resumes_after(25), None, "ahead of the sender");
         segments.push(100, 120);
-        assert_eq!(
-            segments.resumes_after(15),
-            None,
-            "the first run is not at its end"
-        );
+        assert_eq!(segments.resumes_after(15), None, "inside the first range");
         assert_eq!(segments.resumes_after(20), Some(100));
         assert_eq!(segments.resumes_after(130), None);
     }

@@ -1,8 +1,8 @@
-//! Which neighbours of the tree have their frames by a plan.
+//! Tracks which children in the tree receive their frames through a plan.
 //!
-//! A child that has its part of a plan says so to its parent, with the plan's epoch. Frames that
-//! follow that plan do not go to it over the tree as well; all others do. So whoever a plan leaves
-//! out, or has not reached yet, is served by the tree.
+//! A child reports the epoch of each plan that serves it. The parent then skips that child for
+//! frames of this plan only. The tree thus serves every node that a plan omits or has not reached
+//! yet.
 
 use std::time::Duration;
 
@@ -10,50 +10,51 @@ use opus_core::Time;
 
 use crate::peer::PeerIndex;
 
-/// As long as a plan's lease: a child says it again with each renewal.
-const LASTS: Duration = Duration::from_secs(60);
-/// Plans that a child names: as many as it knows at a time. Overflow: the oldest is forgotten.
+/// Lifetime of a report. It equals a plan's lease, and the child repeats it with each renewal.
+const LIFETIME: Duration = Duration::from_secs(60);
+/// Maximum plans per child, matching what a node keeps. Overflow: the oldest is forgotten.
 const EPOCHS_MAX: usize = 3;
 
-/// See the module. At most `EPOCHS_MAX` for each child.
+/// Plans that serve each child, at most `EPOCHS_MAX` per child.
 #[derive(Debug, Default)]
-pub(crate) struct Served(Vec<Mark>);
+pub(crate) struct ServedChildren(Vec<ServedEntry>);
 
 #[derive(Debug)]
-struct Mark {
+struct ServedEntry {
     peer: PeerIndex,
     epoch: u16,
     until: Time,
 }
 
-impl Served {
-    /// `peer` has its part of the plan of `epoch`.
+impl ServedChildren {
+    /// Records that the plan of `epoch` serves `peer`.
     pub(crate) fn note(&mut self, now: Time, peer: PeerIndex, epoch: u16) {
-        let is_same = |mark: &Mark| mark.peer == peer && mark.epoch == epoch;
-        self.0.retain(|mark| mark.until > now && !is_same(mark));
-        if self.0.iter().filter(|mark| mark.peer == peer).count() >= EPOCHS_MAX
-            && let Some(oldest) = self.0.iter().position(|mark| mark.peer == peer)
+        let is_same = |entry: &ServedEntry| entry.peer == peer && entry.epoch == epoch;
+        self.0.retain(|entry| entry.until > now && !is_same(entry));
+        if self.0.iter().filter(|entry| entry.peer == peer).count() >= EPOCHS_MAX
+            && let Some(oldest) = self.0.iter().position(|entry| entry.peer == peer)
         {
             self.0.remove(oldest);
         }
-        let until = now + LASTS;
-        self.0.push(Mark { peer, epoch, until });
+        let until = now + LIFETIME;
+        self.0.push(ServedEntry { peer, epoch, until });
     }
 
-    /// Whether frames of `epoch` reach `peer` by their plan. Those of epoch 0 follow none.
+    /// Whether frames of `epoch` reach `peer` through their plan. Epoch 0 means no plan.
     pub(crate) fn has(&self, now: Time, peer: PeerIndex, epoch: u16) -> bool {
-        let names = |mark: &Mark| mark.peer == peer && mark.epoch == epoch && mark.until > now;
-        epoch != 0 && self.0.iter().any(names)
+        let matches =
+            |entry: &ServedEntry| entry.peer == peer && entry.epoch == epoch && entry.until > now;
+        epoch != 0 && self.0.iter().any(matches)
     }
 
-    /// The channel to `peer` broke, or it is no child any more: what it said may not hold.
+    /// Forgets the reports of a peer whose channel or edge has closed.
     pub(crate) fn forget(&mut self, peer: PeerIndex) {
-        self.0.retain(|mark| mark.peer != peer);
+        self.0.retain(|entry| entry.peer != peer);
     }
 
     /// Forgets all but `children`.
     pub(crate) fn keep(&mut self, children: &[PeerIndex]) {
-        self.0.retain(|mark| children.contains(&mark.peer));
+        self.0.retain(|entry| children.contains(&entry.peer));
     }
 }
 
@@ -62,8 +63,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_child_is_served_by_the_plans_it_names_for_as_long_as_their_lease() {
-        let mut served = Served::default();
+    fn child_is_served_until_the_lease_expires() {
+        let mut served = ServedChildren::default();
         let at = Time::from_secs;
         for epoch in 1..=4 {
             served.note(at(epoch.into()), 7, epoch);
@@ -72,10 +73,10 @@ mod tests {
         assert!(served.has(at(5), 7, 2) && served.has(at(5), 7, 4));
         assert!(!served.has(at(5), 8, 4), "another child");
         assert!(!served.has(at(5), 7, 0), "frames without a plan");
-        assert!(!served.has(at(62), 7, 2), "its lease is over");
+        assert!(!served.has(at(62), 7, 2), "the lease has expired");
         served.note(at(62), 7, 2);
         assert!(served.has(at(121), 7, 2), "renewed");
         served.keep(&[8]);
-        assert!(!served.has(at(70), 7, 2), "no child any more");
+        assert!(!served.has(at(70), 7, 2), "no longer a child");
     }
 }

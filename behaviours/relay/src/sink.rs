@@ -1,4 +1,4 @@
-//! Local sinks: what was given out to each and not yet taken, and what waits behind it.
+//! Flow control and buffering for local sinks.
 
 use std::collections::VecDeque;
 
@@ -6,12 +6,12 @@ use opus_core::Time;
 
 use crate::{command::Delivery, config::Config, flow::FlowRef, flow::Outputs};
 
-/// The client lost frames before this one.
+/// Delivery flag: the sink lost frames before this one.
 pub(crate) const FLAG_LOST_HERE: u8 = 2;
 
-/// A delivery given out and not yet taken.
+/// A delivery that the sink has received but not consumed.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Handed {
+pub(crate) struct Unconsumed {
     pub(crate) at: FlowRef,
     pub(crate) seq: u64,
     bytes: usize,
@@ -19,55 +19,61 @@ pub(crate) struct Handed {
 
 /// One local sink.
 #[derive(Debug)]
-pub(crate) struct Sink {
+pub(crate) struct LocalSink {
     pub(crate) att: u32,
-    /// Flow 0 continues after this sequence.
+    /// Flow 0 resumes after this sequence number.
     pub(crate) resume: Option<u64>,
-    handed: VecDeque<Handed>,
-    handed_bytes: usize,
-    /// Timed class: what waits for room, at most `sink_bytes`. Overflow: the oldest is dropped and
-    /// the next one carries flag 2.
+    unconsumed: VecDeque<Unconsumed>,
+    unconsumed_bytes: usize,
+    /// Timed class: frames waiting for the sink, at most `buffer_bytes`. Overflow: the oldest is
+    /// dropped, and the next delivery carries [`FLAG_LOST_HERE`].
     waiting: VecDeque<(FlowRef, Delivery)>,
     waiting_bytes: usize,
     lost: bool,
-    progressed: Time,
+    progress_at: Time,
 }
 
-impl Sink {
+impl LocalSink {
     pub(crate) fn new(now: Time, att: u32, resume: Option<u64>) -> Self {
         Self {
             att,
             resume,
-            handed: VecDeque::new(),
-            handed_bytes: 0,
+            unconsumed: VecDeque::new(),
+            unconsumed_bytes: 0,
             waiting: VecDeque::new(),
             waiting_bytes: 0,
             lost: false,
-            progressed: now,
+            progress_at: now,
         }
     }
 
-    /// Whether one more frame may be given out.
-    pub(crate) fn has_room(&self, config: &Config) -> bool {
-        self.handed.len() < config.hand_frames && self.handed_bytes < config.hand_bytes
+    /// Whether the sink can accept another delivery.
+    pub(crate) fn has_space(&self, config: &Config) -> bool {
+        self.unconsumed.len() < config.hand_frames && self.unconsumed_bytes < config.hand_bytes
     }
 
-    /// Gives a frame out.
-    pub(crate) fn hand(&mut self, now: Time, at: FlowRef, delivery: Delivery, out: &mut Outputs) {
-        if self.handed.is_empty() {
-            self.progressed = now;
+    /// Delivers a frame.
+    pub(crate) fn deliver(
+        &mut self,
+        now: Time,
+        at: FlowRef,
+        delivery: Delivery,
+        out: &mut Outputs,
+    ) {
+        if self.unconsumed.is_empty() {
+            self.progress_at = now;
         }
         let bytes = delivery.data.len();
-        self.handed.push_back(Handed {
+        self.unconsumed.push_back(Unconsumed {
             at,
             seq: delivery.seq,
             bytes,
         });
-        self.handed_bytes += bytes;
+        self.unconsumed_bytes += bytes;
         out.deliveries.push_back(delivery);
     }
 
-    /// Timed class: gives a frame out or keeps it. Returns how many had to go.
+    /// Timed class: delivers or buffers a frame. Returns how many frames were dropped.
     pub(crate) fn offer(
         &mut self,
         now: Time,
@@ -80,7 +86,7 @@ impl Sink {
         self.waiting_bytes += delivery.data.len();
         self.waiting.push_back((at, delivery));
         self.refill(now, config, out);
-        while self.waiting_bytes + self.handed_bytes > config.sink_bytes
+        while self.waiting_bytes + self.unconsumed_bytes > config.sink_bytes
             || self.waiting.len() > Self::WAITING_MAX
         {
             let Some((_, oldest)) = self.waiting.pop_front() else {
@@ -93,26 +99,26 @@ impl Sink {
         dropped
     }
 
-    /// Empty frames count too: 65,536 of them at most.
+    /// Maximum buffered frames. The byte limit alone would not bound empty frames.
     const WAITING_MAX: usize = 65_536;
 
-    /// Gives out what waits as far as there is room.
+    /// Delivers as many buffered frames as the sink can accept.
     pub(crate) fn refill(&mut self, now: Time, config: &Config, out: &mut Outputs) {
-        while self.has_room(config)
+        while self.has_space(config)
             && let Some((at, mut delivery)) = self.waiting.pop_front()
         {
             self.waiting_bytes -= delivery.data.len();
             delivery.flags |= self.take_lost();
-            self.hand(now, at, delivery, out);
+            self.deliver(now, at, delivery, out);
         }
     }
 
-    /// Frames before the next one are lost to it.
+    /// Records that frames before the next delivery were lost.
     pub(crate) fn note_lost(&mut self) {
         self.lost = true;
     }
 
-    /// What the next frame says of those before it.
+    /// Takes the loss flag for the next delivery.
     pub(crate) fn take_lost(&mut self) -> u8 {
         if std::mem::take(&mut self.lost) {
             FLAG_LOST_HERE
@@ -121,22 +127,22 @@ impl Sink {
         }
     }
 
-    /// The application took one more frame.
-    pub(crate) fn take(&mut self, now: Time) -> Option<Handed> {
-        let handed = self.handed.pop_front()?;
-        self.handed_bytes -= handed.bytes;
-        self.progressed = now;
+    /// Records that the application consumed one delivery.
+    pub(crate) fn take(&mut self, now: Time) -> Option<Unconsumed> {
+        let handed = self.unconsumed.pop_front()?;
+        self.unconsumed_bytes -= handed.bytes;
+        self.progress_at = now;
         Some(handed)
     }
 
-    /// Whether it holds frames and took none for `slow`.
+    /// Whether the sink has pending deliveries and consumed none for `slow`.
     pub(crate) fn is_slow(&self, now: Time, slow: std::time::Duration) -> bool {
-        !self.handed.is_empty() && now - self.progressed > slow
+        !self.unconsumed.is_empty() && now - self.progress_at > slow
     }
 
-    /// Whether frames are given out and not taken.
-    pub(crate) fn is_owing(&self) -> bool {
-        !self.handed.is_empty()
+    /// Whether any delivery is unconsumed.
+    pub(crate) fn has_unconsumed(&self) -> bool {
+        !self.unconsumed.is_empty()
     }
 }
 
@@ -169,18 +175,18 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_client_loses_the_oldest_and_is_told_so_once() {
+    fn slow_sink_loses_oldest_frames_and_sees_one_flag() {
         let config = Config {
             hand_frames: 2,
             sink_bytes: 500,
             ..Config::default()
         };
         let mut out = Outputs::default();
-        let mut sink = Sink::new(Time(0), 1, None);
+        let mut sink = LocalSink::new(Time(0), 1, None);
         let dropped: u64 = (1..=8)
             .map(|seq| sink.offer(Time(0), &config, AT, delivery(seq), &mut out))
             .sum();
-        assert_eq!(dropped, 3, "2 given out, 3 kept");
+        assert_eq!(dropped, 3, "2 delivered, 3 buffered");
         while sink.take(Time(1)).is_some() {
             sink.refill(Time(1), &config, &mut out);
         }
@@ -189,12 +195,12 @@ mod tests {
     }
 
     #[test]
-    fn a_sink_is_slow_only_while_it_holds_frames() {
+    fn sink_is_slow_only_with_unconsumed_frames() {
         let mut out = Outputs::default();
         let slow = std::time::Duration::from_secs(30);
-        let mut sink = Sink::new(Time(0), 1, None);
+        let mut sink = LocalSink::new(Time(0), 1, None);
         assert!(!sink.is_slow(Time::from_secs(99), slow));
-        sink.hand(Time::from_secs(99), AT, delivery(1), &mut out);
+        sink.deliver(Time::from_secs(99), AT, delivery(1), &mut out);
         assert!(!sink.is_slow(Time::from_secs(120), slow));
         assert!(sink.is_slow(Time::from_secs(130), slow));
         assert!(sink.take(Time::from_secs(130)).is_some());

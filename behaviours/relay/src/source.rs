@@ -1,4 +1,4 @@
-//! The local source: what `send` takes, and the window of a complete flow.
+//! Arguments and results of [`crate::Forward::send`].
 
 use bytes::Bytes;
 use opus_core::Time;
@@ -6,59 +6,60 @@ use opus_core::Time;
 use crate::{
     command::{Event, FlowId},
     complete::{Complete, Role},
-    flow::{Ctx, Name},
+    flow::{Ctx, FlowName},
     header::{BODY_BYTES, FLAG_COMPLETE, FLAG_LAST, FRAME_MAX, Header, Kind, LEFT_MAX, sealed},
-    ring::Entry,
-    segments::epoch,
-    sink::Sink,
+    ring::RingEntry,
+    segments::incarnation,
+    sink::LocalSink,
 };
 
-/// Frames taken by [`crate::Forward::send`].
+/// The frames that [`crate::Forward::send`] accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME-PUB Sent SentBatch
 pub struct Sent {
-    /// Sequence of the first.
+    /// Sequence number of the first frame.
     pub seq: u64,
-    /// How many, contiguous.
+    /// Number of frames, with consecutive sequence numbers.
     pub n: usize,
 }
 
-/// Why no frame was taken. State is unchanged.
+/// Why no frame was accepted. State is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
-    /// The window is full; `Event::Room` follows.
+    /// The window is full. `Event::WindowOpen` follows when it has space.
     #[error("the slowest sink is a whole window behind")]
     Blocked,
     /// A payload over 64 KiB, or a batch over its limits.
     #[error("a frame or batch is too large")]
     TooLarge,
-    /// No local source is attached to this overlay, or the flow is not 0 to 15.
-    #[error("no source of this overlay is attached here")]
+    /// The overlay has no local source, or the flow number exceeds 15.
+    #[error("no local source is attached to this overlay")]
     NoSource,
     /// An empty batch.
     #[error("nothing to send")]
     Empty,
 }
 
-/// What the source of a complete flow has outstanding.
+/// Send window of a complete flow at its source.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Window {
+pub(crate) struct SourceWindow {
     /// Bytes of frames after the stable position.
     bytes: usize,
-    /// `send` was refused: the application waits for `Event::Room`.
-    starved: bool,
+    /// Whether `send` refused frames, so that the application awaits `Event::WindowOpen`.
+    blocked: bool,
     /// When the first frame was sent.
     started: Option<Time>,
 }
 
-/// A batch as `send` got it, already checked.
+/// The validated arguments of `send`.
 pub(crate) struct Batch<'a> {
     pub(crate) frames: &'a [Bytes],
     pub(crate) last: bool,
     pub(crate) partial_ok: bool,
 }
 
-/// The header of a source's frame; hop fields come with each copy.
-pub(crate) fn data_header(name: &Name, seq: u64, left: u32, flags: u16, ms: u32) -> Header {
+/// Header for a new frame. Hop fields are filled in for each copy.
+pub(crate) fn data_header(name: &FlowName, seq: u64, left: u32, flags: u16, ms: u32) -> Header {
     Header {
         hop_seq: 0,
         hop_clock: 0,
@@ -73,37 +74,40 @@ pub(crate) fn data_header(name: &Name, seq: u64, left: u32, flags: u16, ms: u32)
     }
 }
 
-/// Milliseconds from `started` to `now`, as far as they fit.
+/// Milliseconds from `started` to `now`, saturating.
 pub(crate) fn ms_since(started: Time, now: Time) -> u32 {
     u32::try_from((now - started).as_millis()).unwrap_or(u32::MAX)
 }
 
 impl Complete {
-    /// The source attached: its frames go on after ours, or begin a later life at `seq_first`.
+    /// Attaches the local source. It continues after the ring's frames, or starts a new incarnation
+    /// at `seq_first`.
     pub(crate) fn begin(&mut self, ctx: &mut Ctx<'_>, seq_first: u64) {
         self.role = Role::Source;
         match self.ring.position() {
             None => self.open(seq_first),
-            Some(position) if epoch(seq_first) > epoch(position) => self.ring.jump(seq_first),
+            Some(position) if incarnation(seq_first) > incarnation(position) => {
+                self.ring.jump(seq_first);
+            }
             Some(_) => {}
         }
-        self.want_tops(ctx);
+        self.queue_tops(ctx);
     }
 
-    /// Takes as many frames of `batch` as the window allows.
+    /// Accepts as many frames of `batch` as the window allows.
     ///
-    /// Errors: `Blocked`; nothing is taken.
+    /// Errors: `Blocked`. No frame is accepted.
     pub(crate) fn send(
         &mut self,
         ctx: &mut Ctx<'_>,
         batch: &Batch<'_>,
-        sinks: &mut [Sink],
+        sinks: &mut [LocalSink],
     ) -> Result<Sent, SendError> {
         let first = self.ring.position().ok_or(SendError::NoSource)?;
         let fit = self.fitting(ctx, batch.frames);
         let n = batch.frames.len();
         if fit == 0 || (fit < n && !batch.partial_ok) {
-            self.window.starved = true;
+            self.window.blocked = true;
             self.stats.refused += n as u64;
             return Err(SendError::Blocked);
         }
@@ -116,29 +120,29 @@ impl Complete {
             let frame = sealed(&ctx.key, &header, payload);
             self.window.bytes += frame.len();
             self.stats.bytes += payload.len() as u64;
-            let entry = Entry {
+            let entry = RingEntry {
                 frame,
                 arrived: ctx.now,
                 left: LEFT_MAX,
                 hop_limit: ctx.config.hops_max,
                 repaired: false,
-                genuine: true,
+                authentic: true,
             };
             self.ring.insert(seq, entry, usize::MAX);
         }
         self.stats.offered += fit as u64;
         self.stats.frames += fit as u64;
         if fit < n {
-            self.window.starved = true;
+            self.window.blocked = true;
             self.stats.refused += (n - fit) as u64;
         }
         self.advance_stable(ctx);
-        self.feed(ctx, sinks);
+        self.distribute(ctx, sinks);
         ctx.arm_tick();
         Ok(Sent { seq: first, n: fit })
     }
 
-    /// How many of `frames` the window takes: one at least when nothing is outstanding.
+    /// Number of `frames` that fit in the window; at least one if nothing is outstanding.
     fn fitting(&self, ctx: &Ctx<'_>, frames: &[Bytes]) -> usize {
         let ahead = self.ring.outstanding(self.stable);
         let mut bytes = self.window.bytes;
@@ -157,7 +161,7 @@ impl Complete {
         fit
     }
 
-    /// The source's part of an acknowledgement: the stable position rises, the window opens.
+    /// Advances the stable position at the source, and reopens the window.
     pub(crate) fn advance_stable(&mut self, ctx: &mut Ctx<'_>) {
         let acked = self.acked().unwrap_or(0);
         if acked > self.stable {
@@ -179,7 +183,7 @@ impl Complete {
             self.stable = acked;
             if was_held {
                 let FlowId { overlay, flow, .. } = self.name.id;
-                ctx.out.tell(Event::Stable {
+                ctx.out.emit(Event::Stable {
                     overlay,
                     flow,
                     seq: acked,
@@ -187,20 +191,20 @@ impl Complete {
             }
             let behind = ctx.config.window_frames as u64 / 8;
             for index in 0..self.links.len() {
-                if self.links[index].stable_told.saturating_add(behind) <= acked {
-                    self.want_top(ctx, index);
+                if self.links[index].stable_sent.saturating_add(behind) <= acked {
+                    self.queue_top(ctx, index);
                 }
             }
         }
-        self.settle(ctx);
+        self.evict_stable(ctx);
         let outstanding = self.ring.outstanding(self.stable);
         let open = outstanding <= ctx.config.window_frames * 3 / 4
             && (outstanding == 0 || self.shared_space(ctx) >= FRAME_MAX)
             && self.window.bytes <= ctx.config.window_bytes * 3 / 4;
-        if self.window.starved && open {
-            self.window.starved = false;
+        if self.window.blocked && open {
+            self.window.blocked = false;
             let overlay = self.name.id.overlay;
-            ctx.out.tell(Event::Room { overlay });
+            ctx.out.emit(Event::Room { overlay });
         }
     }
 }

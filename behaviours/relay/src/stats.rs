@@ -1,61 +1,62 @@
-//! Counters of a flow at this node, and the distribution of its latency.
+//! Per-flow counters and the latency histogram.
 
 use std::time::Duration;
 
-/// What happened to one flow at this node since it was first seen. At a node with sinks,
-/// `offered = on_time + late + lost`; at the source `offered` is what `send` took.
+/// Counters of one flow at this node. With local sinks, `offered = on_time + late + lost`. At the
+/// source, `offered` counts the frames that `send` accepted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FlowStats {
-    /// At the source: frames taken, but for those in `refused`. Elsewhere: frames that were due to
-    /// local sinks; once all are past their deadline, `offered + refused` of the source.
+    /// At the source: accepted frames, excluding `refused`. Elsewhere: frames due to local sinks,
+    /// which equals the source's `offered + refused` once all deadlines have passed.
     pub offered: u64,
-    /// Frames delivered within the class's promise, once however many sinks are here.
+    /// Frames delivered within the class's guarantee, counted once for all local sinks.
     pub on_time: u64,
-    /// Frames that came after their deadline and were dropped.
+    /// Frames that arrived after their deadline and were dropped.
     pub late: u64,
-    /// Frames given up, or dropped by a full or expired queue of this node's sinks.
+    /// Frames that were skipped, or dropped by a full or expired queue of a local sink.
     pub lost: u64,
-    /// At the source: frames not taken because the window was full (complete), or over the rate of
-    /// their plan (timed): only the tree carries these.
+    /// At the source: frames rejected by a full window (complete class), or above the plan's rate
+    /// and carried only by the tree (timed class).
     pub refused: u64,
-    /// First copies taken in: from the application at the source, from neighbours elsewhere.
+    /// First copies received from the application or from neighbours.
     pub frames: u64,
-    /// Copies that were here already.
+    /// Duplicates received.
     pub duplicates: u64,
-    /// Payload bytes taken in: from the application at the source, from the parent elsewhere.
+    /// Payload bytes of first copies.
     pub bytes: u64,
-    /// Copies written to neighbours, or queued for them (timed), those in `resent` among them.
+    /// Copies written (complete class) or queued (timed class) for neighbours, including `resent`.
     pub copies: u64,
-    /// Frames that filled a hole, received by a resend.
+    /// Retransmitted frames that filled a gap.
     pub repaired: u64,
-    /// Frames sent again: at a neighbour's request, or because one did not acknowledge them.
+    /// Frames retransmitted on request or after an acknowledgement timeout.
     pub resent: u64,
-    /// Timed frames that a queue of this node dropped: expired or over its bound.
+    /// Timed frames that a local queue dropped because they expired or it was full.
     pub dropped: u64,
-    /// Frames with a tag that does not fit; never delivered.
+    /// Frames with an invalid tag, which are never delivered.
     pub forged: u64,
-    /// Frames held: ring, order buffer.
+    /// Frames in the ring or reorder buffer.
     pub held: usize,
-    /// Bytes held.
+    /// Bytes in the ring or reorder buffer.
     pub held_bytes: usize,
-    /// The next sequence expected from the parent, or to be sent; 0 before the first frame.
+    /// Next sequence number to receive or send; 0 before the first frame.
     pub next: u64,
-    /// Complete class: all sinks known here have everything up to this sequence.
+    /// Complete class: highest sequence number acknowledged by all sinks at or below this node.
     pub acked: u64,
-    /// Complete class: all sinks of the overlay have everything up to this sequence.
+    /// Complete class: highest sequence number acknowledged by all sinks of the overlay.
     pub stable: u64,
-    /// From the source's `send` to delivery here, by residence and link delays (no clock sync).
+    /// Time from the source's `send` to local delivery, summed from residence times and link
+    /// delays.
     pub latency: Latency,
 }
 
 impl FlowStats {
-    /// Copies that this node sent for each frame; `None` before the first one.
+    /// Copies sent per frame; `None` before the first frame.
     pub fn copies_per_frame(&self) -> Option<f64> {
         (self.frames > 0).then(|| self.copies as f64 / self.frames as f64)
     }
 }
 
-/// A distribution of durations in 64 buckets, each 1.4 times as wide as the one before.
+/// A histogram of durations in 64 buckets, each about 1.4 times as wide as the previous one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Latency {
     count: u64,
@@ -76,7 +77,7 @@ impl Default for Latency {
 }
 
 impl Latency {
-    /// 64: two buckets an octave reach 2^32 us, over an hour.
+    /// Two buckets per octave cover 2^32 us, which is over an hour.
     const BUCKETS: usize = 64;
 
     /// Counts one delivery.
@@ -101,7 +102,7 @@ impl Latency {
             .map(Duration::from_micros)
     }
 
-    /// The largest.
+    /// Maximum; `None` before the first delivery.
     pub fn max(&self) -> Option<Duration> {
         (self.count > 0).then(|| Duration::from_micros(self.max_us))
     }
@@ -119,7 +120,7 @@ impl Latency {
     }
 }
 
-/// Two buckets an octave: the octave of the number and its next bit.
+/// The bucket is given by the position of the leading bit and the value of the next bit.
 fn bucket_of(us: u64) -> usize {
     let us = us.max(1);
     let octave = us.ilog2() as usize;
@@ -145,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_quantile_is_at_most_half_too_high_and_never_too_low() {
+    fn quantile_overestimates_by_at_most_half() {
         let mut latency = Latency::default();
         for us in 1..=10_000 {
             latency.record(Duration::from_micros(us));
@@ -160,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_counted_is_no_latency() {
+    fn empty_histogram_has_no_statistics() {
         assert_eq!(Latency::default().quantile(0.5), None);
         assert_eq!(Latency::default().mean(), None);
     }

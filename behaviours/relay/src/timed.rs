@@ -1,9 +1,8 @@
-//! A flow of a timed class: at most once, in order, nothing after its deadline.
+//! Flows of a timed class: at most once, in order, and never after the deadline.
 //!
-//! Each first copy goes to all other neighbours at once. At a node with sinks frames pass an order
-//! buffer: a missing frame is waited for until its own deadline, which lies between those of its
-//! neighbours in sequence, and never past the deadline of the first frame that waits for it: order
-//! makes nothing late. The source tells its top each second, so that a lost tail is counted.
+//! Each first copy is forwarded to all other neighbours immediately. At a node with sinks, frames
+//! also pass through a reorder buffer. The source sends a top every second, so that sinks can count
+//! frames lost at the end of a stream.
 
 mod neighbours;
 
@@ -19,78 +18,78 @@ use crate::{
     complete::last_flag,
     config::Config,
     dedup::{Dedup, Seen},
-    feeds::Feeds,
-    flow::{Control, Ctx, Name, Timer},
+    feeds::EagerPeers,
+    flow::{ControlHeader, Ctx, FlowName, Timer},
     forward::Verdict,
     header::{BODY_BYTES, FLAG_LAST, Header, Kind, sealed},
     install::{Install, InstallError},
-    peer::{PeerIndex, Want},
+    peer::{PeerIndex, PendingControl},
     queue::{Queued, left_units},
-    recent::Recent,
-    route::{FrameCopy, Route},
-    segments::epoch,
-    served::Served,
-    sink::Sink,
+    recent::RecentFrames,
+    route::{FrameCopy, PlanRouter},
+    segments::incarnation,
+    served::ServedChildren,
+    sink::LocalSink,
     source::{Batch, Sent, data_header, ms_since},
     stats::FlowStats,
 };
 
-/// Period of a source's tops.
+/// Interval between the source's tops.
 const TOP_PERIOD: Duration = Duration::from_secs(1);
-/// Checkpoints of a source that wait for their deadline: a deadline of a minute; beyond that the
-/// oldest goes, and the count of lost frames comes later.
+/// Maximum pending checkpoints, enough for a deadline of one minute. Overflow: the oldest is
+/// dropped, which delays the count of lost frames.
 const CHECKPOINTS_MAX: usize = 64;
 
-/// What waits in the order buffer at a sequence.
+/// An entry of the reorder buffer.
 #[derive(Debug)]
 struct Waiting {
-    /// `None`: it came late; nothing to deliver, and nothing to wait for.
+    /// `None` for a frame that arrived late, which is neither delivered nor awaited.
     frame: Option<Bytes>,
     deadline: Time,
 }
 
-/// See the module.
+/// State of one timed flow at this node.
 #[derive(Debug)]
 pub(crate) struct Timed {
-    pub(crate) name: Name,
+    pub(crate) name: FlowName,
     deadline: Duration,
     window: Dedup,
-    /// At most `order_frames`; overflow: no more waiting for what is missing.
+    /// At most `reorder_frames` entries. Overflow: the first gap is skipped.
     order: BTreeMap<u64, Waiting>,
-    /// The next sequence for the sinks; 0 before the first frame.
+    /// Next sequence number to deliver; 0 before the first frame.
     next: u64,
-    /// Deadline of the last frame that passed.
+    /// Deadline of the last frame released.
     last_deadline: Time,
-    /// At the source: the next sequence to send.
+    /// Next sequence number to send; `None` until a local source attaches.
     local_next: Option<u64>,
     started: Option<Time>,
-    /// At the source: what was sent by when.
+    /// Times at which the source had sent all frames below a sequence number.
     checkpoints: VecDeque<(Time, u64)>,
-    /// What is known to have been sent, its deadline past.
+    /// All frames below this sequence number were sent and are past their deadline.
     top: u64,
-    topped: Time,
-    /// The plan that frames follow; without one they go to all neighbours.
-    pub(crate) route: Option<Box<Route>>,
-    /// Where many send: who feeds whom.
-    feeds: Option<Feeds>,
-    /// Children that have their frames by a plan.
-    pub(crate) served: Served,
-    /// For neighbours that come.
-    recent: Recent,
+    top_sent_at: Time,
+    /// Installed plans. Without them, frames go to all neighbours.
+    pub(crate) route: Option<Box<PlanRouter>>,
+    /// Prune and graft state in a multi-sender overlay.
+    eager: Option<EagerPeers>,
+    /// Children that receive their frames through a plan.
+    pub(crate) served: ServedChildren,
+    /// Frames for new neighbours.
+    recent: RecentFrames,
     pub(crate) stats: FlowStats,
-    told: Told,
+    reported: ReportedCounts,
 }
 
-/// What was last told of the counters.
+/// Counter values at the last [`crate::Event::FlowCounts`].
 #[derive(Debug, Default)]
-struct Told {
+struct ReportedCounts {
     at: Time,
     offered: u64,
     on_time: u64,
 }
 
 impl Timed {
-    pub(crate) fn new(name: Name, deadline: Duration, feeds: Option<Feeds>) -> Self {
+    pub(crate) fn new(name: FlowName, deadline: Duration, eager: Option<EagerPeers>) -> Self {
         Self {
             name,
             deadline,
@@ -102,17 +101,17 @@ impl Timed {
             started: None,
             checkpoints: VecDeque::new(),
             top: 0,
-            topped: Time::ZERO,
+            top_sent_at: Time::ZERO,
             route: None,
-            feeds,
-            served: Served::default(),
-            recent: Recent::default(),
+            eager,
+            served: ServedChildren::default(),
+            recent: RecentFrames::default(),
             stats: FlowStats::default(),
-            told: Told::default(),
+            reported: ReportedCounts::default(),
         }
     }
 
-    /// Takes a plan. Errors: [`InstallError`]; state is unchanged.
+    /// Installs a plan. Errors: [`InstallError`]; state is unchanged.
     pub(crate) fn install(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -120,23 +119,23 @@ impl Timed {
     ) -> Result<(), InstallError> {
         let route = self
             .route
-            .get_or_insert_with(|| Box::new(Route::new(self.name, self.deadline)));
+            .get_or_insert_with(|| Box::new(PlanRouter::new(self.name, self.deadline)));
         route.install(ctx, install)?;
         self.window.widen(install.window());
         Ok(())
     }
 
-    /// Which of the 64 frames before `seq` are here, the latest in the lowest bit.
+    /// Bitmap of the 64 frames before `seq`, with `seq - 1` in the lowest bit.
     pub(crate) fn seen_before(&self, seq: u64) -> u64 {
         self.window.before(seq)
     }
 
-    /// No frame has more time left than the flow gives it.
+    /// Limits a frame's remaining time to the flow's deadline.
     pub(crate) fn clamp(&self, left: Duration) -> Duration {
         left.min(self.deadline)
     }
 
-    /// Takes a data frame; it goes on to `targets` except where it came from.
+    /// Handles a data frame, and forwards it to all `targets` except its sender.
     pub(crate) fn on_data(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -144,26 +143,26 @@ impl Timed {
         header: &Header,
         item: Queued,
         targets: &[PeerIndex],
-        sinks: &mut [Sink],
+        sinks: &mut [LocalSink],
     ) -> Verdict {
-        // A jump throws the window away: only a genuine frame may do that. Sinks get no other.
+        // Only an authentic frame may reach a sink, or discard the dedup window by a jump.
         let check = !sinks.is_empty() || self.window.is_jump(header.seq);
-        if check && !ctx.is_genuine(&item.frame) {
+        if check && !ctx.is_authentic(&item.frame) {
             self.stats.forged += 1;
             ctx.offence(from, Offence::Forged);
             return Verdict::Forged;
         }
-        // Over a mesh, and to a new neighbour, our own frames come back.
+        // Our own frames can return over a mesh or from a new neighbour.
         let is_own = self.local_next.is_some();
         let seen = if is_own {
             Seen::Again
         } else {
             self.window.mark(header.seq)
         };
-        if let Some(feeds) = &mut self.feeds
-            && feeds.on_copy(ctx.now, from, seen == Seen::First)
+        if let Some(eager) = &mut self.eager
+            && eager.on_copy(ctx.now, from, seen == Seen::First)
         {
-            ctx.want(from, Want::Digest(self.name.at));
+            ctx.queue_control(from, PendingControl::Digest(self.name.at));
         }
         let copy = FrameCopy {
             seq: header.seq,
@@ -176,7 +175,7 @@ impl Timed {
             Seen::Again => {
                 self.stats.duplicates += 1;
                 if let Some(route) = &mut self.route {
-                    route.on_further(ctx, copy, &mut self.stats);
+                    route.on_duplicate(ctx, copy, &mut self.stats);
                 }
                 return Verdict::Duplicate;
             }
@@ -208,27 +207,27 @@ impl Timed {
         Verdict::Accepted
     }
 
-    /// A first copy goes on: as its plan says, and over the tree to whom no plan serves.
+    /// Forwards a first copy by its plan, and over the tree to nodes that the plan does not serve.
     fn forward(&mut self, ctx: &mut Ctx<'_>, copy: FrameCopy<'_>, targets: &[PeerIndex]) {
         if let Some(route) = &mut self.route
             && route.is_for(&copy)
         {
             route.on_first(ctx, copy, &mut self.stats);
         }
-        self.spread(ctx, copy, targets);
+        self.flood(ctx, copy, targets);
     }
 
-    /// Queues a frame for each neighbour of the tree that may still get it in time.
-    fn spread(&mut self, ctx: &mut Ctx<'_>, copy: FrameCopy<'_>, targets: &[PeerIndex]) {
+    /// Queues a frame for each target that needs it and can receive it in time.
+    fn flood(&mut self, ctx: &mut Ctx<'_>, copy: FrameCopy<'_>, targets: &[PeerIndex]) {
         let item = copy.item;
         if item.hop_limit == 0 {
             return;
         }
         for &target in targets {
-            let feeds = self.feeds.as_ref();
-            let is_stopped = feeds.is_some_and(|feeds| feeds.is_stopped(ctx.now, target));
+            let eager = self.eager.as_ref();
+            let is_pruned = eager.is_some_and(|eager| eager.is_pruned_by(ctx.now, target));
             let is_served = self.served.has(ctx.now, target, copy.epoch);
-            if Some(target) == copy.from || is_served || is_stopped {
+            if Some(target) == copy.from || is_served || is_pruned {
                 continue;
             }
             let peer = ctx.peers.get_mut(target);
@@ -242,20 +241,20 @@ impl Timed {
         }
     }
 
-    /// Puts a frame (`None`: it was late) in order for the sinks.
+    /// Passes a frame to the reorder buffer. `frame` is `None` if it arrived late.
     fn arrange(
         &mut self,
         ctx: &mut Ctx<'_>,
         seq: u64,
         frame: Option<Bytes>,
         deadline: Time,
-        sinks: &mut [Sink],
+        sinks: &mut [LocalSink],
     ) {
         if self.next == 0 {
             self.next = seq;
         }
         if seq < self.next {
-            // Given up before: it was counted as lost.
+            // This frame was skipped earlier and counted as lost.
             self.stats.lost = self.stats.lost.saturating_sub(1);
             self.stats.late += 1;
             return;
@@ -269,15 +268,15 @@ impl Timed {
         self.release(ctx, sinks);
     }
 
-    /// Passes on what is in order, and what has waited long enough.
-    fn release(&mut self, ctx: &mut Ctx<'_>, sinks: &mut [Sink]) {
+    /// Releases the frames that are in order or have waited long enough.
+    fn release(&mut self, ctx: &mut Ctx<'_>, sinks: &mut [LocalSink]) {
         while let Some((&seq, waiting)) = self.order.first_key_value() {
             let gap = seq.saturating_sub(self.next);
-            let restart = epoch(seq) != epoch(self.next);
+            let restart = incarnation(seq) != incarnation(self.next);
             let full = self.order.len() > ctx.config.order_frames;
             let until = give_up_at(ctx.config, self.last_deadline, waiting.deadline, gap);
             if gap > 0 && !restart && !full && ctx.now < until {
-                ctx.timers.set_earliest(Timer::Order(self.name.at), until);
+                ctx.timers.set_earliest(Timer::Reorder(self.name.at), until);
                 return;
             }
             if !restart {
@@ -285,7 +284,7 @@ impl Timed {
                 self.stats.offered += gap;
             }
             if gap > 0 {
-                self.call(ctx, seq - 1);
+                self.graft(ctx, seq - 1);
             }
             let Some(waiting) = self.order.remove(&seq) else {
                 return;
@@ -294,13 +293,13 @@ impl Timed {
         }
     }
 
-    /// The timer of the order buffer.
-    pub(crate) fn on_order(&mut self, ctx: &mut Ctx<'_>, sinks: &mut [Sink]) {
+    /// Handles the reorder timer.
+    pub(crate) fn on_order(&mut self, ctx: &mut Ctx<'_>, sinks: &mut [LocalSink]) {
         self.release(ctx, sinks);
     }
 
-    /// Gives one frame to all sinks.
-    fn pass(&mut self, ctx: &mut Ctx<'_>, seq: u64, waiting: Waiting, sinks: &mut [Sink]) {
+    /// Delivers one frame to all sinks, or counts it as late.
+    fn pass(&mut self, ctx: &mut Ctx<'_>, seq: u64, waiting: Waiting, sinks: &mut [LocalSink]) {
         self.next = seq.saturating_add(1);
         self.last_deadline = self.last_deadline.max(waiting.deadline);
         self.stats.offered += 1;
@@ -313,10 +312,10 @@ impl Timed {
         self.stats
             .latency
             .record(self.deadline.saturating_sub(left));
-        self.give(ctx, seq, &frame, sinks);
+        self.deliver(ctx, seq, &frame, sinks);
     }
 
-    fn give(&mut self, ctx: &mut Ctx<'_>, seq: u64, frame: &Bytes, sinks: &mut [Sink]) {
+    fn deliver(&mut self, ctx: &mut Ctx<'_>, seq: u64, frame: &Bytes, sinks: &mut [LocalSink]) {
         for sink in sinks {
             let delivery = Delivery {
                 att: sink.att,
@@ -329,21 +328,21 @@ impl Timed {
         }
     }
 
-    /// The source attached.
+    /// Attaches the local source.
     pub(crate) fn begin(&mut self, seq_first: u64) {
-        // Nobody is to send us our own frames.
-        self.feeds.iter_mut().for_each(|feeds| feeds.set_keep(0));
+        // The source needs no eager peers for its own frames.
+        self.eager.iter_mut().for_each(|eager| eager.set_target(0));
         let next = self.local_next.unwrap_or(0).max(seq_first);
         self.local_next = Some(next);
     }
 
-    /// Sends a batch: always taken whole.
+    /// Sends a batch, which is always accepted whole.
     pub(crate) fn send(
         &mut self,
         ctx: &mut Ctx<'_>,
         batch: &Batch<'_>,
         targets: &[PeerIndex],
-        sinks: &mut [Sink],
+        sinks: &mut [LocalSink],
     ) -> Option<Sent> {
         let first = self.local_next?;
         let n = batch.frames.len();
@@ -362,7 +361,7 @@ impl Timed {
             };
             let frame = sealed(&ctx.key, &header, payload);
             self.stats.bytes += payload.len() as u64;
-            self.give(ctx, seq, &frame, sinks);
+            self.deliver(ctx, seq, &frame, sinks);
             let item = Queued::new(ctx.now, frame, expires, ctx.config.hops_max);
             let copy = FrameCopy {
                 seq,
@@ -380,8 +379,8 @@ impl Timed {
         Some(Sent { seq: first, n })
     }
 
-    /// Counts a frame of the source, which would follow the plan of `epoch`. Returns the epoch, or
-    /// 0 if the frame is over the plan's rate: its nodes would drop it, the tree may bring it.
+    /// Counts a new frame against the plan of `epoch`. Returns `epoch`, or 0 if the frame exceeds
+    /// the plan's rate. The plan's nodes would drop such a frame, but the tree may deliver it.
     fn admit(&mut self, now: Time, epoch: u16) -> u16 {
         let route = self.route.as_mut().filter(|_| epoch != 0);
         if route.is_some_and(|route| !route.admits(now)) {
@@ -392,7 +391,7 @@ impl Timed {
         epoch
     }
 
-    /// A top: all up to it was sent and is past its deadline.
+    /// Handles a top: all earlier frames were sent and are past their deadline.
     pub(crate) fn on_top(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -402,39 +401,40 @@ impl Timed {
         let Some(&(_, end)) = top.segments.runs().last() else {
             return Verdict::Accepted;
         };
-        // A top is under no tag: it may count frames as lost, within a window, but move nothing.
-        let believable = end.saturating_sub(self.window.top()) < self.window.bits();
-        if end <= self.top || !believable {
+        // Tops are not authenticated. One may count up to a window of frames as lost, but never
+        // moves the window.
+        let is_plausible = end.saturating_sub(self.window.top()) < self.window.bits();
+        if end <= self.top || !is_plausible {
             return Verdict::Dropped;
         }
         self.top = end;
-        // Tops go to all neighbours, frames only to who did not stop them.
+        // Tops also arrive from pruned neighbours, so they reveal missing frames.
         if end > self.window.top() {
-            self.call(ctx, end);
+            self.graft(ctx, end);
         }
-        self.want_tops(ctx, targets);
+        self.queue_tops(ctx, targets);
         Verdict::Accepted
     }
 
-    fn want_tops(&mut self, ctx: &mut Ctx<'_>, targets: &[PeerIndex]) {
+    fn queue_tops(&mut self, ctx: &mut Ctx<'_>, targets: &[PeerIndex]) {
         let heads = self
             .route
             .as_ref()
-            .map_or_else(Vec::new, |route| route.heads());
+            .map_or_else(Vec::new, |route| route.next_hops());
         for &target in targets.iter().chain(&heads) {
-            let want = Want::Top(self.name.at);
+            let want = PendingControl::Top(self.name.at);
             if !ctx.peers.get(target).control.contains(&want) {
-                ctx.want(target, want);
+                ctx.queue_control(target, want);
             }
         }
     }
 
-    /// Writes the top that was wanted for `peer`.
+    /// Writes the top queued for `peer`.
     pub(crate) fn write_top(&self, ctx: &mut Ctx<'_>, peer: PeerIndex, out: &mut BytesMut) {
         if self.top > 0 {
             let mut top = Top::default();
             top.segments.push(self.top, self.top);
-            let control = Control {
+            let control = ControlHeader {
                 kind: Kind::Top,
                 flags: 0,
                 seq: self.top,
@@ -443,23 +443,23 @@ impl Timed {
         }
     }
 
-    /// Returns whether to look again.
+    /// Runs periodic work. Returns whether another tick is needed.
     pub(crate) fn on_tick(&mut self, ctx: &mut Ctx<'_>, targets: &[PeerIndex]) -> bool {
         let is_planned = self.route.as_mut().is_some_and(|route| route.on_tick(ctx));
-        let is_untold = self.tell_counts(ctx) | self.recent.expire(ctx);
-        self.tell_top(ctx, targets) || is_planned || is_untold
+        let has_pending = self.report_counts(ctx) | self.recent.expire(ctx);
+        self.announce_top(ctx, targets) || is_planned || has_pending
     }
 
-    /// At the source: notes what was sent, and tells what is past its deadline. Returns whether
-    /// there is more to tell.
-    fn tell_top(&mut self, ctx: &mut Ctx<'_>, targets: &[PeerIndex]) -> bool {
+    /// At the source: records a checkpoint and announces the frames that are past their deadline.
+    /// Returns whether some frames are still unannounced.
+    fn announce_top(&mut self, ctx: &mut Ctx<'_>, targets: &[PeerIndex]) -> bool {
         let Some(next) = self.local_next else {
             return false;
         };
-        if ctx.now - self.topped < TOP_PERIOD {
+        if ctx.now - self.top_sent_at < TOP_PERIOD {
             return true;
         }
-        self.topped = ctx.now;
+        self.top_sent_at = ctx.now;
         if self.checkpoints.back().is_none_or(|&(_, sent)| sent < next) && self.stats.offered > 0 {
             if self.checkpoints.len() >= CHECKPOINTS_MAX {
                 self.checkpoints.pop_front();
@@ -470,7 +470,7 @@ impl Timed {
         while let Some(&(at, sent)) = self.checkpoints.front()
             && past(at)
         {
-            // The last one stays, as the mark of what was told.
+            // The last checkpoint stays, to record what has been announced.
             if self.top < sent {
                 self.top = sent;
             }
@@ -479,11 +479,11 @@ impl Timed {
             }
             self.checkpoints.pop_front();
         }
-        self.want_tops(ctx, targets);
+        self.queue_tops(ctx, targets);
         self.top < next
     }
 
-    /// The counters: the tail that the source told and nobody saw is lost.
+    /// Returns the counters. Frames that a top announced but that never arrived count as lost.
     pub(crate) fn snapshot(&self, has_sinks: bool) -> FlowStats {
         let tail = if has_sinks && self.next > 0 && self.order.is_empty() {
             self.top.saturating_sub(self.next)
@@ -505,9 +505,9 @@ impl Timed {
         }
     }
 
-    /// The flow goes.
+    /// Releases the flow's timers, frames and plans.
     pub(crate) fn close(&mut self, ctx: &mut Ctx<'_>) {
-        ctx.timers.clear(Timer::Order(self.name.at));
+        ctx.timers.clear(Timer::Reorder(self.name.at));
         self.recent.clear(ctx);
         if let Some(route) = &mut self.route {
             route.close(ctx);
@@ -515,8 +515,10 @@ impl Timed {
     }
 }
 
-/// When the last of `gap` missing frames between one with deadline `before` and one with deadline
-/// `after` is given up: at its own deadline, taken as evenly spaced, yet before the latter's.
+/// When to stop waiting for `gap` missing frames between deadlines `before` and `after`.
+///
+/// This is the interpolated deadline of the last missing frame. It always precedes `after`, so
+/// reordering makes no frame late.
 fn give_up_at(config: &Config, before: Time, after: Time, gap: u64) -> Time {
     let span = after.0.saturating_sub(before.0);
     let own = before.0 + span - span / gap.saturating_add(1);
@@ -529,7 +531,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_frame_is_given_up_at_its_own_deadline_and_makes_none_late() {
+    fn skips_missing_frame_without_making_others_late() {
         let config = Config::default();
         let at = |before, after, gap| give_up_at(&config, Time(before), Time(after), gap);
         assert_eq!(at(100_000, 200_000, 1), Time(150_000));
@@ -537,7 +539,7 @@ mod tests {
         assert_eq!(
             at(200_000, 200_000, 1),
             Time(198_000),
-            "one batch: before the deadline of all"
+            "frames of one batch share a deadline"
         );
     }
 }

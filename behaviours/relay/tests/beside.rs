@@ -1,4 +1,4 @@
-//! A plan beside the tree: who has no part of the plan gets its frames over the tree.
+//! Plans and the tree together: the tree serves nodes that have no part in the plan.
 
 mod net;
 
@@ -15,7 +15,7 @@ use opus_relay::{Command, Config, Event, Terms, parts};
 const DEADLINE: Duration = Duration::from_millis(200);
 const PERIOD: Duration = Duration::from_millis(1);
 
-/// 0 is the source; 1 and 2 hang on it, 3 on 1, and 4 on 3. Sinks at all but 0.
+/// Source 0 has children 1 and 2; 3 is below 1, and 4 below 3. All but the source have sinks.
 fn net() -> Net {
     let class = Class::Timed { deadline: DEADLINE };
     let mut net = Net::new(5, class, Config::default(), 3, CALM);
@@ -31,12 +31,12 @@ fn net() -> Net {
     net
 }
 
-/// Node 3 is to have its frames by 1 and by 2; 4 is in no plan.
+/// Serves node 3 through both 1 and 2. Node 4 is not in the plan.
 fn install(net: &mut Net, epoch: u64) {
     install_over(net, epoch, &[0, 2, 4, 6]);
 }
 
-/// Of the links there and back those in `hot` carry frames.
+/// Installs a plan whose primary links are `hot`.
 fn install_over(net: &mut Net, epoch: u64, hot: &[usize]) {
     let ends = [(0, 1), (0, 2), (1, 3), (2, 3)];
     let both = ends.iter().flat_map(|&(from, to)| [(from, to), (to, from)]);
@@ -60,8 +60,11 @@ fn install_over(net: &mut Net, epoch: u64, hot: &[usize]) {
         let signer = id(0);
         let part = Box::new(part);
         net.command(node, Command::Install { signer, part });
-        let told = net.nodes[node].events.last();
-        assert!(matches!(told, Some(Event::Installed { refused: None, .. })));
+        let event = net.nodes[node].events.last();
+        assert!(matches!(
+            event,
+            Some(Event::Installed { refused: None, .. })
+        ));
     }
     net.run_for(Duration::from_millis(50));
     let flow = flow_of(0);
@@ -69,7 +72,7 @@ fn install_over(net: &mut Net, epoch: u64, hot: &[usize]) {
 }
 
 #[test]
-fn each_node_gets_each_frame_by_the_plan_or_by_the_tree() {
+fn plan_and_tree_together_deliver_every_frame() {
     let mut net = net();
     net.stream(0, 0, 500, PERIOD);
     let before = net.sends.clone();
@@ -79,7 +82,7 @@ fn each_node_gets_each_frame_by_the_plan_or_by_the_tree() {
     for sink in 1..5 {
         assert_eq!(net.numbers(sink), (0..1_000).collect::<Vec<_>>(), "{sink}");
     }
-    // By the plan: nothing twice over a link that is in the tree, too.
+    // A link in both the plan and the tree carries each frame once.
     for (link, sends) in [((0, 1), 500), ((1, 3), 500), ((2, 3), 500), ((3, 4), 500)] {
         let before = before.get(&link).copied().unwrap_or(0);
         let late = 20;
@@ -90,7 +93,7 @@ fn each_node_gets_each_frame_by_the_plan_or_by_the_tree() {
 }
 
 #[test]
-fn a_node_that_forgot_its_plan_gets_its_frames_over_the_tree() {
+fn tree_serves_a_node_that_lost_its_plan() {
     let mut net = net();
     install(&mut net, 1);
     net.stream(0, 0, 100, PERIOD);
@@ -105,16 +108,20 @@ fn a_node_that_forgot_its_plan_gets_its_frames_over_the_tree() {
     net.stream(0, 100, 100, PERIOD);
     net.run_for(Duration::from_secs(1));
     let got = net.numbers(3).split_off(before);
-    // And the last ones before, which are still in time.
+    // The node also receives the recent frames that have not expired.
     let first = got[0];
     assert!((80..=100).contains(&first), "{first}");
     assert_eq!(got, (first..200).collect::<Vec<u64>>());
     let four = net.numbers(4);
-    assert!(four.len() >= 170, "{}: what was at 3 is lost", four.len());
+    assert!(
+        four.len() >= 170,
+        "{}: only frames buffered at 3 may be lost",
+        four.len()
+    );
 }
 
 #[test]
-fn who_sends_by_a_plan_that_its_neighbour_forgot_is_not_blamed() {
+fn frames_of_a_forgotten_plan_are_no_offence() {
     let mut net = net();
     install(&mut net, 1);
     net.kill(3);
@@ -130,7 +137,7 @@ fn who_sends_by_a_plan_that_its_neighbour_forgot_is_not_blamed() {
 }
 
 #[test]
-fn what_became_of_frames_is_told_each_second() {
+fn reports_flow_counts_every_second() {
     let mut net = net();
     net.stream(0, 0, 2_500, PERIOD);
     net.run_for(Duration::from_secs(3));
@@ -154,12 +161,12 @@ fn what_became_of_frames_is_told_each_second() {
 }
 
 #[test]
-fn no_frame_is_lost_while_plans_follow_each_other() {
+fn plan_changes_lose_no_frames() {
     let mut net = net();
-    let ways: [&[usize]; 3] = [&[0, 2, 4, 6], &[0, 2, 4], &[2, 6, 0]];
-    let mut ways = ways.into_iter().cycle();
+    let plans: [&[usize]; 3] = [&[0, 2, 4, 6], &[0, 2, 4], &[2, 6, 0]];
+    let mut plans = plans.into_iter().cycle();
     for epoch in 1..=12 {
-        install_over(&mut net, epoch, ways.next().expect("for ever"));
+        install_over(&mut net, epoch, plans.next().expect("the iterator cycles"));
         net.stream(0, (epoch - 1) * 100, 100, PERIOD);
     }
     net.run_for(Duration::from_secs(1));

@@ -1,4 +1,4 @@
-//! The complete class over a network: each frame once, in order, whatever happens between.
+//! The complete class in a network: exactly-once, in-order delivery despite faults.
 
 mod net;
 
@@ -29,7 +29,7 @@ fn net(faults: Faults) -> Net {
 }
 
 #[test]
-fn calm_links_deliver_each_frame_once_in_order_without_repair() {
+fn lossless_links_deliver_in_order_without_retransmission() {
     let mut net = net(CALM);
     net.stream(0, 0, 3_000, Duration::from_micros(200));
     net.run_for(Duration::from_secs(2));
@@ -61,12 +61,12 @@ fn calm_links_deliver_each_frame_once_in_order_without_repair() {
     assert_eq!(latency.count(), 3_000);
 }
 
-/// Node 4 moves from 3 to 1 in the middle of a stream. Gives what the source knows to be stable
-/// 4 s after its last frame.
-fn stable_after_a_move(told: bool) -> u64 {
+/// Switches node 4 from parent 3 to 1 mid-stream. Returns the source's stable position 4 s after
+/// the last frame.
+fn stable_after_a_move(announced: bool) -> u64 {
     let mut net = net(CALM);
     net.stream(0, 0, 200, Duration::from_millis(1));
-    if told {
+    if announced {
         let (overlay, child) = (OVERLAY, id(4));
         net.command(3, Command::ChildMoved { overlay, child });
     }
@@ -76,21 +76,21 @@ fn stable_after_a_move(told: bool) -> u64 {
     }
     net.stream(0, 200, 600, Duration::from_millis(1));
     net.run_for(Duration::from_secs(4));
-    assert_eq!(net.numbers(4), all(0..800), "nothing is lost by the move");
+    assert_eq!(net.numbers(4), all(0..800), "the switch loses no frames");
     net.stats(0, 0).stable
 }
 
 #[test]
-fn a_child_that_moved_holds_up_the_source_for_a_moment_only() {
+fn announced_parent_switch_delays_the_source_only_briefly() {
     assert_eq!(stable_after_a_move(true), BOOT + 800);
     assert!(
         stable_after_a_move(false) < BOOT + 800,
-        "untold, it may come back for 30 s"
+        "an unannounced switch causes a hold of 30 s"
     );
 }
 
 #[test]
-fn an_idle_network_falls_silent() {
+fn idle_network_sends_nothing() {
     let mut net = net(CALM);
     net.stream(0, 0, 100, Duration::from_millis(1));
     net.run_for(Duration::from_secs(3));
@@ -100,7 +100,7 @@ fn an_idle_network_falls_silent() {
 }
 
 #[test]
-fn ten_percent_loss_with_reordering_and_copies_delivers_all_in_order() {
+fn delivers_in_order_despite_loss_reordering_and_duplicates() {
     let faults = Faults {
         delay: Duration::from_millis(10),
         jitter: Duration::from_millis(5),
@@ -114,15 +114,18 @@ fn ten_percent_loss_with_reordering_and_copies_delivers_all_in_order() {
         assert_eq!(net.numbers(node), all(0..5_000), "sink {node}");
     }
     let sent: u64 = (0..5).map(|node| net.stats(node, 0).copies).sum();
-    // Four links; one frame in ten is lost, resends too: 1 / 0.9 is the least.
+    // Four links lose 10 % of all sends, including retransmissions, so the minimum is 1 / 0.9.
     let ratio = sent as f64 / (4.0 * 5_000.0);
-    assert!(ratio < 1.0 / 0.9 + 0.06, "{ratio} copies a frame and link");
+    assert!(
+        ratio < 1.0 / 0.9 + 0.06,
+        "{ratio} copies per frame and link"
+    );
 }
 
 #[test]
-fn an_inner_node_is_killed_mid_stream_and_nobody_misses_a_frame() {
+fn crash_of_an_inner_node_loses_no_frames() {
     let mut net = net(CALM);
-    // It has no sink of its own, or the source would wait for it when its window is full.
+    // Remove its sink, or the source would wait for it once the window is full.
     net.command(
         1,
         Command::SinkGone {
@@ -142,12 +145,12 @@ fn an_inner_node_is_killed_mid_stream_and_nobody_misses_a_frame() {
     }
     let got = &net.nodes[4].got[&att(4)];
     let stall = got.windows(2).map(|two| two[1].0 - two[0].0).max().unwrap();
-    // 300 ms without a parent, one round trip to fetch; the sender goes on meanwhile.
+    // 300 ms without a parent plus one round trip to fetch. The source keeps sending meanwhile.
     assert!(stall < Duration::from_millis(400), "{stall:?}");
 }
 
 #[test]
-fn a_node_killed_and_restarted_resumes_its_sink_without_gap_or_copy() {
+fn restarted_sink_resumes_without_gap_or_duplicate() {
     let mut net = net(CALM);
     net.stream(0, 0, 400, Duration::from_millis(1));
     net.kill(3);
@@ -180,8 +183,8 @@ fn a_node_killed_and_restarted_resumes_its_sink_without_gap_or_copy() {
     );
 }
 
-/// Node 2 is, or is about to become, a child of 1 when that one is killed. 1 is back at once with
-/// its sink; 2 notices 8 s later only, and turns to 0.
+/// Kills node 1 while 2 is its child or is switching to it. Node 1 restarts at once with its sink.
+/// Node 2 notices 8 s later and attaches to 0.
 fn late_orphan(moving: bool) -> Net {
     let config = Config {
         ring_tail_bytes: 0,
@@ -225,22 +228,22 @@ fn late_orphan(moving: bool) -> Net {
 }
 
 #[test]
-fn a_branch_of_a_node_that_restarted_at_once_is_waited_for() {
+fn holds_frames_for_orphans_of_a_restarted_node() {
     let net = late_orphan(false);
     assert_eq!(net.numbers(1), all(0..900));
     assert_eq!(net.numbers(2), all(0..900));
 }
 
 #[test]
-fn a_child_that_moved_below_a_node_that_died_is_waited_for() {
+fn holds_frames_for_child_whose_new_parent_crashed() {
     let net = late_orphan(true);
     assert_eq!(net.numbers(1), all(0..900));
     assert_eq!(net.numbers(2), all(0..900));
 }
 
 #[test]
-fn an_orphan_under_a_newcomer_gets_the_frames_from_before_its_time() {
-    // 2 is new and has only the latest frames; 4, the orphan of 3, needs older ones through it.
+fn new_parent_fetches_older_frames_for_an_orphan() {
+    // Node 2 is new and has only recent frames. Node 4, orphaned by 3, needs older ones through it.
     let mut net = Net::new(5, Class::Complete, Config::default(), 1, CALM);
     net.tree(&[None, None, None, Some(0), Some(3)]);
     net.source(0, BOOT | 1);
@@ -258,11 +261,11 @@ fn an_orphan_under_a_newcomer_gets_the_frames_from_before_its_time() {
     net.run_for(Duration::from_secs(2));
     assert_eq!(net.numbers(4), all(0..800));
     let newcomer = net.numbers(2);
-    assert_eq!(newcomer, all(400..800), "from its attachment on");
+    assert_eq!(newcomer, all(400..800), "starts at its attachment");
 }
 
 #[test]
-fn a_sink_gets_every_frame_from_the_moment_its_node_has_a_parent() {
+fn sink_receives_every_frame_after_attaching() {
     let mut net = Net::new(3, Class::Complete, Config::default(), 1, CALM);
     net.tree(&[None, Some(0), None]);
     net.source(0, BOOT | 1);
@@ -282,7 +285,7 @@ fn a_sink_gets_every_frame_from_the_moment_its_node_has_a_parent() {
 }
 
 #[test]
-fn a_restarted_source_goes_on_as_a_new_epoch_after_what_was_held_of_the_old_one() {
+fn restarted_source_continues_with_a_new_incarnation() {
     let mut net = net(CALM);
     net.stream(0, 0, 300, Duration::from_millis(1));
     net.run_for(Duration::from_millis(100));
@@ -306,7 +309,7 @@ fn a_restarted_source_goes_on_as_a_new_epoch_after_what_was_held_of_the_old_one(
 }
 
 #[test]
-fn a_source_that_comes_back_to_a_closed_overlay_goes_on_above_what_it_sent() {
+fn reopened_overlay_does_not_reuse_sequence_numbers() {
     let mut forward = Forward::new(Config::default(), NodeId::from_index(0));
     let begin = |forward: &mut Forward| {
         let (overlay, class, key) = (OVERLAY, Class::Complete, KEY);
@@ -343,10 +346,10 @@ fn a_source_that_comes_back_to_a_closed_overlay_goes_on_above_what_it_sent() {
 }
 
 #[test]
-fn the_source_moves_and_the_former_ones_frames_still_arrive() {
+fn former_source_frames_arrive_after_a_source_change() {
     let mut net = net(CALM);
     net.sink(0, None);
-    // The former source's last frames have gone nowhere yet: its channel is down.
+    // The former source's channel is down, so its last frames have not left it.
     net.disconnect(0, 1);
     net.stream(0, 0, 50, Duration::from_millis(1));
     net.reconnect(0, 1);
@@ -360,13 +363,13 @@ fn the_source_moves_and_the_former_ones_frames_still_arrive() {
         let mut got = net.numbers(node);
         let of_new: Vec<u64> = got.iter().copied().filter(|&n| n >= 1_000).collect();
         got.retain(|&n| n < 1_000);
-        assert_eq!(got, all(0..50), "the former source's, at {node}");
-        assert_eq!(of_new, all(1_000..1_050), "the new source's, at {node}");
+        assert_eq!(got, all(0..50), "former source, at {node}");
+        assert_eq!(of_new, all(1_000..1_050), "new source, at {node}");
     }
 }
 
 #[test]
-fn a_stuck_sink_is_cut_after_30_s_and_the_others_go_on() {
+fn stalled_sink_is_cut_off_after_30_s() {
     let config = Config {
         window_frames: 64,
         hand_frames: 16,
@@ -391,11 +394,11 @@ fn a_stuck_sink_is_cut_after_30_s_and_the_others_go_on() {
         !net.nodes.iter().any(|node| node.events.iter().any(cut)),
         "the branch itself is fine"
     );
-    assert_eq!(net.numbers(2).len(), 16, "no more than it may hold");
+    assert_eq!(net.numbers(2).len(), 16, "limited to its unconsumed frames");
 }
 
 #[test]
-fn a_silent_branch_is_cut_after_30_s() {
+fn silent_branch_is_cut_off_after_30_s() {
     let config = Config {
         window_frames: 64,
         ..Config::default()
@@ -406,7 +409,7 @@ fn a_silent_branch_is_cut_after_30_s() {
     net.sink(1, None);
     net.sink(2, None);
     net.run_for(Duration::from_secs(1));
-    // Its channel is gone, and the overlay has not noticed.
+    // The channel closes without the overlay noticing.
     net.disconnect(0, 2);
     net.stream(0, 0, 200, Duration::from_millis(1));
     net.run_for(Duration::from_secs(2));
@@ -416,7 +419,7 @@ fn a_silent_branch_is_cut_after_30_s() {
         child: id(2),
     };
     assert!(net.nodes[0].events.contains(&cut));
-    // It comes back: what is gone is told, the rest comes in order.
+    // After reconnecting, it skips the evicted frames and receives the rest in order.
     net.reconnect(0, 2);
     net.stream(0, 200, 100, Duration::from_millis(1));
     net.run_for(Duration::from_secs(2));
@@ -449,7 +452,7 @@ fn back_pressure_keeps_the_source_within_its_window() {
 }
 
 #[test]
-fn a_five_second_partition_is_mended_within_two_digests_and_a_round_trip() {
+fn recovers_from_partition_within_two_digest_intervals() {
     let mut net = net(CALM);
     net.stream(0, 0, 200, Duration::from_millis(1));
     net.disconnect(1, 3);
@@ -461,8 +464,8 @@ fn a_five_second_partition_is_mended_within_two_digests_and_a_round_trip() {
     }
 }
 
-/// Bytes that 20,000 frames of 1 KiB take over two links, one each millisecond, and how often the
-/// links were cut for 5 s: `told` if the channel closes, else frames vanish.
+/// Bytes needed for 20,000 frames of 1 KiB over two links, one per millisecond. `cut` interrupts
+/// the first link for 5 s: `Some(true)` closes the channel, `Some(false)` drops frames silently.
 fn bytes_over_two_links(loss: f64, cut: Option<bool>) -> u64 {
     let faults = Faults { loss, ..CALM };
     let mut net = Net::new(3, Class::Complete, Config::default(), 1, faults);
@@ -472,18 +475,18 @@ fn bytes_over_two_links(loss: f64, cut: Option<bool>) -> u64 {
     net.run_for(Duration::from_millis(500));
     let mut heals = None;
     for n in 0..20_000_u64 {
-        if let Some(told) = cut.filter(|_| n == 10_000) {
+        if let Some(announced) = cut.filter(|_| n == 10_000) {
             let dead = Faults { loss: 1.0, ..CALM };
             net.others.extend([((0, 1), dead), ((1, 0), dead)]);
             heals = Some(net.now + Duration::from_secs(5));
-            if told {
+            if announced {
                 net.disconnect(0, 1);
             }
         }
         let mut frame = n.to_le_bytes().to_vec();
         frame.resize(1_024, 0);
         let frame = [Bytes::from(frame)];
-        // The source is held up when it is a window ahead.
+        // The source blocks when it is a window ahead.
         while net.send(0, &frame).is_err() {
             net.run_for(Duration::from_millis(1));
             if heals.take_if(|at| *at <= net.now).is_some() {
@@ -500,17 +503,17 @@ fn bytes_over_two_links(loss: f64, cut: Option<bool>) -> u64 {
 }
 
 #[test]
-fn ten_percent_loss_and_a_partition_cost_a_seventh_of_the_bytes() {
+fn loss_and_partition_add_at_most_15_percent_traffic() {
     let calm = bytes_over_two_links(0.0, None) as f64;
     for cut in [None, Some(true), Some(false)] {
         let ratio = bytes_over_two_links(0.1, cut) as f64 / calm;
-        println!("cut: {cut:?}, {ratio:.4} x the bytes of calm links");
+        println!("cut: {cut:?}, {ratio:.4} x the bytes of lossless links");
         assert!(ratio <= 1.15, "cut: {cut:?}, {ratio}");
     }
 }
 
 #[test]
-fn what_is_gone_for_good_is_not_waited_for() {
+fn skips_unrecoverable_frames() {
     let config = Config {
         window_frames: 16,
         ring_tail_bytes: 0,
@@ -526,7 +529,7 @@ fn what_is_gone_for_good_is_not_waited_for() {
     net.disconnect(0, 2);
     net.stream(0, 10, 100, Duration::from_millis(1));
     net.run_for(Duration::from_secs(2));
-    // Node 2 was cut and is back: its frames are gone, and there is no new one to show that.
+    // Node 2 returns after being cut off. Its frames were evicted, and no new frame reveals that.
     net.reconnect(0, 2);
     net.run_for(Duration::from_secs(2));
     assert_eq!(net.stats(0, 0).acked, BOOT + 110);
@@ -551,7 +554,7 @@ fn what_is_gone_for_good_is_not_waited_for() {
     let flagged = net.nodes[2].got[&att(2)]
         .iter()
         .filter(|(_, d)| d.flags & 2 != 0);
-    assert_eq!(flagged.count(), 1, "and the client sees it");
+    assert_eq!(flagged.count(), 1, "the sink sees the loss flag");
 }
 
 #[test]
@@ -583,7 +586,7 @@ fn small_rings_slow_a_stream_down_without_repeating_it() {
     }
 }
 
-/// The stuck sink at `node` takes what it was given, and all that follows.
+/// Makes the stalled sink at `node` consume its pending and future deliveries.
 fn resume(net: &mut Net, node: usize) {
     net.nodes[node].stuck.clear();
     let given = &net.nodes[node].got[&att(node)];

@@ -1,4 +1,4 @@
-//! Frames that are held for receivers which are gone.
+//! Holds for receivers that have disappeared.
 
 mod net;
 
@@ -9,7 +9,7 @@ use opus_model::Class;
 use opus_relay::{Command, Config, Event};
 
 #[test]
-fn a_lost_child_with_a_sink_is_held_for_30_s_and_then_the_source_goes_on() {
+fn lost_child_blocks_the_source_for_30_s() {
     let config = Config {
         window_frames: 64,
         ..Config::default()
@@ -37,10 +37,10 @@ fn a_lost_child_with_a_sink_is_held_for_30_s_and_then_the_source_goes_on() {
     assert!(net.send(0, &[payload(74)]).is_ok());
 }
 
-/// Programs at many nodes end with the last frame: a parent first, and then those below it, which
-/// have nobody but the source to tell.
+/// Applications on many nodes exit after the last frame. A parent leaves first, so its descendants
+/// can notify only the source.
 #[test]
-fn whole_branch_that_left_holds_up_nobody() {
+fn departed_branch_does_not_block_the_source() {
     let mut net = Net::new(5, Class::Complete, Config::default(), 1, CALM);
     net.tree(&[None, Some(0), Some(1), Some(1), Some(3)]);
     net.source(0, BOOT | 1);

@@ -1,5 +1,5 @@
-//! Peers that do not keep to the protocol: nothing panics, nothing forged is delivered, memory is
-//! bounded, and who did it is named.
+//! Protocol violations by peers. The core must not panic or deliver forged frames. It must bound
+//! its memory and report the offender.
 
 mod net;
 
@@ -59,7 +59,7 @@ fn node(class: Class) -> Forward {
     forward
 }
 
-/// The source's own core, to make genuine frames.
+/// Produces authentic frames from a real source.
 fn genuine(class: Class, count: u64) -> Vec<Bytes> {
     let mut source = Forward::new(Config::default(), id(0));
     let now = Time(1);
@@ -89,7 +89,7 @@ fn genuine(class: Class, count: u64) -> Vec<Bytes> {
     );
     let mut frames = fetch(&mut source, now, 1);
     if class == Class::Complete {
-        // The child says hello; then frames come.
+        // Data flows only after the child's first digest.
         let mut child = node(class);
         child.link_up(now, id(0));
         for frame in fetch(&mut child, now, 0) {
@@ -100,7 +100,7 @@ fn genuine(class: Class, count: u64) -> Vec<Bytes> {
     for n in 0..count {
         source
             .send(now, OVERLAY, 0, &[payload(n)], false, true)
-            .expect("the window takes it");
+            .expect("the window has space");
     }
     frames.extend(fetch(&mut source, now, 1));
     frames
@@ -137,7 +137,7 @@ fn offences(forward: &mut Forward) -> Vec<(usize, Offence)> {
     all
 }
 
-/// A frame with any fields, well formed.
+/// A well-formed frame with arbitrary fields and no valid tag.
 fn frame(kind: Kind, seq: u64, payload: &[u8]) -> Bytes {
     let header = Header {
         hop_seq: 1,
@@ -157,7 +157,7 @@ fn frame(kind: Kind, seq: u64, payload: &[u8]) -> Bytes {
 }
 
 #[test]
-fn random_bytes_are_refused_without_harm() {
+fn rejects_random_bytes() {
     let mut rng = Seed::new(4).derive("hostile", 0).rng();
     for class in [TIMED, Class::Complete] {
         let mut forward = node(class);
@@ -165,7 +165,7 @@ fn random_bytes_are_refused_without_harm() {
             let len = rng.random_range(0..300);
             let mut bytes: Vec<u8> = (0..len).map(|_| rng.random()).collect();
             if len > 60 && rng.random_bool(0.9) {
-                // A frame of ours as far as the header goes.
+                // Make the header valid for our flow.
                 bytes[16] = 1;
                 bytes[17] = rng.random_range(0..7);
                 bytes[20..28].copy_from_slice(&flow_tag(OVERLAY, id(0), 0).to_le_bytes());
@@ -181,7 +181,7 @@ fn random_bytes_are_refused_without_harm() {
 }
 
 #[test]
-fn changed_genuine_frames_are_never_delivered() {
+fn never_delivers_modified_frames() {
     let mut rng = Seed::new(5).derive("hostile", 0).rng();
     for class in [TIMED, Class::Complete] {
         let frames = genuine(class, 50);
@@ -190,7 +190,7 @@ fn changed_genuine_frames_are_never_delivered() {
         let mut forward = node(class);
         for _ in 0..5_000 {
             let mut bytes = originals[rng.random_range(0..50)].to_vec();
-            // The hop's bytes may differ; anything else is forged.
+            // Hop fields may change; any other change is a forgery.
             let at = rng.random_range(16..bytes.len());
             bytes[at] ^= 1 << rng.random_range(0..8);
             forward.on_frame(Time(2), id(0), Bytes::from(bytes));
@@ -201,12 +201,16 @@ fn changed_genuine_frames_are_never_delivered() {
         for frame in frames {
             forward.on_frame(Time(3), id(0), frame);
         }
-        assert_eq!(delivered(&mut forward), 50, "the true ones still are");
+        assert_eq!(
+            delivered(&mut forward),
+            50,
+            "authentic frames are still delivered"
+        );
     }
 }
 
 #[test]
-fn a_frame_forged_on_the_way_does_not_take_the_place_of_the_true_one() {
+fn forged_frame_does_not_displace_the_authentic_one() {
     let frames = genuine(Class::Complete, 50);
     let mut forward = node(Class::Complete);
     let (before, after) = frames.split_at(frames.len() - 20);
@@ -240,7 +244,7 @@ fn replayed_frames_are_delivered_once() {
             got += delivered(&mut forward);
         }
         assert_eq!(got, 50);
-        // 5 minutes later the window still knows them.
+        // The dedup window still rejects them five minutes later.
         for frame in &frames {
             forward.on_frame(Time::from_secs(300), id(0), frame.clone());
         }
@@ -249,7 +253,7 @@ fn replayed_frames_are_delivered_once() {
 }
 
 #[test]
-fn a_stranger_is_not_believed_and_named_when_it_goes_on() {
+fn drops_stray_frames_and_reports_persistent_senders() {
     let frames = genuine(TIMED, 10);
     let mut forward = node(TIMED);
     for frame in &frames {
@@ -270,7 +274,7 @@ fn a_stranger_is_not_believed_and_named_when_it_goes_on() {
     }
     assert_eq!(delivered(&mut forward), 0);
     assert_eq!(offences(&mut forward), [], "its edge may be new");
-    // Now and then is no offence, two seconds on end are.
+    // Occasional stray frames are tolerated, but two continuous seconds are an offence.
     for millis in [3_000, 5_000, 5_800, 6_600] {
         let at = Time::from_millis(millis);
         assert_eq!(
@@ -287,7 +291,7 @@ fn a_stranger_is_not_believed_and_named_when_it_goes_on() {
 }
 
 #[test]
-fn a_former_parent_may_send_for_two_seconds() {
+fn former_parent_may_send_for_two_seconds() {
     let frames = genuine(TIMED, 10);
     let mut forward = node(TIMED);
     let edges = Command::Edges {
@@ -309,9 +313,9 @@ fn a_former_parent_may_send_for_two_seconds() {
 }
 
 #[test]
-fn far_jumps_need_a_genuine_frame() {
+fn sequence_jump_requires_an_authentic_frame() {
     for class in [TIMED, Class::Complete] {
-        // No sink: this node checks no tags otherwise.
+        // Without a sink, the node verifies only frames that jump.
         let mut forward = node(class);
         forward.command(
             Time(1),
@@ -341,7 +345,7 @@ fn far_jumps_need_a_genuine_frame() {
 }
 
 #[test]
-fn lying_tops_and_digests_move_nothing() {
+fn false_tops_and_digests_do_not_move_the_flow() {
     let mut forward = node(Class::Complete);
     let frames = genuine(Class::Complete, 50);
     for frame in &frames[..frames.len() - 20] {
@@ -384,7 +388,7 @@ fn lying_tops_and_digests_move_nothing() {
         assert!(out.len() < 64 << 10);
     }
     assert_eq!(delivered(&mut forward), 0);
-    // The true stream goes on.
+    // The authentic stream continues.
     let honest = genuine(Class::Complete, 50);
     for frame in honest {
         forward.on_frame(Time(3), id(0), frame);
@@ -394,7 +398,7 @@ fn lying_tops_and_digests_move_nothing() {
 
 #[test]
 fn memory_is_bounded_whatever_the_parent_sends() {
-    // A parent that skips every other frame, never fills the holes, and is big.
+    // The parent sends large frames, skips every other one, and never fills the gaps.
     let config = Config {
         window_frames: 1_024,
         ..Config::default()
@@ -416,7 +420,7 @@ fn memory_is_bounded_whatever_the_parent_sends() {
         forward.on_frame(Time(2), id(0), frame(Kind::Data, BOOT + 2 + 2 * n, &big));
     }
     assert!(forward.ring_bytes() <= bound, "{}", forward.ring_bytes());
-    // A child that never takes anything of a timed flow.
+    // The child never reads from a timed flow.
     let mut timed = node(TIMED);
     timed.command(
         Time(1),
@@ -439,7 +443,7 @@ fn memory_is_bounded_whatever_the_parent_sends() {
 }
 
 #[test]
-fn time_left_of_any_size_is_no_more_than_the_deadline() {
+fn remaining_time_is_capped_at_the_deadline() {
     let mut forward = node(TIMED);
     for original in genuine(TIMED, 10) {
         let mut bytes = original.to_vec();
@@ -454,7 +458,7 @@ fn time_left_of_any_size_is_no_more_than_the_deadline() {
 }
 
 #[test]
-fn limits_are_refused_by_an_event() {
+fn exceeding_a_limit_emits_refused() {
     let config = Config {
         overlays_max: 1,
         sinks_max: 1,
@@ -497,6 +501,6 @@ fn limits_are_refused_by_an_event() {
     let whole = vec![Bytes::from(vec![0; HEADER_BYTES]); 1];
     assert!(
         forward.send(now, OVERLAY, 0, &whole, false, true).is_err(),
-        "no source here"
+        "no local source"
     );
 }

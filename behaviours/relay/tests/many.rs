@@ -1,4 +1,4 @@
-//! One flow to many sinks over a plan: each sink gets what was predicted.
+//! A planned flow with several sinks, compared with the prediction for each sink.
 
 mod net;
 
@@ -14,11 +14,11 @@ use opus_model::{
 };
 use opus_relay::{Config, Terms, parts};
 
-/// Frames at once, 1 ms apart.
+/// Frames per batch; batches are 1 ms apart.
 const BATCH: u32 = 50;
 const FRAMES: u32 = 40_000;
 
-/// Two ways round a ring of seven nodes, and three links across; one link in four is bad.
+/// A bidirectional ring of seven nodes with three chords. Every fourth link is lossy.
 fn ring() -> Network {
     let ring = (0..7).map(|node| (node, (node + 1) % 7));
     let pairs = ring.chain([(0, 3), (1, 5), (2, 6)]);
@@ -33,9 +33,9 @@ fn ring() -> Network {
 }
 
 #[test]
-fn each_sink_of_a_planned_flow_gets_what_was_predicted() {
+fn each_sink_reaches_its_predicted_reliability() {
     let network = ring();
-    // Node 2 only relays, if at all; there is time for one second send.
+    // Node 2 has no sink. The deadline allows one retransmission.
     let sinks = [1, 3, 4, 5, 6];
     let flow = Sinks {
         source: 0,
@@ -89,7 +89,7 @@ fn each_sink_of_a_planned_flow_gets_what_was_predicted() {
             let off = 5.0 * ((1.0 - forecast.predicted) / f64::from(FRAMES)).sqrt() + 5e-4;
             assert!(
                 (share - forecast.predicted).abs() < off,
-                "{share} is not {forecast:?}"
+                "{share} differs from {forecast:?}"
             );
         }
         let sends = net.sends.values().sum::<u64>() as f64 / f64::from(FRAMES);

@@ -1,4 +1,4 @@
-//! Flows that follow a plan over several paths: what comes of them is what was predicted.
+//! Multipath flows, compared with the model's predictions.
 
 mod net;
 
@@ -22,28 +22,28 @@ use opus_relay::{Config, HEADER_BYTES, Header, InstallError, Kind, Terms, Verdic
 const LINKS: [(usize, usize); 5] = [(0, 1), (0, 2), (1, 3), (2, 3), (3, 4)];
 const LOSS: [f64; 5] = [0.03, 0.03, 0.03, 0.03, 0.01];
 
-/// Figure 5 of the paper, every link also leading back without loss.
+/// Figure 5 of the paper, with a lossless reverse link for each link.
 fn figure_5() -> Network {
-    let there = LINKS.iter().zip(LOSS).map(|(&(from, to), loss)| Link {
+    let forward = LINKS.iter().zip(LOSS).map(|(&(from, to), loss)| Link {
         loss,
         ..Link::new(from, to, 10.0)
     });
     let back = LINKS.iter().map(|&(from, to)| Link::new(to, from, 10.0));
-    Network::new(5, there.chain(back).collect(), vec![]).expect("a network")
+    Network::new(5, forward.chain(back).collect(), vec![]).expect("a network")
 }
 
-/// What comes of many frames, each by itself.
+/// Averages over many frames.
 #[derive(Debug)]
-struct Row {
+struct Outcome {
     on_time: f64,
-    /// Sends over all links, and over the last one, a frame.
+    /// Sends per frame over all links, and over the last link.
     sends: f64,
     last: f64,
 }
 
-fn run(reach: &Reach<'_>, plan: &Plan, config: &Config, frames: u32) -> Row {
+fn run(reach: &Reach<'_>, plan: &Plan, config: &Config, frames: u32) -> Outcome {
     let config = Config {
-        // A missing frame is waited for until its deadline, and meanwhile thousands come.
+        // Thousands of frames arrive while a missing one is awaited.
         order_frames: 65_536,
         ..config.clone()
     };
@@ -56,10 +56,10 @@ fn run(reach: &Reach<'_>, plan: &Plan, config: &Config, frames: u32) -> Row {
     net.run_for(Duration::from_secs(3));
     let destination = reach.flow.destination;
     let got = &net.nodes[destination].got[&att(destination)];
-    let rises = got.windows(2).all(|two| two[0].1.seq < two[1].1.seq);
-    assert!(rises, "a frame came twice or out of order");
+    let ascends = got.windows(2).all(|two| two[0].1.seq < two[1].1.seq);
+    assert!(ascends, "a frame arrived twice or out of order");
     let share = |count: u64| count as f64 / f64::from(frames);
-    Row {
+    Outcome {
         on_time: share(got.len() as u64),
         sends: share(net.sends.values().sum()),
         last: share(net.sends[&(3, 4)]),
@@ -67,11 +67,14 @@ fn run(reach: &Reach<'_>, plan: &Plan, config: &Config, frames: u32) -> Row {
 }
 
 fn assert_near(value: f64, expected: f64, by: f64) {
-    assert!((value - expected).abs() <= by, "{value} is not {expected}");
+    assert!(
+        (value - expected).abs() <= by,
+        "expected {expected}, got {value}"
+    );
 }
 
 #[test]
-fn figure_5_comes_out_as_computed() {
+fn figure_5_matches_the_computed_values() {
     let network = figure_5();
     let reach = reach(&network, 4, 100.0);
     let eager = Plan::eager(0..5);
@@ -98,7 +101,7 @@ fn figure_5_comes_out_as_computed() {
 }
 
 #[test]
-fn chosen_plans_do_what_was_predicted() {
+fn chosen_plans_match_their_predictions() {
     let network = figure_5();
     for (deadline_ms, target) in [(35.0, 0.98), (100.0, 0.98), (100.0, 0.999)] {
         let reach = reach(&network, 4, deadline_ms);
@@ -113,7 +116,7 @@ fn chosen_plans_do_what_was_predicted() {
 }
 
 #[test]
-fn lazy_links_wait_where_there_is_time_as_predicted() {
+fn lazy_links_wait_when_the_deadline_allows() {
     let network = figure_5();
     let mut plan = Plan::eager(0..5);
     plan.hot[1].mode = Mode::Lazy;
@@ -129,22 +132,22 @@ fn lazy_links_wait_where_there_is_time_as_predicted() {
     );
 }
 
-/// Follows `plan` and its prediction.
+/// Runs `plan` and compares the result with its prediction.
 fn compare(reach: &Reach<'_>, plan: &Plan) -> Prediction {
     let expected = predict(reach, plan, 1);
     let row = run(reach, plan, &Config::default(), 25_000);
-    // 4 sigma of the least reliable.
+    // Four standard deviations for the least reliable plan.
     assert_near(row.on_time, expected.reliability, 0.003);
-    // Acknowledgements also tell of frames that came another way, which the prediction leaves out:
-    // some sends are spared.
+    // Acknowledgements also cover frames from other paths, which saves some sends that the
+    // prediction counts.
     let sends = row.sends / expected.sends;
     assert!((0.98..1.005).contains(&sends), "{} {expected:?}", row.sends);
     expected
 }
 
-/// A frame of the flow as node 0 would send it to node 1.
+/// A frame as node 0 would send it to node 1.
 fn frame_of(net: &mut Net, n: u64) -> Bytes {
-    // Within the rate of the plan.
+    // Stay within the plan's rate.
     let now = net.now + Duration::from_millis(n);
     let forward = &mut net.nodes[0].forward;
     forward
@@ -156,7 +159,7 @@ fn frame_of(net: &mut Net, n: u64) -> Bytes {
 }
 
 #[test]
-fn only_those_before_a_node_may_send_it_a_planned_flow() {
+fn accepts_planned_frames_only_from_inbound_links() {
     let network = diamond();
     let reach = reach(&network, 3, 100.0);
     let mut net = planned(&reach, &Plan::eager([0, 2, 4, 6]), Config::default());
@@ -167,7 +170,7 @@ fn only_those_before_a_node_may_send_it_a_planned_flow() {
     assert_eq!(
         to_1(2),
         Verdict::Dropped,
-        "a member of the plan, but not before 1"
+        "in the plan, but not upstream of 1"
     );
     assert_eq!(to_1(3), Verdict::Dropped, "after 1");
     assert_eq!(to_1(0), Verdict::Accepted);
@@ -181,7 +184,7 @@ fn only_those_before_a_node_may_send_it_a_planned_flow() {
 }
 
 #[test]
-fn a_plan_is_taken_from_the_source_alone_and_never_goes_back() {
+fn accepts_only_newer_plans_from_the_source() {
     let network = diamond();
     let reach = reach(&network, 3, 100.0);
     let mut net = planned(&reach, &Plan::eager([0, 2]), Config::default());
@@ -214,7 +217,7 @@ fn a_plan_is_taken_from_the_source_alone_and_never_goes_back() {
     };
     assert_eq!(source.install(now, id(0), &part(8)), Err(old));
     assert!(source.follow(now, flow_of(0), 9));
-    // The other nodes have no such part yet: 2 knows no plan at all, so nothing is forwarded.
+    // The other nodes lack this plan. Node 2 has no plan at all and forwards nothing.
     net.send(0, &[payload(1)]).unwrap();
     net.run_for(Duration::from_millis(50));
     assert_eq!(net.sends[&(0, 2)], 1);
@@ -226,7 +229,7 @@ fn a_plan_is_taken_from_the_source_alone_and_never_goes_back() {
 }
 
 #[test]
-fn a_plan_ends_with_its_lease_and_all_that_was_kept_goes() {
+fn plan_and_buffers_expire_with_the_lease() {
     let network = diamond();
     let reach = reach(&network, 3, 100.0);
     let mut plan = Plan::eager([0, 2]);
@@ -238,7 +241,7 @@ fn a_plan_ends_with_its_lease_and_all_that_was_kept_goes() {
     net.stream(0, 0, 500, Duration::from_millis(1));
     assert!(
         net.nodes[1].forward.ring_bytes() > 0,
-        "1 keeps what it may send again"
+        "node 1 buffers frames for retransmission"
     );
     net.run_for(Duration::from_secs(1));
     assert_eq!(net.nodes[1].forward.ring_bytes(), 0);
@@ -248,12 +251,12 @@ fn a_plan_ends_with_its_lease_and_all_that_was_kept_goes() {
     assert_eq!(
         net.numbers(3).len(),
         500,
-        "without a plan frames go to the tree's edges alone"
+        "without a plan, frames use only tree edges"
     );
 }
 
 #[test]
-fn a_flood_of_answers_and_of_frames_leaves_memory_flat() {
+fn floods_of_frames_and_replies_use_bounded_memory() {
     let network = diamond();
     let reach = reach(&network, 3, 100.0);
     let mut plan = Plan::eager([0, 2]);
@@ -277,7 +280,7 @@ fn a_flood_of_answers_and_of_frames_leaves_memory_flat() {
     }
     assert_eq!(accepted, 2_000);
     assert!(relay.ring_bytes() <= 64 << 10);
-    // The plan allows 100 at once: what is over it goes no further.
+    // The plan's burst is 100; further frames are not forwarded.
     assert_eq!(relay.queued(id(3)).0, 100);
     let mut cannot = frames[0].to_vec();
     cannot.truncate(60);
@@ -285,7 +288,7 @@ fn a_flood_of_answers_and_of_frames_leaves_memory_flat() {
     for _ in 0..1_000 {
         relay.on_frame(now, id(3), cannot.clone().into());
     }
-    assert_eq!(relay.queued(id(3)).0, 100, "an answer makes no frame");
+    assert_eq!(relay.queued(id(3)).0, 100, "replies trigger no new frames");
     let mut out = BytesMut::new();
     while relay.poll_send(now, id(3), &mut out, usize::MAX) {}
     let mut nack = Header {
@@ -304,13 +307,13 @@ fn a_flood_of_answers_and_of_frames_leaves_memory_flat() {
 }
 
 #[test]
-fn what_is_lost_among_others_is_sent_again_before_its_answer_is_missing() {
+fn nack_triggers_retransmission_before_the_timeout() {
     let lossy = Link {
         loss: 0.05,
         ..Link::new(0, 1, 10.0)
     };
     let network = Network::new(2, vec![lossy, Link::new(1, 0, 10.0)], vec![]).unwrap();
-    // An answer is missing after 22.7 ms: too late.
+    // The acknowledgement timeout of 22.7 ms would be too late for a retransmission.
     let reach = reach(&network, 1, 32.5);
     let mut plan = Plan::eager([0]);
     plan.standby = vec![Standby {
@@ -321,13 +324,13 @@ fn what_is_lost_among_others_is_sent_again_before_its_answer_is_missing() {
     net.stream(0, 0, 5_000, Duration::from_micros(100));
     net.run_for(Duration::from_secs(2));
     let stats = net.stats(1, 0);
-    // Lost twice: 1 in 400.
+    // One frame in 400 is lost twice.
     assert!(stats.on_time >= 4_970, "{stats:?}");
     let resent = net.stats(0, 0).resent;
     assert!((200..300).contains(&resent), "{resent}");
 }
 
-/// One link of .2 ms that loses nothing; its source sends again what is not acknowledged.
+/// One lossless link of 0.2 ms whose source retransmits unacknowledged frames.
 fn short_link(lag_ms: u64) -> Net {
     let links = vec![Link::new(0, 1, 0.2), Link::new(1, 0, 0.2)];
     let network = Network::new(2, links, vec![]).expect("a network");
@@ -342,7 +345,7 @@ fn short_link(lag_ms: u64) -> Net {
 }
 
 #[test]
-fn a_short_link_carries_each_frame_once_though_timers_are_late() {
+fn late_timers_cause_no_retransmissions_on_short_links() {
     for lag_ms in [0, 2, 9] {
         let mut net = short_link(lag_ms);
         for gap_ms in [1, 7] {
@@ -353,12 +356,12 @@ fn a_short_link_carries_each_frame_once_though_timers_are_late() {
 }
 
 #[test]
-fn a_node_that_was_held_up_reads_its_answers_before_it_misses_them() {
+fn stalled_node_reads_replies_before_timing_out() {
     let mut net = short_link(30);
     for (is_read, resent) in [(true, 0), (false, 1)] {
         net.unread.insert((1, 0));
         net.send(0, &[payload(1)]).unwrap();
-        // The answer was due after 17 ms, and nobody looked for it until now.
+        // The reply was due after 17 ms, but the timer fires only now.
         net.run_for(Duration::from_millis(48));
         if is_read {
             net.read_again(1, 0);
@@ -369,7 +372,7 @@ fn a_node_that_was_held_up_reads_its_answers_before_it_misses_them() {
 }
 
 #[test]
-fn acknowledgements_and_tops_are_a_fiftieth_of_the_bytes_where_there_is_time() {
+fn delayed_acks_keep_control_traffic_within_two_percent() {
     let network = diamond();
     let share = |deadline_ms: f64| {
         let reach = reach(&network, 3, deadline_ms);
@@ -390,7 +393,7 @@ fn acknowledgements_and_tops_are_a_fiftieth_of_the_bytes_where_there_is_time() {
         control as f64 / (control + data) as f64
     };
     let (slack, tight) = (share(150.0), share(60.0));
-    println!("control frames: {slack:.4} of the bytes, {tight:.4} where answers are urgent");
+    println!("control frames: {slack:.4} of the bytes, {tight:.4} with immediate acks");
     assert!(slack <= 0.02, "{slack}");
     assert!(tight <= 0.07, "{tight}");
 }
@@ -405,7 +408,7 @@ fn source_relay_and_sink_count_the_same_frames() {
         net.others.get_mut(&link).unwrap().loss = 0.05;
     }
     net.stream(0, 0, 2_000, Duration::from_millis(1));
-    // The plan allows 100 at once.
+    // The plan's burst is 100.
     let burst: Vec<Bytes> = (2_000..2_150).map(payload).collect();
     net.send(0, &burst).unwrap();
     net.run_for(Duration::from_secs(4));
@@ -420,7 +423,7 @@ fn source_relay_and_sink_count_the_same_frames() {
     assert_eq!(sink.on_time + sink.late + sink.lost, sink.offered);
     assert_eq!(sink.on_time, sink.frames);
     let arrived: u64 = net.nodes[3].verdicts.values().sum();
-    // Tops come too, by both ways.
+    // Tops also arrive over both paths.
     assert!(sink.frames + sink.duplicates <= arrived && sink.duplicates > 1_700);
     let median = sink.latency.quantile(0.5).unwrap();
     assert!((20..=30).contains(&median.as_millis()), "{median:?}");

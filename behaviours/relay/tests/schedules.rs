@@ -1,5 +1,5 @@
-//! Random trees, edges that change, nodes that die, loss and reordering: every sink that lives and
-//! was attached from the beginning gets every frame once, in order.
+//! Random trees with edge changes, crashes, loss and reordering. Every surviving sink that was
+//! attached from the start must receive every frame once and in order.
 
 mod net;
 
@@ -13,7 +13,7 @@ use proptest::prelude::*;
 use rand::RngExt;
 
 #[derive(Clone, Debug)]
-struct Plan {
+struct Schedule {
     seed: u64,
     nodes: usize,
     window: usize,
@@ -22,7 +22,7 @@ struct Plan {
     steps: usize,
 }
 
-fn plan() -> impl Strategy<Value = Plan> {
+fn schedule() -> impl Strategy<Value = Schedule> {
     let loss = prop_oneof![Just(0.0), Just(0.02), Just(0.1), Just(0.25)];
     let window = prop_oneof![Just(8_usize), Just(64), Just(1_024)];
     (
@@ -33,7 +33,7 @@ fn plan() -> impl Strategy<Value = Plan> {
         0..12_u64,
         4..20_usize,
     )
-        .prop_map(|(seed, nodes, window, loss, jitter_ms, steps)| Plan {
+        .prop_map(|(seed, nodes, window, loss, jitter_ms, steps)| Schedule {
             seed,
             nodes,
             window,
@@ -43,7 +43,7 @@ fn plan() -> impl Strategy<Value = Plan> {
         })
 }
 
-/// The tree and who is alive, as the overlay would have it.
+/// The tree and the live nodes, as the overlay machine would maintain them.
 struct World {
     net: Net,
     rng: Rng,
@@ -52,29 +52,35 @@ struct World {
 }
 
 impl World {
-    fn new(plan: &Plan) -> Self {
+    fn new(schedule: &Schedule) -> Self {
         let faults = Faults {
             delay: Duration::from_millis(10),
-            jitter: Duration::from_millis(plan.jitter_ms),
-            loss: plan.loss,
+            jitter: Duration::from_millis(schedule.jitter_ms),
+            loss: schedule.loss,
             copies: 0.02,
         };
         let config = Config {
-            window_frames: plan.window,
+            window_frames: schedule.window,
             hold: Duration::from_secs(5),
             ..Config::default()
         };
-        let mut rng = Seed::new(plan.seed).derive("schedule", 0).rng();
-        let parents: Vec<Option<usize>> = (0..plan.nodes)
+        let mut rng = Seed::new(schedule.seed).derive("schedule", 0).rng();
+        let parents: Vec<Option<usize>> = (0..schedule.nodes)
             .map(|n| (n > 0).then(|| rng.random_range(0..n)))
             .collect();
-        let mut net = Net::new(plan.nodes, Class::Complete, config, plan.seed, faults);
+        let mut net = Net::new(
+            schedule.nodes,
+            Class::Complete,
+            config,
+            schedule.seed,
+            faults,
+        );
         net.tree(&parents);
         net.source(0, BOOT | 1);
-        for node in 1..plan.nodes {
+        for node in 1..schedule.nodes {
             net.sink(node, None);
         }
-        // Every sink knows where it begins.
+        // Let every sink learn its start position.
         net.run_for(Duration::from_secs(3));
         Self {
             net,
@@ -110,7 +116,7 @@ impl World {
         false
     }
 
-    /// A parent for `child` that is alive and not below it.
+    /// Picks a live parent for `child` outside its subtree.
     fn some_parent(&mut self, child: usize) -> usize {
         let fits: Vec<usize> = (0..self.parents.len())
             .filter(|&other| self.net.nodes[other].alive && !self.is_below(other, child))
@@ -119,7 +125,7 @@ impl World {
         fits[self.rng.random_range(0..fits.len())]
     }
 
-    /// Both ends and the former parent learn of it at different times.
+    /// Switches parents. The child and both parents learn of it at different times.
     fn attach(&mut self, child: usize, parent: usize) {
         let former = self.parents[child];
         self.parents[child] = Some(parent);
@@ -161,7 +167,7 @@ impl World {
         }
     }
 
-    /// The process dies and comes back, and its program resumes where it was.
+    /// Crashes and restarts a node, whose sink resumes where it stopped.
     fn restart(&mut self, node: usize) {
         let Some(parent) = self.parents[node] else {
             return;
@@ -214,7 +220,7 @@ impl World {
             3 if is_inner => {
                 if let Some(parent) = self.parents[node] {
                     self.net.disconnect(node, parent);
-                    // As much as the window takes: it would wait for the branch otherwise.
+                    // Send only what fits in the window, or the source would wait for the branch.
                     while self.sent % 10 < 9 && self.net.send(0, &[payload(self.sent)]).is_ok() {
                         self.sent += 1;
                     }
@@ -230,16 +236,16 @@ impl World {
     }
 }
 
-/// Runs a plan to its end and checks every sink that lives.
-fn check(plan: &Plan) {
-    let mut world = World::new(plan);
-    for _ in 0..plan.steps {
+/// Runs a schedule and checks every surviving sink.
+fn check(schedule: &Schedule) {
+    let mut world = World::new(schedule);
+    for _ in 0..schedule.steps {
         world.step();
     }
     world.send(20);
     world.net.run_for(Duration::from_secs(20));
     let due: Vec<u64> = (0..world.sent).collect();
-    for node in 1..plan.nodes {
+    for node in 1..schedule.nodes {
         let here = &world.net.nodes[node];
         if here.alive {
             assert_eq!(world.net.numbers(node), due.clone(), "sink {node}");
@@ -258,14 +264,17 @@ fn check(plan: &Plan) {
     }
     let before = world.net.bytes_sent;
     world.net.run_for(Duration::from_secs(20));
-    assert_eq!(world.net.bytes_sent, before, "a network at rest is silent");
+    assert_eq!(
+        world.net.bytes_sent, before,
+        "an idle network sends nothing"
+    );
 }
 
-/// Plans that broke something once: an overtaken digest set a child back; a rewind went below what
-/// was gone, for ever; a child skipped what its parent was about to fetch for it.
+/// Regression cases: a reordered digest moved a child backwards; a rewind looped below the
+/// available frames; a child skipped frames that its parent was about to fetch.
 #[test]
-fn schedules_that_once_lost_frames_do_not() {
-    let plan = |seed, nodes, window, loss, jitter_ms, steps| Plan {
+fn regression_schedules_lose_no_frames() {
+    let schedule = |seed, nodes, window, loss, jitter_ms, steps| Schedule {
         seed,
         nodes,
         window,
@@ -273,10 +282,10 @@ fn schedules_that_once_lost_frames_do_not() {
         jitter_ms,
         steps,
     };
-    check(&plan(16_855_716_875_009_220_692, 5, 8, 0.0, 6, 7));
-    check(&plan(17_242_280_855_032_843_040, 5, 64, 0.1, 0, 7));
-    check(&plan(13_141_386_892_320_102_581, 9, 8, 0.25, 1, 4));
-    check(&plan(6_179_132_577_679_708_850, 6, 64, 0.0, 0, 8));
+    check(&schedule(16_855_716_875_009_220_692, 5, 8, 0.0, 6, 7));
+    check(&schedule(17_242_280_855_032_843_040, 5, 64, 0.1, 0, 7));
+    check(&schedule(13_141_386_892_320_102_581, 9, 8, 0.25, 1, 4));
+    check(&schedule(6_179_132_577_679_708_850, 6, 64, 0.0, 0, 8));
 }
 
 proptest! {
@@ -287,7 +296,7 @@ proptest! {
     })]
 
     #[test]
-    fn every_living_sink_gets_every_frame_once_in_order(plan in plan()) {
-        check(&plan);
+    fn surviving_sinks_receive_every_frame_once_in_order(schedule in schedule()) {
+        check(&schedule);
     }
 }

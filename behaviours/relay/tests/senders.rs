@@ -1,5 +1,4 @@
-//! Overlays in which many send, over the edges of a mesh: all get all frames, and soon over the
-//! fastest ways only.
+//! Multi-sender overlays: every node receives every frame, and pruning leaves the fastest paths.
 
 mod net;
 
@@ -40,12 +39,12 @@ fn net(copies: usize, loss: f64) -> Net {
             },
         );
         let senders: Vec<NodeId> = SENDERS.iter().map(|&node| id(node)).collect();
-        let told = Command::Senders {
+        let command = Command::Senders {
             overlay,
             senders,
             copies,
         };
-        net.command(node, told);
+        net.command(node, command);
         net.sink(node, None);
     }
     for sender in SENDERS {
@@ -55,12 +54,13 @@ fn net(copies: usize, loss: f64) -> Net {
     net
 }
 
-/// Each sender sends `frames`, 100 a second. Sends over all links for each of them.
+/// Sends `frames` from each sender at 100 per second. Returns the link sends per frame.
 fn stream(net: &mut Net, frames: u64) -> f64 {
     let before: u64 = net.sends.values().sum();
     for frame in 0..frames {
         for sender in SENDERS {
-            net.send(sender, &[payload(frame)]).expect("it may send");
+            net.send(sender, &[payload(frame)])
+                .expect("the node is a listed sender");
         }
         net.run_for(Duration::from_millis(10));
     }
@@ -68,7 +68,7 @@ fn stream(net: &mut Net, frames: u64) -> f64 {
     sends as f64 / (frames * SENDERS.len() as u64) as f64
 }
 
-/// How many frames of all senders each node has.
+/// Frames delivered at each node, from all senders.
 fn got(net: &Net) -> Vec<usize> {
     (0..10)
         .map(|node| net.nodes[node].got[&att(node)].len())
@@ -76,20 +76,20 @@ fn got(net: &Net) -> Vec<usize> {
 }
 
 #[test]
-fn all_get_all_frames_over_a_tree_for_each_sender() {
+fn pruning_leaves_one_tree_per_sender() {
     let mut net = net(1, 0.0);
     let first = stream(&mut net, 30);
     let later = stream(&mut net, 300);
     net.run_for(Duration::from_secs(1));
     assert_eq!(got(&net), [990; 10]);
-    assert!(first > 12.0, "at first over all edges: {first}");
+    assert!(first > 12.0, "floods all edges at first: {first}");
     assert!(later < 9.5, "nine sends reach nine others: {later}");
     let blamed = |event: &Event| matches!(event, Event::Offence { .. });
     assert!(!net.nodes.iter().any(|node| node.events.iter().any(blamed)));
 }
 
 #[test]
-fn a_dead_neighbour_is_gone_round() {
+fn frames_bypass_a_crashed_neighbour() {
     let mut net = net(1, 0.0);
     stream(&mut net, 300);
     net.run_for(Duration::from_secs(1));
@@ -101,19 +101,19 @@ fn a_dead_neighbour_is_gone_round() {
     for (node, now) in got(&net).into_iter().enumerate() {
         if ![1, 5].contains(&node) {
             let lost = 900 - (now - before[node]);
-            assert!(lost <= 6, "{node} lost {lost}: more than were on their way");
+            assert!(lost <= 6, "{node} lost {lost}: more than were in flight");
         }
     }
 }
 
 #[test]
-fn two_copies_make_up_for_links_that_lose() {
+fn two_eager_peers_compensate_for_lossy_links() {
     let lossy = |copies| {
         let mut net = net(copies, 0.02);
         let sends = stream(&mut net, 1_000);
         net.run_for(Duration::from_secs(1));
-        let least = got(&net).into_iter().min().expect("ten nodes") as f64 / 3_000.0;
-        (least, sends)
+        let worst = got(&net).into_iter().min().expect("ten nodes") as f64 / 3_000.0;
+        (worst, sends)
     };
     let (one, two) = (lossy(1), lossy(2));
     assert!(two.0 > 0.99 && two.0 > one.0, "{one:?} {two:?}");
@@ -121,20 +121,20 @@ fn two_copies_make_up_for_links_that_lose() {
 }
 
 #[test]
-fn a_sender_that_is_listed_again_goes_on_after_its_last_sequence() {
+fn relisted_sender_continues_its_sequence() {
     let mut net = net(1, 0.0);
     stream(&mut net, 50);
     net.run_for(Duration::from_secs(1));
     let list = |net: &mut Net, node: usize, senders: &[usize]| {
         let senders = senders.iter().map(|&node| id(node)).collect();
-        let told = Command::Senders {
+        let command = Command::Senders {
             overlay: OVERLAY,
             senders,
             copies: 1,
         };
-        net.command(node, told);
+        net.command(node, command);
     };
-    // Node 5 never hears of the list without sender 0.
+    // Node 5 misses the list that omits sender 0.
     (0..10).for_each(|node| {
         if node != 5 {
             list(&mut net, node, &SENDERS[1..]);
@@ -149,7 +149,7 @@ fn a_sender_that_is_listed_again_goes_on_after_its_last_sequence() {
 }
 
 #[test]
-fn a_former_neighbour_may_send_a_while_however_often_the_new_ones_are_told() {
+fn repeated_mesh_command_keeps_the_grace_period() {
     let mut net = net(1, 0.0);
     stream(&mut net, 5);
     let dropped = |net: &Net| net.nodes[1].verdicts.get("dropped").copied();
@@ -169,32 +169,33 @@ fn a_former_neighbour_may_send_a_while_however_often_the_new_ones_are_told() {
 }
 
 #[test]
-fn the_first_frames_of_a_new_sender_wait_for_its_name() {
+fn buffers_frames_until_their_sender_is_listed() {
     let mut net = net(1, 0.0);
-    let told = |node: usize, net: &mut Net| {
+    let announce = |node: usize, net: &mut Net| {
         let senders = SENDERS.iter().chain(&[5]).map(|&node| id(node)).collect();
-        let told = Command::Senders {
+        let command = Command::Senders {
             overlay: OVERLAY,
             senders,
             copies: 1,
         };
-        net.command(node, told);
+        net.command(node, command);
     };
-    told(5, &mut net);
+    announce(5, &mut net);
     let (overlay, seq_first) = (OVERLAY, BOOT | 1);
     net.command(5, Command::Source { overlay, seq_first });
-    // Its frames overtake its name.
+    // The frames overtake the updated sender list.
     for node in [4, 6, 0, 3, 7, 8, 9, 1, 2] {
-        net.send(5, &[payload(1)]).expect("it may send");
+        net.send(5, &[payload(1)])
+            .expect("the node is a listed sender");
         net.run_for(Duration::from_millis(15));
-        told(node, &mut net);
+        announce(node, &mut net);
     }
     net.run_for(Duration::from_secs(1));
     assert_eq!(got(&net), [9; 10]);
 }
 
 #[test]
-fn a_new_neighbour_gives_no_sender_its_own_frames_again() {
+fn sender_ignores_own_frames_from_a_new_neighbour() {
     let mut net = net(1, 0.0);
     stream(&mut net, 20);
     net.connect(0, 6);
@@ -213,9 +214,9 @@ fn a_new_neighbour_gives_no_sender_its_own_frames_again() {
     assert_eq!(got(&net), [60; 10]);
 }
 
-/// Five nodes that are all neighbours, 110 ms apart; sends for each frame of the one that sends.
+/// Counts sends per frame in a full mesh of five nodes, 110 ms apart, with one sender.
 #[test]
-fn after_a_time_of_losses_frames_soon_go_over_the_fastest_ways_only() {
+fn mesh_is_pruned_again_after_a_lossy_period() {
     let class = Class::Timed {
         deadline: Duration::from_secs(2),
     };
@@ -235,12 +236,12 @@ fn after_a_time_of_losses_frames_soon_go_over_the_fastest_ways_only() {
             },
         );
         let senders = vec![id(0)];
-        let told = Command::Senders {
+        let command = Command::Senders {
             overlay,
             senders,
             copies: 1,
         };
-        net.command(node, told);
+        net.command(node, command);
         net.sink(node, None);
     }
     let seq_first = BOOT | 1;
@@ -249,7 +250,8 @@ fn after_a_time_of_losses_frames_soon_go_over_the_fastest_ways_only() {
         net.faults.loss = loss;
         let before: u64 = net.sends.values().sum();
         for frame in 0..frames {
-            net.send(0, &[payload(frame)]).expect("it may send");
+            net.send(0, &[payload(frame)])
+                .expect("the node is a listed sender");
             net.run_for(Duration::from_millis(50));
         }
         (net.sends.values().sum::<u64>() - before) as f64 / frames as f64

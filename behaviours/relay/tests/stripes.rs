@@ -1,4 +1,4 @@
-//! Timed frames over several substreams: whose turn it is, and what a late one means.
+//! Timed frames on parallel streams: round-robin scheduling and delayed streams.
 
 #![cfg(test)]
 
@@ -48,15 +48,15 @@ fn frames(out: &mut BytesMut) -> Vec<Bytes> {
     frames
 }
 
-/// What node 0 has for node 1, by stripe.
-fn striped(net: &mut Net, stripes: usize) -> Vec<Vec<Bytes>> {
-    let mut outs = vec![BytesMut::new(); stripes];
+/// Drains node 0's frames for node 1, per parallel stream.
+fn drain_parallel(net: &mut Net, streams: usize) -> Vec<Vec<Bytes>> {
+    let mut outs = vec![BytesMut::new(); streams];
     let forward = &mut net.nodes[0].forward;
     assert!(!forward.poll_stripes(net.now, id(1), &mut outs, 1 << 20));
     outs.iter_mut().map(frames).collect()
 }
 
-/// Gives frames to node 1, and what it then says to node 0.
+/// Delivers frames to node 1 and returns the kinds of its replies.
 fn answers(net: &mut Net, frames: impl IntoIterator<Item = Bytes>) -> Vec<Kind> {
     let now = net.now + Duration::from_millis(10);
     let forward = &mut net.nodes[1].forward;
@@ -73,40 +73,40 @@ fn answers(net: &mut Net, frames: impl IntoIterator<Item = Bytes>) -> Vec<Kind> 
 }
 
 #[test]
-fn frames_take_turns_by_packets() {
+fn streams_rotate_after_each_packet() {
     let mut net = pair();
     send(&mut net, 40);
-    let stripes = striped(&mut net, 8);
-    assert_eq!(stripes.iter().map(Vec::len).collect::<Vec<_>>(), [5; 8]);
+    let streams = drain_parallel(&mut net, 8);
+    assert_eq!(streams.iter().map(Vec::len).collect::<Vec<_>>(), [5; 8]);
     let seq = |frame: &Bytes| Header::read(frame).unwrap().seq;
-    let first = stripes.iter().map(|frames| seq(&frames[0])).min().unwrap();
-    for frames in &stripes {
+    let first = streams.iter().map(|frames| seq(&frames[0])).min().unwrap();
+    for frames in &streams {
         let turn = (seq(&frames[0]) - first) % 8;
         assert!(frames.iter().all(|frame| (seq(frame) - first) % 8 == turn));
     }
-    // One at a time they take turns, too.
+    // Single frames rotate between the streams too.
     for _ in 0..16 {
         send(&mut net, 1);
-        let at = |stripes: Vec<Vec<Bytes>>| stripes.iter().position(|frames| !frames.is_empty());
-        let one = at(striped(&mut net, 8)).unwrap();
+        let at = |streams: Vec<Vec<Bytes>>| streams.iter().position(|frames| !frames.is_empty());
+        let one = at(drain_parallel(&mut net, 8)).unwrap();
         send(&mut net, 1);
-        assert_eq!(at(striped(&mut net, 8)), Some((one + 1) % 8));
+        assert_eq!(at(drain_parallel(&mut net, 8)), Some((one + 1) % 8));
     }
 }
 
 #[test]
-fn a_late_stripe_is_not_taken_for_a_loss_and_a_hole_in_the_first_substream_is() {
+fn only_gaps_on_the_first_substream_trigger_nacks() {
     let mut net = pair();
     send(&mut net, 40);
-    let mut stripes = striped(&mut net, 8);
-    let late = stripes.remove(3);
-    let told = answers(&mut net, stripes.concat());
+    let mut streams = drain_parallel(&mut net, 8);
+    let late = streams.remove(3);
+    let replies = answers(&mut net, streams.concat());
     assert!(
-        told.contains(&Kind::Ack) && !told.contains(&Kind::Nack),
-        "{told:?}"
+        replies.contains(&Kind::Ack) && !replies.contains(&Kind::Nack),
+        "{replies:?}"
     );
-    let told = answers(&mut net, late);
-    assert!(!told.contains(&Kind::Nack), "{told:?}");
+    let replies = answers(&mut net, late);
+    assert!(!replies.contains(&Kind::Nack), "{replies:?}");
 
     send(&mut net, 10);
     let mut out = BytesMut::new();
@@ -118,14 +118,14 @@ fn a_late_stripe_is_not_taken_for_a_loss_and_a_hole_in_the_first_substream_is() 
 }
 
 #[test]
-fn without_stripes_all_stays_for_the_first_substream_and_new_frames_wake_again() {
+fn falls_back_to_the_first_substream_and_wakes_again() {
     let mut net = pair();
     send(&mut net, 5);
     let forward = &mut net.nodes[0].forward;
     while forward.poll_wake().is_some() {}
     assert!(
         forward.poll_stripes(net.now, id(1), &mut [], 1 << 20),
-        "more waits"
+        "frames are pending"
     );
     send(&mut net, 1);
     let forward = &mut net.nodes[0].forward;
@@ -165,6 +165,6 @@ fn reports_the_purpose_and_the_payload_of_written_frames() {
     forward.poll_send(now, id(0), &mut answers, usize::MAX);
     assert!(!answers.is_empty());
     forward.payloads(&answers, |_, _, _| {
-        panic!("acknowledgements are no payload")
+        panic!("acknowledgements carry no payload")
     });
 }

@@ -1,4 +1,4 @@
-//! The timed classes over a network: at most once, in order, nothing after its deadline.
+//! The timed classes in a network: at most once, in order, and never after the deadline.
 
 mod net;
 
@@ -23,9 +23,9 @@ fn net(faults: Faults) -> Net {
     net
 }
 
-/// Streams and checks at each sink: rising numbers, none after its deadline. Returns the counts.
-/// `untold`: what the links take beyond the delay that the nodes were told, at least.
-fn stream_and_check(net: &mut Net, count: u64, untold: Duration) -> [u64; 2] {
+/// Streams frames and checks order and deadlines at each sink. Returns the delivery counts.
+/// `extra_delay` is the minimum link delay beyond what the nodes know of.
+fn stream_and_check(net: &mut Net, count: u64, extra_delay: Duration) -> [u64; 2] {
     let first = net.now;
     net.stream(0, 0, count, PERIOD);
     net.run_for(Duration::from_secs(5));
@@ -41,7 +41,7 @@ fn stream_and_check(net: &mut Net, count: u64, untold: Duration) -> [u64; 2] {
             let millis = number(&delivery.data);
             let sent = first + Duration::from_millis(millis);
             assert!(
-                *at - sent <= DEADLINE + untold,
+                *at - sent <= DEADLINE + extra_delay,
                 "frame {millis} took {:?}",
                 *at - sent
             );
@@ -52,7 +52,7 @@ fn stream_and_check(net: &mut Net, count: u64, untold: Duration) -> [u64; 2] {
 }
 
 #[test]
-fn calm_links_deliver_ten_thousand_frames_in_time() {
+fn lossless_links_deliver_all_frames_in_time() {
     let mut net = net(CALM);
     assert_eq!(
         stream_and_check(&mut net, 10_000, Duration::ZERO),
@@ -60,12 +60,12 @@ fn calm_links_deliver_ten_thousand_frames_in_time() {
     );
     let stats = net.stats(4, 0);
     assert_eq!((stats.on_time, stats.late, stats.lost), (10_000, 0, 0));
-    // Three links of 10 ms: no clock is compared, and yet the latency is known.
+    // The latency of three 10 ms links is known without comparing clocks.
     assert_eq!(stats.latency.max(), Some(Duration::from_millis(30)));
 }
 
 #[test]
-fn loss_and_reordering_lose_their_share_and_make_nothing_late() {
+fn loss_and_reordering_make_no_frame_late() {
     let faults = Faults {
         jitter: Duration::from_millis(8),
         loss: 0.01,
@@ -93,7 +93,7 @@ fn loss_and_reordering_lose_their_share_and_make_nothing_late() {
 }
 
 #[test]
-fn a_missing_frame_holds_up_the_next_ones_until_its_deadline_only() {
+fn missing_frame_delays_successors_only_until_its_deadline() {
     let mut net = net(CALM);
     net.stream(0, 0, 100, PERIOD);
     net.run_for(Duration::from_millis(100));
@@ -116,9 +116,10 @@ fn a_missing_frame_holds_up_the_next_ones_until_its_deadline_only() {
 }
 
 #[test]
-fn a_link_that_is_too_slow_drops_what_cannot_arrive_and_delivers_the_rest_in_time() {
+fn overloaded_link_drops_excess_and_delivers_the_rest() {
     let mut net = net(CALM);
-    // Half of what is sent: 1,000 frames/s of 72 bytes. Writing one takes 2 ms, on three links.
+    // Half the offered 1,000 frames/s of 72 bytes. Writing a frame takes 2 ms on each of three
+    // links.
     net.rate = Some(36_000);
     net.run_for(Duration::from_secs(1));
     let got = stream_and_check(&mut net, 3_000, Duration::from_millis(6));
@@ -132,7 +133,7 @@ fn a_link_that_is_too_slow_drops_what_cannot_arrive_and_delivers_the_rest_in_tim
 }
 
 #[test]
-fn a_lost_tail_is_counted_when_the_source_tells_its_top() {
+fn top_reveals_frames_lost_at_the_end() {
     let mut net = net(CALM);
     net.stream(0, 0, 100, PERIOD);
     net.run_for(Duration::from_millis(100));
@@ -144,11 +145,11 @@ fn a_lost_tail_is_counted_when_the_source_tells_its_top() {
     assert_eq!((stats.offered, stats.on_time, stats.lost), (150, 100, 50));
     let before = net.bytes_sent;
     net.run_for(Duration::from_secs(60));
-    assert_eq!(net.bytes_sent, before, "and then it is silent");
+    assert_eq!(net.bytes_sent, before, "an idle flow sends nothing");
 }
 
 #[test]
-fn a_client_that_takes_nothing_keeps_the_latest_and_harms_nobody() {
+fn stalled_sink_keeps_the_latest_frames() {
     let config = Config {
         hand_frames: 8,
         sink_bytes: 160,
@@ -180,7 +181,7 @@ fn a_client_that_takes_nothing_keeps_the_latest_and_harms_nobody() {
 }
 
 #[test]
-fn a_new_parent_brings_no_frame_twice() {
+fn parent_switch_delivers_no_duplicates() {
     let mut net = net(CALM);
     net.stream(0, 0, 100, PERIOD);
     net.tree(&[None, Some(0), Some(0), Some(1), Some(2)]);
@@ -191,7 +192,7 @@ fn a_new_parent_brings_no_frame_twice() {
         assert!(got.windows(2).all(|two| two[0] < two[1]));
         assert!(
             got.len() >= 280,
-            "frames on the way are the most that is lost: {}",
+            "only frames in flight may be lost: {}",
             got.len()
         );
     }
@@ -204,7 +205,7 @@ fn a_new_parent_brings_no_frame_twice() {
 }
 
 #[test]
-fn a_restarted_source_is_followed_at_once_and_nothing_counts_as_lost() {
+fn source_restart_causes_no_delay_or_loss() {
     let mut net = net(CALM);
     net.stream(0, 0, 100, PERIOD);
     net.run_for(Duration::from_millis(100));
@@ -240,12 +241,12 @@ fn the_last_frame_of_a_stream_is_marked() {
 }
 
 #[test]
-fn who_comes_late_gets_what_is_still_in_time() {
+fn late_joiner_receives_unexpired_frames() {
     let class = Class::Timed { deadline: DEADLINE };
     let mut net = Net::new(3, class, Config::default(), 1, CALM);
     net.source(0, BOOT | 1);
     net.sink(2, None);
-    // There are no edges yet: the first two frames grow too old.
+    // There are no edges yet, so the first two frames expire.
     net.stream(0, 0, 4, Duration::from_millis(80));
     net.tree(&[None, Some(0), None]);
     net.stream(0, 4, 1, Duration::from_millis(20));
@@ -257,7 +258,7 @@ fn who_comes_late_gets_what_is_still_in_time() {
 }
 
 #[test]
-fn frames_wait_for_the_news_of_their_edge() {
+fn buffers_frames_until_their_edge_is_known() {
     let class = Class::Timed { deadline: DEADLINE };
     let mut net = Net::new(2, class, Config::default(), 1, CALM);
     net.source(0, BOOT | 1);
@@ -274,7 +275,7 @@ fn frames_wait_for_the_news_of_their_edge() {
 }
 
 #[test]
-fn frames_that_waited_in_vain_take_no_room_from_those_of_a_later_edge() {
+fn expired_early_frames_do_not_displace_later_ones() {
     let class = Class::Timed { deadline: DEADLINE };
     let mut net = Net::new(2, class, Config::default(), 1, CALM);
     net.source(0, BOOT | 1);
@@ -291,31 +292,31 @@ fn frames_that_waited_in_vain_take_no_room_from_those_of_a_later_edge() {
 }
 
 #[test]
-fn a_stranger_makes_nobody_wait_and_takes_no_room() {
+fn early_frames_from_a_non_parent_are_never_delivered() {
     let class = Class::Timed { deadline: DEADLINE };
     let mut net = Net::new(3, class, Config::default(), 1, CALM);
     net.source(0, BOOT | 1);
     net.sink(1, None);
     net.connect(0, 1);
     net.connect(0, 2);
-    // 2 believes that it is the parent of 1, and floods it with the flow's frames.
+    // Node 2 wrongly considers itself the parent of 1 and floods it with frames.
     net.connect(1, 2);
     net.set_parent(2, 0);
     net.edges(0);
     net.edges(2);
-    let told = Command::Edges {
+    let command = Command::Edges {
         overlay: OVERLAY,
         parent: Some(net::id(0)),
         children: vec![net::id(1)],
     };
-    net.command(2, told);
+    net.command(2, command);
     net.stream(0, 0, 200, PERIOD);
-    let told = Command::Edges {
+    let command = Command::Edges {
         overlay: OVERLAY,
         parent: Some(net::id(0)),
         children: vec![],
     };
-    net.command(1, told);
+    net.command(1, command);
     net.run_for(Duration::from_secs(1));
     assert_eq!(net.numbers(1), [0; 0]);
 }

@@ -1,7 +1,7 @@
-//! Copies a second of the forwarding core alone, on one core: `cargo bench -p opus-relay`.
+//! Throughput of the forwarding core on one processor core: `cargo bench -p opus-relay`.
 //!
-//! A relay without local sinks takes frames from its parent and writes them to its children, 64 at
-//! a time as a substream gives them. One item is one copy written.
+//! A relay without local sinks receives frames from its parent in batches of 64, as from a
+//! substream, and writes them to its children. One item is one written copy.
 
 mod planned;
 
@@ -20,7 +20,7 @@ const TIMED: Class = Class::Timed {
     deadline: Duration::from_millis(400),
 };
 
-/// Says what a batch allocates: nothing, once queues and tables have grown.
+/// Reports allocations per batch. There are none once queues and tables have grown.
 #[global_allocator]
 static ALLOC: AllocProfiler = AllocProfiler::system();
 
@@ -63,7 +63,7 @@ fn edges(forward: &mut Forward, parent: Option<u32>, children: std::ops::Range<u
     forward.command(Time(1), command);
 }
 
-/// Everything that `from` has for `to`, as frames without length field.
+/// Drains the frames that `from` has queued for `to`, without their length fields.
 fn fetch(from: &mut Forward, now: Time, to: u32, out: &mut BytesMut) -> Vec<Bytes> {
     while from.poll_send(now, id(to), out, usize::MAX) {}
     let mut rest = out.split().freeze();
@@ -111,11 +111,11 @@ impl Star {
         for leaf in &mut star.leaves {
             edges(leaf, Some(1), 0..0);
         }
-        // Everybody learns where the flow begins.
+        // Let every node learn the flow's start position.
         let batch = [Bytes::from_static(b"first")];
         star.source
             .send(star.now, OVERLAY, 0, &batch, false, false)
-            .expect("nothing is ahead");
+            .expect("the window is empty");
         for _ in 0..8 {
             for frame in star.fetch_source() {
                 star.relay.on_frame(star.now, id(0), frame);
@@ -146,7 +146,7 @@ impl Star {
         }
     }
 
-    /// Digests go up, tops come down.
+    /// Exchanges digests and tops along the tree.
     fn acknowledge(&mut self) {
         self.now = Time(self.now.0 + 200_000);
         for (child, leaf) in (2..).zip(&mut self.leaves) {
@@ -163,12 +163,12 @@ impl Star {
     }
 }
 
-/// The relay's work for one batch: take it from the parent, write it to each child.
+/// Measures one batch at the relay: receiving it and writing it to each child.
 fn relay(bencher: Bencher<'_, '_>, class: Class, children: u32, bytes: usize) {
     let payload = Bytes::from(vec![7; bytes]);
     let star = std::cell::RefCell::new(Star::new(class, children));
     let mut written = Vec::new();
-    // The last one is for the parent, who gets digests.
+    // The last buffer takes the digests for the parent.
     written.resize_with(children as usize + 1, || BytesMut::with_capacity(8 << 20));
     let written = std::cell::RefCell::new(written);
     bencher
@@ -183,7 +183,7 @@ fn relay(bencher: Bencher<'_, '_>, class: Class, children: u32, bytes: usize) {
                     out.len()
                 );
             }
-            // What the last batch left is brought to an end outside of the measured part.
+            // Deliver the previous batch outside the measured section.
             for (index, out) in written.borrow_mut().iter_mut().enumerate() {
                 let mut rest = out.split().freeze();
                 while !rest.is_empty() {
@@ -228,7 +228,7 @@ fn complete<const BYTES: usize>(bencher: Bencher<'_, '_>, children: u32) {
     relay(bencher, Class::Complete, children, BYTES);
 }
 
-/// A copy that was here already: what a loop or a second parent costs.
+/// Cost of a duplicate, as caused by a loop or a second parent.
 #[divan::bench]
 fn duplicate(bencher: Bencher<'_, '_>) {
     let payload = Bytes::from(vec![7; 64]);

@@ -1,7 +1,7 @@
-//! The same for flows that follow a plan: one neighbour before the relay, two hot ones after it.
+//! Forwarding benchmark for planned flows: the relay has one inbound and two primary links.
 //!
-//! With standby the relay keeps each frame, awaits acknowledgements and gives some itself; those
-//! of the batch before come with each batch, as they do under load.
+//! With a standby link the relay also buffers each frame and exchanges acknowledgements. Those for
+//! the previous batch arrive with the next batch, as they do under load.
 
 use std::{cell::RefCell, time::Duration};
 
@@ -13,11 +13,11 @@ use opus_relay::{After, Before, Command, Config, FlowId, Forward, Hot, Install};
 
 use crate::{BATCH, BOOT, OVERLAY, fetch, id, open};
 
-/// A batch each millisecond.
+/// Frames per second: one batch per millisecond.
 const RATE: u32 = 64_000;
 const DEADLINE: Duration = Duration::from_millis(100);
 
-/// This node's part of the plan: frames come from `before` and go over the first `hot` of `after`.
+/// Builds a plan part. Frames arrive from `before` and leave over the first `hot` links of `after`.
 fn install(before: Option<u32>, after: &[u32], hot: u8, mends: bool) -> Install {
     let link = |&peer: &u32| After {
         peer: id(peer),
@@ -61,25 +61,27 @@ fn node(me: u32, peers: &[u32], part: &Install) -> Forward {
     for &peer in peers {
         forward.link_up(now, id(peer));
     }
-    forward.install(now, id(0), part).expect("a sound plan");
+    forward
+        .install(now, id(0), part)
+        .expect("the plan is valid");
     forward
 }
 
-/// Source 0, relay 1, 2 and 3 after it, 4 on standby.
-struct Way {
+/// Source 0, relay 1, primary next hops 2 and 3, and standby next hop 4.
+struct Topology {
     source: Forward,
     relay: Forward,
     heads: [Forward; 2],
     out: BytesMut,
     now: Time,
-    /// What the relay wrote, by neighbour.
+    /// Output of the relay, per neighbour.
     written: [BytesMut; 5],
 }
 
-/// What comes to the relay at once.
+/// Frames that reach the relay together.
 type Batch = Vec<(NodeId, Bytes)>;
 
-impl Way {
+impl Topology {
     fn new(mends: bool) -> Self {
         let mut source = node(0, &[1], &install(None, &[1], 1, mends));
         let seq_first = BOOT | 1;
@@ -98,7 +100,7 @@ impl Way {
         }
     }
 
-    /// The answers to the batch before, and the next one.
+    /// Returns the acknowledgements for the previous batch, followed by new frames.
     fn next(&mut self, payload: &Bytes) -> Batch {
         self.now = Time(self.now.0 + 1_000);
         let mut batch = Vec::new();
@@ -122,7 +124,7 @@ impl Way {
         batch
     }
 
-    /// The relay's work.
+    /// The measured section.
     fn relay(&mut self, batch: Batch) {
         for (from, frame) in batch {
             divan::black_box(self.relay.on_frame(self.now, from, frame));
@@ -144,7 +146,7 @@ impl Way {
 #[divan::bench(args = [false, true], consts = [64, 1024], sample_size = 1, sample_count = 3000)]
 fn planned<const BYTES: usize>(bencher: Bencher<'_, '_>, standby: bool) {
     let payload = Bytes::from(vec![7; BYTES]);
-    let way = RefCell::new(Way::new(standby));
+    let way = RefCell::new(Topology::new(standby));
     let expected = usize::try_from(BATCH).expect("small") * (64 + BYTES);
     bencher
         .counter(ItemsCount::new(2 * BATCH))

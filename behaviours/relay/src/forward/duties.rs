@@ -1,14 +1,14 @@
-//! The duty behind each sent frame, which the driver uses for pacing and accounting.
+//! The purpose of each sent frame, which the driver uses for pacing and accounting.
 
 use opus_core::{NodeId, OverlayId};
 
 use super::Forward;
 use crate::{
     flow::FlowRef,
-    header::{HEADER_BYTES, data_of, name_of},
+    header::{HEADER_BYTES, data_of, tag_and_seq},
 };
 
-/// For whom this node sends a frame. Ascending by priority.
+/// On whose behalf this node sends a frame, in ascending order of priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Purpose {
     /// For an application without a program at this node.
@@ -17,19 +17,19 @@ pub enum Purpose {
     Members,
     /// For a source at this node.
     Own,
-    /// Not payload: acknowledgements and the like.
+    /// Acknowledgements and other control frames.
     Control,
 }
 
 impl Forward {
-    /// The highest purpose among the frames that wait for `peer`; `None` if there are none.
+    /// The highest purpose among the frames queued for `peer`; `None` if there are none.
     pub fn waiting(&self, peer: NodeId) -> Option<Purpose> {
         let peer = self.peers.get(self.peers.find(peer)?);
         if !peer.control.is_empty() {
             return Some(Purpose::Control);
         }
         let mut last_tag = None;
-        let tags = peer.timed.iter().map(|item| name_of(&item.frame).0);
+        let tags = peer.timed.iter().map(|item| tag_and_seq(&item.frame).0);
         let tags = tags.filter(|tag| last_tag.replace(*tag) != Some(*tag));
         let timed = tags.filter_map(|tag| self.tags.get(&tag));
         let flows = timed.chain(&peer.ready);
@@ -61,8 +61,8 @@ impl Forward {
         }
     }
 
-    /// Limits the bytes in all backup rings together; see [`crate::Config::ring_bytes`]. Rings
-    /// above the new limit shrink as their frames become stable.
+    /// Sets [`crate::BufferConfig::total_bytes`]. Buffers above the new limit shrink as their
+    /// frames become stable.
     pub fn set_ring_bytes(&mut self, bytes: usize) {
         self.config.ring_bytes = bytes;
     }

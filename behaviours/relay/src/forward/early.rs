@@ -1,7 +1,7 @@
-//! Frames that came before what makes them of use here.
+//! Buffer for frames that arrive before their edge or sender is known.
 //!
-//! Who accepts a child, or hears first of a new sender, forwards at once; the other end learns of
-//! it by a control message that can be slower than the frames. They wait for it a little.
+//! A node forwards frames as soon as it accepts a child or learns of a new sender. The receiver
+//! learns of the change from a control message, which the frames can overtake.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -11,36 +11,37 @@ use opus_core::{NodeId, Time};
 use super::Forward;
 use crate::header::{FLAG_COMPLETE, FRAME_MAX, Header, Kind, LEFT_UNIT_US};
 
-/// Frames that wait. Overflow: the oldest goes.
+/// Maximum buffered frames. Overflow: the oldest is dropped.
 const FRAMES_MAX: usize = 256;
-/// Of one neighbour, so that none takes the room of others. Overflow: further ones are dropped.
-const SHARE_MAX: usize = 32;
-/// Bytes that wait. Overflow: the oldest goes.
+/// Maximum frames per neighbour, so that one cannot fill the buffer. Overflow: new frames are
+/// dropped.
+const PEER_FRAMES_MAX: usize = 32;
+/// Maximum buffered bytes. Overflow: the oldest frame is dropped.
 const BYTES_MAX: usize = 1 << 20;
-/// The same, so that large frames take none either: four of the largest.
-const SHARE_BYTES_MAX: usize = 4 * FRAME_MAX;
-/// No control message takes longer.
+/// Maximum bytes per neighbour: four frames of the largest size.
+const PEER_BYTES_MAX: usize = 4 * FRAME_MAX;
+/// Maximum time in the buffer; longer than any control message takes.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// Frames waiting for their edge or sender, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct Early {
-    frames: VecDeque<Waiting>,
+pub(super) struct EarlyFrames {
+    frames: VecDeque<EarlyFrame>,
     bytes: usize,
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct EarlyFrame {
     from: NodeId,
-    came: Time,
+    arrived: Time,
     until: Time,
-    /// On its last link.
+    /// Time spent on the last link.
     transit: Duration,
     frame: Bytes,
 }
 
-impl Early {
-    /// Keeps a timed data frame; others are repaired, or of no use later.
+impl EarlyFrames {
+    /// Buffers a timed data frame. Other frames are retransmitted anyway, or useless later.
     pub(super) fn keep(
         &mut self,
         now: Time,
@@ -56,19 +57,19 @@ impl Early {
         while self.frames.front().is_some_and(|first| first.until <= now) {
             self.pop();
         }
-        let is_of_peer = |waiting: &&Waiting| waiting.from == from && waiting.until > now;
+        let is_of_peer = |waiting: &&EarlyFrame| waiting.from == from && waiting.until > now;
         let share = self.frames.iter().filter(is_of_peer);
         let (count, bytes) = share.fold((0, frame.len()), |(count, bytes), waiting| {
             (count + 1, bytes + waiting.frame.len())
         });
-        if count >= SHARE_MAX || bytes > SHARE_BYTES_MAX {
+        if count >= PEER_FRAMES_MAX || bytes > PEER_BYTES_MAX {
             return;
         }
         let left = Duration::from_micros(u64::from(header.left) * LEFT_UNIT_US);
         self.bytes += frame.len();
-        self.frames.push_back(Waiting {
+        self.frames.push_back(EarlyFrame {
             from,
-            came: now,
+            arrived: now,
             until: now + left.min(WAIT_MAX),
             transit,
             frame,
@@ -78,7 +79,7 @@ impl Early {
         }
     }
 
-    fn pop(&mut self) -> Option<Waiting> {
+    fn pop(&mut self) -> Option<EarlyFrame> {
         let waiting = self.frames.pop_front()?;
         self.bytes -= waiting.frame.len();
         Some(waiting)
@@ -86,7 +87,7 @@ impl Early {
 }
 
 impl Forward {
-    /// Edges, senders or overlays changed: takes what has waited for that.
+    /// Retries the buffered frames after edges, senders or overlays have changed.
     pub(super) fn take_early(&mut self, now: Time) {
         for _ in 0..self.early.frames.len() {
             let Some(waiting) = self.early.pop() else {
@@ -103,8 +104,8 @@ impl Forward {
                 continue;
             }
             if let Some((at, true)) = self.may_send(now, peer, &header) {
-                let transit = waiting.transit + (now - waiting.came);
-                self.take(now, at, peer, &header, waiting.frame, transit);
+                let transit = waiting.transit + (now - waiting.arrived);
+                self.dispatch_frame(now, at, peer, &header, waiting.frame, transit);
             } else {
                 self.early.bytes += waiting.frame.len();
                 self.early.frames.push_back(waiting);
@@ -117,8 +118,8 @@ impl Forward {
 mod tests {
     use super::*;
 
-    /// A frame of `bytes` comes from node `from` with `left_ms` before its deadline.
-    fn keep(early: &mut Early, now: Time, from: u32, bytes: usize, left_ms: u32) {
+    /// Buffers a frame of `bytes` from node `from`, with `left_ms` until its deadline.
+    fn keep(early: &mut EarlyFrames, now: Time, from: u32, bytes: usize, left_ms: u32) {
         let header = Header {
             hop_seq: 0,
             hop_clock: 0,
@@ -141,7 +142,7 @@ mod tests {
         );
     }
 
-    fn waiting(early: &Early, from: u32) -> usize {
+    fn waiting(early: &EarlyFrames, from: u32) -> usize {
         let from = NodeId::from_index(from);
         early
             .frames
@@ -151,8 +152,8 @@ mod tests {
     }
 
     #[test]
-    fn neither_many_nor_large_frames_take_the_room_of_others() {
-        let (mut early, now) = (Early::default(), Time::from_secs(1));
+    fn one_neighbour_cannot_fill_the_buffer() {
+        let (mut early, now) = (EarlyFrames::default(), Time::from_secs(1));
         keep(&mut early, now, 1, 1_000, 500);
         for _ in 0..1_000 {
             keep(&mut early, now, 2, 100, 500);
@@ -160,21 +161,21 @@ mod tests {
         }
         assert_eq!(
             [1, 2, 3].map(|from| waiting(&early, from)),
-            [1, SHARE_MAX, 4]
+            [1, PEER_FRAMES_MAX, 4]
         );
     }
 
     #[test]
-    fn frames_past_their_time_take_no_room_from_later_ones() {
-        let (mut early, now) = (Early::default(), Time::from_secs(1));
-        // The first one can wait longest.
+    fn expired_frames_do_not_count_against_the_limit() {
+        let (mut early, now) = (EarlyFrames::default(), Time::from_secs(1));
+        // The first frame expires last.
         keep(&mut early, now, 1, 100, 900);
-        for _ in 1..SHARE_MAX {
+        for _ in 1..PEER_FRAMES_MAX {
             keep(&mut early, now, 1, 100, 100);
         }
         let later = now + Duration::from_millis(500);
         keep(&mut early, later, 1, 100, 500);
-        assert_eq!(waiting(&early, 1), SHARE_MAX + 1);
+        assert_eq!(waiting(&early, 1), PEER_FRAMES_MAX + 1);
         keep(&mut early, now + Duration::from_secs(1), 1, 100, 500);
         assert_eq!((waiting(&early, 1), early.bytes), (1, 100));
     }

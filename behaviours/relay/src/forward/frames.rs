@@ -8,8 +8,8 @@ use crate::{
     ack::{Digest, Top},
     command::Event,
     flow::FlowRef,
-    header::{BODY_BYTES, Header, Hop, Kind, PATIENT, STRIPED, name_of, rewrite},
-    peer::{PeerIndex, Want},
+    header::{BODY_BYTES, DELAY_ACK, Header, Hop, Kind, PARALLEL, rewrite, tag_and_seq},
+    peer::{PeerIndex, PendingControl},
 };
 
 impl Forward {
@@ -26,10 +26,10 @@ impl Forward {
         let Some(digest) = Digest::decode(&frame[BODY_BYTES..]) else {
             return self.offence(from, Offence::Malformed);
         };
-        // Not yet anything seen: all that was written may be on its way.
-        let hop_told = digest.hop_seen.map_or(0, |seen| state.hop_told(seen));
+        // If the peer has received nothing yet, all written frames may be in flight.
+        let hop_received = digest.hop_seen.map_or(0, |seen| state.hop_received(seen));
         let verdict = self.with_slot(now, at.overlay, |overlay, ctx| {
-            overlay.on_digest(ctx, at, peer, header, &digest, hop_told)
+            overlay.on_digest(ctx, at, peer, header, &digest, hop_received)
         });
         verdict.unwrap_or(Verdict::Dropped)
     }
@@ -56,14 +56,16 @@ impl Forward {
         &mut self,
         now: Time,
         peer: PeerIndex,
-        want: Want,
+        pending: PendingControl,
         out: &mut BytesMut,
     ) {
-        let (at, kind) = match want {
-            Want::Digest(at) => (at, Kind::Digest),
-            Want::Top(at) => (at, Kind::Top),
-            Want::Ack(at, _) | Want::Cannot(at, _) | Want::Nack(at, ..) => {
-                return self.write_answer(now, at, peer, want, out);
+        let (at, kind) = match pending {
+            PendingControl::Digest(at) => (at, Kind::Digest),
+            PendingControl::Top(at) => (at, Kind::Top),
+            PendingControl::Ack(at, _)
+            | PendingControl::Cannot(at, _)
+            | PendingControl::Nack(at, ..) => {
+                return self.write_reply(now, at, peer, pending, out);
             }
         };
         self.with_slot(now, at.overlay, |overlay, ctx| {
@@ -85,11 +87,11 @@ impl Forward {
                 self.on_expired(&item.frame);
                 continue;
             }
-            let seq = if item.kept {
-                let seq = peer.next_hop_of(name_of(&item.frame));
-                // On a stripe nothing is lost, and nothing is asked for.
-                if peer.hop_flags & STRIPED == 0 {
-                    peer.tries.written(now, seq);
+            let seq = if item.retransmittable {
+                let seq = peer.next_hop_of(tag_and_seq(&item.frame));
+                // A parallel stream loses no frames, so the peer never requests any.
+                if peer.hop_flags & PARALLEL == 0 {
+                    peer.losses.written(now, seq);
                 }
                 seq
             } else {
@@ -100,19 +102,19 @@ impl Forward {
                 clock_us: now.0,
                 left: item.left(now),
                 limit: item.hop_limit,
-                flags: peer.hop_flags | if item.patient { PATIENT } else { 0 },
+                flags: peer.hop_flags | if item.delay_ack { DELAY_ACK } else { 0 },
             };
             out.extend_from_slice(&rewrite(&item.frame, hop));
             out.extend_from_slice(&item.frame[BODY_BYTES..]);
         }
     }
 
-    /// Tells what became of frames that were written to `at`, as far as it is known.
-    pub(super) fn tell_tries(&mut self, now: Time, at: PeerIndex) {
+    /// Emits the loss counts of the link to `at` for all slots whose outcome is known.
+    pub(super) fn report_losses(&mut self, now: Time, at: PeerIndex) {
         let peer = self.peers.get_mut(at);
         let round_trip = 2 * peer.delay;
-        while let Some(slot) = peer.tries.settled(now, round_trip) {
-            self.out.tell(Event::Tried {
+        while let Some(slot) = peer.losses.settled(now, round_trip) {
+            self.out.emit(Event::Tried {
                 peer: peer.id,
                 sent_at: slot.sent_at,
                 first: slot.first,

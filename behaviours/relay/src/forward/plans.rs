@@ -6,15 +6,15 @@ use opus_core::{NodeId, Offence, OverlayId, Time};
 use super::{Forward, Verdict};
 use crate::{
     command::{Event, FlowId},
-    flow::{Control, FlowRef},
+    flow::{ControlHeader, FlowRef},
     header::{BODY_BYTES, Header, Kind, low, u64_at},
     install::{Install, InstallError},
-    peer::{PeerIndex, Want},
+    peer::{PeerIndex, PendingControl},
 };
 
 impl Forward {
-    /// Takes this node's part of a flow's plan, which `signer` has signed. Told again, it is good
-    /// for another minute. The overlay must be open here and know its source.
+    /// Installs this node's part of a plan, received from `signer`. Installing it again renews its
+    /// one-minute lease. The overlay must be open and know its source.
     ///
     /// Errors: [`InstallError`]; state is unchanged.
     pub fn install(
@@ -31,7 +31,7 @@ impl Forward {
         let before = install.before.0.iter().map(|before| before.peer);
         let mut peers = before.chain(install.after.0.iter().map(|after| after.peer));
         if peers.any(|peer| peer == me) {
-            return Err(InstallError::Invalid("leads from this node to itself"));
+            return Err(InstallError::Invalid("links this node to itself"));
         }
         let overlay = install.flow.overlay;
         self.with(now, overlay, |overlay, ctx| overlay.install(ctx, install))
@@ -40,15 +40,15 @@ impl Forward {
 
     pub(super) fn on_install(&mut self, now: Time, signer: NodeId, part: &Install) {
         let refused = self.install(now, signer, part).err();
-        self.out.tell(Event::Installed {
+        self.out.emit(Event::Installed {
             flow: part.flow,
             epoch: part.epoch,
             refused,
         });
     }
 
-    /// At the source: frames of `flow` follow the plan of `epoch` from here on. False if it is not
-    /// installed here. To be called when all its nodes have their parts.
+    /// Switches the local source's `flow` to the plan of `epoch`. Returns `false` if that plan is
+    /// not installed here. Call this once all nodes of the plan have their parts.
     pub fn follow(&mut self, now: Time, flow: FlowId, epoch: u64) -> bool {
         let followed = self.with(now, flow.overlay, |overlay, _| overlay.follow(flow, epoch));
         followed == Some(true)
@@ -60,8 +60,8 @@ impl Forward {
         });
     }
 
-    /// Takes an acknowledgement, a *cannot*, or the news of lost frames.
-    pub(super) fn on_answer(
+    /// Handles an `Ack`, `Nack` or `Cannot` frame.
+    pub(super) fn on_reply(
         &mut self,
         now: Time,
         at: FlowRef,
@@ -75,7 +75,7 @@ impl Forward {
             let from = self.peers.get(peer).id;
             return self.offence(from, Offence::Malformed);
         }
-        self.peers.get_mut(peer).tries.on_answer(now);
+        self.peers.get_mut(peer).losses.on_reply(now);
         if header.kind == Kind::Nack {
             self.on_nack(now, peer, low(header.seq), u64_at(body, 0));
             return Verdict::Accepted;
@@ -92,16 +92,17 @@ impl Forward {
         Verdict::Accepted
     }
 
-    /// Frames that were written to `peer` are lost: bit i names hop sequence `highest - i`.
+    /// Retransmits frames that `peer` reports as lost. Bit i of `lost` stands for hop sequence
+    /// number `highest - i`.
     fn on_nack(&mut self, now: Time, peer: PeerIndex, highest: u32, mut lost: u64) {
         while lost != 0 {
             let hop = highest.wrapping_sub(lost.trailing_zeros());
             lost &= lost - 1;
-            let of = self.peers.get_mut(peer);
-            let Some((tag, seq)) = of.written(hop) else {
+            let state = self.peers.get_mut(peer);
+            let Some((tag, seq)) = state.written(hop) else {
                 continue;
             };
-            of.tries.on_lost(of.hop_told(hop));
+            state.losses.on_lost(state.hop_received(hop));
             if let Some(&at) = self.tags.get(&tag) {
                 self.with_slot(now, at.overlay, |overlay, ctx| {
                     overlay.with_route(at, |route, stats| route.on_lost(ctx, peer, seq, stats));
@@ -110,34 +111,34 @@ impl Forward {
         }
     }
 
-    /// Asks `peer` for frames that were lost on their way here, when one of flow `at` has come.
-    pub(super) fn ask_for_lost(&mut self, now: Time, at: FlowRef, peer: PeerIndex) {
-        if self.peers.get(peer).has_holes() {
+    /// Requests lost frames from `peer` when a frame of the planned flow `at` arrives.
+    pub(super) fn request_lost(&mut self, now: Time, at: FlowRef, peer: PeerIndex) {
+        if self.peers.get(peer).has_gaps() {
             self.with_slot(now, at.overlay, |overlay, ctx| {
-                overlay.with_route(at, |route, _| route.ask_for_lost(ctx, peer));
+                overlay.with_route(at, |route, _| route.request_lost(ctx, peer));
             });
         }
     }
 
-    pub(super) fn write_answer(
+    pub(super) fn write_reply(
         &mut self,
         now: Time,
         at: FlowRef,
         peer: PeerIndex,
-        want: Want,
+        pending: PendingControl,
         out: &mut BytesMut,
     ) {
         self.with_slot(now, at.overlay, |overlay, ctx| {
             let Some(flow) = overlay.timed(at) else {
                 return;
             };
-            let (kind, seq, payload) = match want {
-                Want::Ack(_, seq) => (Kind::Ack, seq, Some(flow.seen_before(seq))),
-                Want::Nack(_, highest, lost) => (Kind::Nack, highest.into(), Some(lost)),
-                Want::Cannot(_, seq) => (Kind::Cannot, seq, None),
-                Want::Digest(_) | Want::Top(_) => return,
+            let (kind, seq, payload) = match pending {
+                PendingControl::Ack(_, seq) => (Kind::Ack, seq, Some(flow.seen_before(seq))),
+                PendingControl::Nack(_, highest, lost) => (Kind::Nack, highest.into(), Some(lost)),
+                PendingControl::Cannot(_, seq) => (Kind::Cannot, seq, None),
+                PendingControl::Digest(_) | PendingControl::Top(_) => return,
             };
-            let control = Control {
+            let control = ControlHeader {
                 kind,
                 flags: 0,
                 seq,

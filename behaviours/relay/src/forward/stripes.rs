@@ -1,32 +1,35 @@
-//! Timed frames over several substreams to one neighbour.
+//! Writes control frames and timed frames, to one substream or to several parallel streams.
 //!
-//! On a substream nothing is lost, but a lost packet delays all that follows it there. Over QUIC it
-//! delays nothing else, so a channel has *stripes* beside its first substream. Timed frames, which
-//! may overtake each other, go over them in turn, with what is said about single frames. All else
-//! needs its order and stays on the first substream, alone: timed frames never wait behind what a
-//! complete flow has handed to the transport.
+//! A substream is reliable, but a lost packet delays everything behind it. QUIC confines that delay
+//! to one stream, so a channel has *parallel streams* in addition to its first substream. Timed
+//! frames and per-frame replies tolerate reordering and use them in turn. All other frames need
+//! their order and stay on the first substream. Timed frames therefore never wait behind data that
+//! a complete flow has passed to the transport.
 //!
-//! A frame on a stripe has no place in the hop sequence. So a hole there still means a loss, and a
-//! frame that is late on one stripe is not asked for because others were sooner. What is lost when
-//! a stripe breaks is sent again if an acknowledgement is missing.
+//! Frames on parallel streams have no hop sequence number. A gap in the hop sequence thus still
+//! means a loss, and a delayed stream triggers no retransmission request. If a parallel stream
+//! breaks, acknowledgement timeouts recover its frames.
 
 use bytes::BytesMut;
 use opus_core::{NodeId, Time};
 
 use super::Forward;
 use crate::{
-    header::STRIPED,
-    peer::{PeerIndex, Want},
+    header::PARALLEL,
+    peer::{PeerIndex, PendingControl},
 };
 
-/// Bytes for one stripe before the next one's turn: most of a packet. What shares a packet is lost
-/// together, and then delays all stripes that have a part in it.
+/// Bytes written to one parallel stream per turn: most of a packet. A lost packet delays every
+/// stream that has data in it.
 const TURN_BYTES: usize = 1_024;
 
 impl Forward {
-    /// As [`Forward::poll_send`], and called before it, for what may go over stripes: timed frames
-    /// and answers. `outs`: an empty buffer for each stripe that takes more; together they get
-    /// `budget` bytes and a frame. Returns whether more waits for them.
+    /// Like [`Forward::poll_send`], but for frames that may use parallel streams: timed frames and
+    /// per-frame replies. Call it before `poll_send`.
+    ///
+    /// `outs` has an empty buffer for each writable stream. Together they receive up to `budget`
+    /// bytes plus one frame. Returns whether more such frames are pending.
+    // RENAME-PUB poll_stripes poll_parallel
     pub fn poll_stripes(
         &mut self,
         now: Time,
@@ -37,20 +40,21 @@ impl Forward {
         let Some(at) = self.peers.find(peer).filter(|&at| self.peers.get(at).up) else {
             return false;
         };
-        // The first substream may be full for long: what comes meanwhile wakes the driver anew.
+        // The first substream may stay full for a long time, so new frames must wake the driver
+        // again.
         self.peers.drained(at);
         if !outs.is_empty() {
-            self.peers.get_mut(at).hop_flags = STRIPED;
-            self.write_stripes(now, at, outs, budget);
+            self.peers.get_mut(at).hop_flags = PARALLEL;
+            self.write_parallel(now, at, outs, budget);
             self.peers.get_mut(at).hop_flags = 0;
         }
         let state = self.peers.get(at);
-        !state.timed.is_empty() || state.control.iter().any(Want::is_answer)
+        !state.timed.is_empty() || state.control.iter().any(PendingControl::is_reply)
     }
 
-    fn write_stripes(&mut self, now: Time, at: PeerIndex, outs: &mut [BytesMut], budget: usize) {
+    fn write_parallel(&mut self, now: Time, at: PeerIndex, outs: &mut [BytesMut], budget: usize) {
         let mut turn = self.peers.get(at).turn + 1;
-        self.write_answers(now, at, &mut outs[turn % outs.len()], budget);
+        self.write_replies(now, at, &mut outs[turn % outs.len()], budget);
         let mut written = 0;
         loop {
             let out = &mut outs[turn % outs.len()];
@@ -65,24 +69,24 @@ impl Forward {
         self.peers.get_mut(at).turn = turn % outs.len();
     }
 
-    /// Writes what is said about single frames; other control frames keep their order.
-    fn write_answers(&mut self, now: Time, at: PeerIndex, out: &mut BytesMut, budget: usize) {
+    /// Writes the per-frame replies and leaves other control frames queued in order.
+    fn write_replies(&mut self, now: Time, at: PeerIndex, out: &mut BytesMut, budget: usize) {
         for _ in 0..self.peers.get(at).control.len() {
             let control = &mut self.peers.get_mut(at).control;
             match control.pop_front() {
-                Some(want) if want.is_answer() && out.len() < budget => {
-                    self.write_control(now, at, want, out);
+                Some(pending) if pending.is_reply() && out.len() < budget => {
+                    self.write_control(now, at, pending, out);
                 }
-                Some(want) => control.push_back(want),
+                Some(pending) => control.push_back(pending),
                 None => return,
             }
         }
     }
 }
 
-impl Want {
-    /// Whether it tells of single frames, so that its order does not matter.
-    const fn is_answer(&self) -> bool {
+impl PendingControl {
+    /// Whether this is a per-frame reply, which tolerates reordering.
+    const fn is_reply(&self) -> bool {
         match self {
             Self::Ack(..) | Self::Cannot(..) | Self::Nack(..) => true,
             Self::Digest(_) | Self::Top(_) => false,

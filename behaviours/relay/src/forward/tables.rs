@@ -1,4 +1,4 @@
-//! What is open: overlays, the tags of their flows, local sinks.
+//! Updates the tables of overlays, flow tags, plans and local sinks.
 
 use opus_core::{NodeId, OverlayId, Time};
 use opus_model::Class;
@@ -9,7 +9,7 @@ use crate::{
     config::Config,
     flow::FlowRef,
     header::flow_tag,
-    overlay::{Overlay, Stream},
+    overlay::{OpenOverlay, SourceFlows},
 };
 
 impl Forward {
@@ -19,8 +19,8 @@ impl Forward {
                 if overlay.class == class {
                     overlay.set_key(key);
                 } else {
-                    let reason = "the overlay is open in another class; close it first";
-                    self.out.tell(Event::Refused {
+                    let reason = "the overlay is already open with another class; close it first";
+                    self.out.emit(Event::Refused {
                         overlay: id,
                         reason,
                     });
@@ -29,8 +29,8 @@ impl Forward {
             return;
         }
         if self.slots.len() >= self.config.overlays_max {
-            let reason = "this node carries as many overlays as it may";
-            self.out.tell(Event::Refused {
+            let reason = "too many open overlays";
+            self.out.emit(Event::Refused {
                 overlay: id,
                 reason,
             });
@@ -39,7 +39,7 @@ impl Forward {
         let free = self.overlays.iter().position(Option::is_none);
         let index = free.unwrap_or(self.overlays.len());
         let slot = u16::try_from(index).expect("overlays_max is far below 65,536");
-        let overlay = Overlay::new(slot, id, class, key);
+        let overlay = OpenOverlay::new(slot, id, class, key);
         if index == self.overlays.len() {
             self.overlays.push(Some(overlay));
         } else {
@@ -62,16 +62,18 @@ impl Forward {
         }
     }
 
-    /// The local source's flows start at `seq_first`, or after those of an earlier one.
+    /// Starts the local source at `seq_first`, or after the last sequence number already used.
     pub(super) fn begin(&mut self, now: Time, id: OverlayId, seq_first: u64) {
-        let seq_first = self.spent.first(id, seq_first.clamp(1, u64::MAX >> 1));
-        let sends = self.with(now, id, |overlay, _| overlay.may_send_of_many());
+        let seq_first = self
+            .used_sequences
+            .first(id, seq_first.clamp(1, u64::MAX >> 1));
+        let sends = self.with(now, id, |overlay, _| overlay.is_mesh_sender());
         if sends == Some(true) || self.set_source(now, id, self.me) {
             self.with(now, id, |overlay, ctx| overlay.begin(ctx, seq_first));
         }
     }
 
-    /// Makes `source` the source of an overlay; false if it could not be.
+    /// Sets the source of an overlay. Returns `false` if the overlay is closed or a tag collides.
     pub(super) fn set_source(&mut self, now: Time, id: OverlayId, source: NodeId) -> bool {
         let Some(&slot) = self.slots.get(&id) else {
             return false;
@@ -80,8 +82,8 @@ impl Forward {
             .filter_map(|flow| self.tags.get(&flow_tag(id, source, flow)))
             .any(|at| at.overlay != slot);
         if clash {
-            let reason = "a flow of this overlay has the tag of another one's";
-            self.out.tell(Event::Refused {
+            let reason = "a flow tag collides with one of another overlay";
+            self.out.emit(Event::Refused {
                 overlay: id,
                 reason,
             });
@@ -103,8 +105,7 @@ impl Forward {
         true
     }
 
-    /// Makes `senders` those of an overlay in which many send. Those whose flows have the tags of
-    /// others are left out.
+    /// Sets the senders of a multi-sender overlay, omitting those whose flow tags collide.
     pub(super) fn set_senders(
         &mut self,
         now: Time,
@@ -125,10 +126,10 @@ impl Forward {
             overlay.set_senders(ctx, me, &senders, copies)
         });
         let Some(changed) = changed else { return };
-        for stream in &changed.gone {
+        for stream in &changed.removed {
             self.forget(id, stream);
         }
-        for (stream, sender) in changed.come {
+        for (stream, sender) in changed.added {
             for flow in 0..Config::FLOWS {
                 let at = FlowRef {
                     overlay: slot,
@@ -140,10 +141,10 @@ impl Forward {
         }
     }
 
-    /// The flows of a source are gone. Sequences that our own used are not used again.
-    pub(super) fn forget(&mut self, overlay: OverlayId, stream: &Stream) {
+    /// Removes a source's flow tags, and records the sequence numbers used by the local source.
+    pub(super) fn forget(&mut self, overlay: OverlayId, stream: &SourceFlows) {
         if stream.source == self.me {
-            self.spent.note(overlay, stream.seq_next());
+            self.used_sequences.note(overlay, stream.seq_next());
         }
         for tag in stream.tags(overlay) {
             self.tags.remove(&tag);
@@ -165,8 +166,8 @@ impl Forward {
         if added == Some(true) {
             self.sinks.insert(att, slot);
         } else {
-            let reason = "this node has as many sinks of the overlay as it may";
-            self.out.tell(Event::Refused {
+            let reason = "too many local sinks for this overlay";
+            self.out.emit(Event::Refused {
                 overlay: id,
                 reason,
             });

@@ -1,11 +1,11 @@
-//! Frames of an overlay's flows, each passed to its flow.
+//! Dispatches an overlay's frames and timers to its flows.
 
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use opus_core::NodeId;
 
-use super::{Flow, Overlay, STREAMS, Stream};
+use super::{Flow, OpenOverlay, STREAMS, SourceFlows};
 use crate::{
     ack::{Digest, Top},
     flow::{Ctx, FlowRef},
@@ -13,12 +13,12 @@ use crate::{
     header::{Header, Kind, LEFT_UNIT_US},
     peer::PeerIndex,
     queue::Queued,
-    ring::Entry,
+    ring::RingEntry,
     stats::FlowStats,
 };
 
-impl Overlay {
-    /// Takes a data frame of flow `at` that was `transit` on its last link.
+impl OpenOverlay {
+    /// Handles a data frame for flow `at` that spent `transit` on its last link.
     pub(crate) fn on_data(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -31,10 +31,10 @@ impl Overlay {
         if self.flow(ctx, at).is_none() || header.hop_limit == 0 {
             return Verdict::Dropped;
         }
-        // By a plan a frame can come from anywhere: the parent has it from elsewhere too.
+        // A planned frame can arrive from any node. The parent has its own supply, so skip it.
         let is_down = header.epoch != 0 && at.stream as usize == self.current;
-        let mesh = self.many.as_ref().map_or(&[][..], |mesh| &mesh.neighbours);
-        let targets = if Self::is_of_many(at.stream as usize) {
+        let mesh = self.mesh.as_ref().map_or(&[][..], |mesh| &mesh.neighbours);
+        let targets = if Self::is_mesh_slot(at.stream as usize) {
             mesh
         } else if is_down {
             &self.children
@@ -45,7 +45,7 @@ impl Overlay {
         match stream.and_then(|stream| stream.flows[at.flow as usize].as_mut()) {
             Some(Flow::Complete(flow)) => {
                 let units = transit.as_micros() / u128::from(LEFT_UNIT_US);
-                let entry = Entry {
+                let entry = RingEntry {
                     frame,
                     arrived: ctx.now,
                     left: header
@@ -53,7 +53,7 @@ impl Overlay {
                         .saturating_sub(u32::try_from(units).unwrap_or(u32::MAX)),
                     hop_limit: header.hop_limit - 1,
                     repaired: false,
-                    genuine: false,
+                    authentic: false,
                 };
                 flow.on_data(ctx, from, header, entry, &mut self.sinks)
             }
@@ -67,7 +67,7 @@ impl Overlay {
         }
     }
 
-    /// Takes a top of flow `at`.
+    /// Handles a top for flow `at`.
     pub(crate) fn on_top(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -79,8 +79,8 @@ impl Overlay {
         if self.flow(ctx, at).is_none() {
             return Verdict::Dropped;
         }
-        let mesh = self.many.as_ref().map(|mesh| &mesh.neighbours);
-        let mesh = mesh.filter(|_| Self::is_of_many(at.stream as usize));
+        let mesh = self.mesh.as_ref().map(|mesh| &mesh.neighbours);
+        let mesh = mesh.filter(|_| Self::is_mesh_slot(at.stream as usize));
         let targets = mesh.unwrap_or(&self.children);
         let stream = self.streams[at.stream as usize].as_mut();
         match stream.and_then(|stream| stream.flows[at.flow as usize].as_mut()) {
@@ -90,7 +90,7 @@ impl Overlay {
         }
     }
 
-    /// Takes a digest of flow `at`.
+    /// Handles a digest for flow `at`.
     pub(crate) fn on_digest(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -98,23 +98,23 @@ impl Overlay {
         from: PeerIndex,
         header: &Header,
         digest: &Digest,
-        hop_told: u64,
+        hop_received: u64,
     ) -> Verdict {
         match self.flow(ctx, at) {
-            Some(Flow::Complete(flow)) => flow.on_digest(ctx, from, header, digest, hop_told),
+            Some(Flow::Complete(flow)) => flow.on_digest(ctx, from, header, digest, hop_received),
             Some(Flow::Timed(flow)) => flow.on_digest(ctx, from, digest),
             None => Verdict::Dropped,
         }
     }
 
-    /// Children that are new, or can be reached again, get the last frames of timed flows.
-    pub(super) fn welcome(&mut self, ctx: &mut Ctx<'_>, children: &[PeerIndex]) {
+    /// Sends the recent frames of timed flows to new or reconnected children.
+    pub(super) fn send_recent(&mut self, ctx: &mut Ctx<'_>, children: &[PeerIndex]) {
         let streams = self.streams.iter_mut().take(STREAMS).flatten();
         let current = streams.filter(|stream| stream.retired.is_none());
         for flow in current.flat_map(|stream| stream.flows.iter_mut().flatten()) {
             if let Flow::Timed(flow) = flow {
                 for &child in children {
-                    flow.welcome(ctx, child);
+                    flow.send_recent(ctx, child);
                 }
             }
         }
@@ -129,8 +129,8 @@ impl Overlay {
         }
     }
 
-    /// The order timer of flow `at`.
-    pub(crate) fn on_order(&mut self, ctx: &mut Ctx<'_>, at: FlowRef) {
+    /// Handles the reorder timer of flow `at`.
+    pub(crate) fn on_reorder_timeout(&mut self, ctx: &mut Ctx<'_>, at: FlowRef) {
         let stream = self.streams[at.stream as usize].as_mut();
         match stream.and_then(|stream| stream.flows[at.flow as usize].as_mut()) {
             Some(Flow::Timed(flow)) => flow.on_order(ctx, &mut self.sinks),
@@ -138,7 +138,7 @@ impl Overlay {
         }
     }
 
-    /// The gap timer of flow `at`.
+    /// Handles the gap timer of flow `at`.
     pub(crate) fn on_gap(&mut self, ctx: &mut Ctx<'_>, at: FlowRef) {
         let stream = self.streams[at.stream as usize].as_mut();
         match stream.and_then(|stream| stream.flows[at.flow as usize].as_mut()) {
@@ -149,7 +149,7 @@ impl Overlay {
 
     /// The counters of flow number `flow` of `source`.
     pub(crate) fn stats(&self, source: NodeId, flow: u8) -> Option<FlowStats> {
-        let of = |stream: &&Stream| stream.source == source;
+        let of = |stream: &&SourceFlows| stream.source == source;
         let stream = self.streams.iter().flatten().find(of)?;
         Some(match stream.flows.get(flow as usize)?.as_ref()? {
             Flow::Timed(flow) => flow.snapshot(!self.sinks.is_empty()),
@@ -157,7 +157,7 @@ impl Overlay {
         })
     }
 
-    /// Writes the control frame that flow `at` wants to send to `peer`.
+    /// Writes the queued digest or top of flow `at` for `peer`.
     pub(crate) fn write_control(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -177,7 +177,7 @@ impl Overlay {
         }
     }
 
-    /// Writes complete frames of flow `at` for `peer`. Returns whether more waits.
+    /// Writes frames of the complete flow `at` for `peer`. Returns whether more are pending.
     pub(crate) fn write_data(
         &mut self,
         ctx: &mut Ctx<'_>,

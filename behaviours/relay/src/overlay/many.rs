@@ -1,34 +1,34 @@
-//! An overlay in which many send: its frames go over the edges of a mesh.
+//! Multi-sender overlays, whose frames travel over a mesh.
 //!
-//! Each sender has a slot for its flows behind those of the one source that other overlays have.
+//! Each sender has a slot for its flows, after the slots of the current and the former source.
 
 use opus_core::{NodeId, Time};
 
-use super::{Overlay, STREAMS, Stream, close_stream};
+use super::{OpenOverlay, STREAMS, SourceFlows, close_stream};
 use crate::{config::Config, flow::Ctx, peer::PeerIndex};
 
-/// The mesh at this node.
+/// This node's view of the mesh.
 #[derive(Debug, Default)]
 pub(crate) struct Mesh {
     pub(super) neighbours: Vec<PeerIndex>,
-    /// Those before, and until when they may still send.
+    /// The previous neighbours, which may still send until `until`.
     former: Vec<PeerIndex>,
     until: Time,
-    /// Slot of our own flows, if this node may send.
+    /// Slot of the local source, if this node is a listed sender.
     pub(super) own: Option<usize>,
-    /// Neighbours that are to feed each node with each flow.
+    /// Target number of eager peers per flow.
     pub(super) copies: usize,
 }
 
-/// What a change of the senders means for the tags of flows.
-pub(crate) struct Changed {
-    pub(crate) gone: Vec<Stream>,
-    /// Slots and their senders.
-    pub(crate) come: Vec<(u8, NodeId)>,
+/// Senders that were removed or added, so that the caller can update the flow tags.
+pub(crate) struct SenderChanges {
+    pub(crate) removed: Vec<SourceFlows>,
+    /// New senders with their slots.
+    pub(crate) added: Vec<(u8, NodeId)>,
 }
 
 impl Mesh {
-    /// Everybody whom it keeps among the peers.
+    /// All peers that the mesh holds a reference to.
     pub(super) fn held(self) -> impl Iterator<Item = PeerIndex> {
         self.neighbours.into_iter().chain(self.former)
     }
@@ -38,18 +38,18 @@ impl Mesh {
     }
 }
 
-impl Overlay {
-    /// The slots of many senders come behind the others.
-    pub(super) const fn is_of_many(stream: usize) -> bool {
+impl OpenOverlay {
+    /// Whether slot `stream` belongs to a mesh sender.
+    pub(super) const fn is_mesh_slot(stream: usize) -> bool {
         stream >= STREAMS
     }
 
-    /// Whether our own source is one of many.
-    pub(crate) fn may_send_of_many(&self) -> bool {
-        self.many.as_ref().is_some_and(|mesh| mesh.own.is_some())
+    /// Whether this node is a listed sender.
+    pub(crate) fn is_mesh_sender(&self) -> bool {
+        self.mesh.as_ref().is_some_and(|mesh| mesh.own.is_some())
     }
 
-    /// New neighbours in the mesh.
+    /// Replaces the mesh neighbours.
     pub(crate) fn set_mesh(&mut self, ctx: &mut Ctx<'_>, neighbours: &[NodeId]) {
         let most = ctx.config.children_max;
         let mut peers: Vec<PeerIndex> = Vec::new();
@@ -57,86 +57,86 @@ impl Overlay {
             let peer = ctx.peers.intern(id, ctx.config);
             peers.extend(peer.filter(|peer| !peers.contains(peer)));
         }
-        let mesh = self.many.get_or_insert_default();
+        let mesh = self.mesh.get_or_insert_default();
         if mesh.neighbours == peers {
-            // Told again: those before them keep their time.
+            // A repeated list must not end the grace period of the former neighbours.
             return;
         }
         for &peer in &peers {
-            ctx.peers.hold(peer);
+            ctx.peers.add_edge(peer);
         }
         let before = std::mem::replace(&mut mesh.neighbours, peers);
-        let mut newborn = mesh.neighbours.clone();
-        newborn.retain(|peer| !before.contains(peer));
-        // They are released a change later: until then they may send.
+        let mut added = mesh.neighbours.clone();
+        added.retain(|peer| !before.contains(peer));
+        // Former neighbours may still send, so they are released at the next change.
         let former = std::mem::replace(&mut mesh.former, before);
         mesh.until = ctx.now + ctx.config.grace;
         let neighbours = mesh.neighbours.clone();
-        self.each_fed(|flow| {
+        self.each_mesh_flow(|flow| {
             flow.on_neighbours(ctx, &neighbours);
-            for &peer in &newborn {
-                flow.welcome(ctx, peer);
+            for &peer in &added {
+                flow.send_recent(ctx, peer);
             }
         });
         for peer in former {
-            ctx.peers.unhold(peer);
+            ctx.peers.remove_edge(peer);
         }
     }
 
-    /// Makes `senders` those whose frames the overlay carries. `copies`: how many neighbours are to
-    /// bring each frame.
+    /// Replaces the senders. `copies` is the target number of eager peers.
     pub(crate) fn set_senders(
         &mut self,
         ctx: &mut Ctx<'_>,
         me: NodeId,
         senders: &[NodeId],
         copies: usize,
-    ) -> Changed {
-        let mesh = self.many.get_or_insert_default();
+    ) -> SenderChanges {
+        let mesh = self.mesh.get_or_insert_default();
         mesh.copies = copies;
-        let mut changed = Changed {
-            gone: Vec::new(),
-            come: Vec::new(),
+        let mut changed = SenderChanges {
+            removed: Vec::new(),
+            added: Vec::new(),
         };
         for slot in self.streams.iter_mut().skip(STREAMS) {
-            let is_gone = |stream: &mut Stream| !senders.contains(&stream.source);
+            let is_gone = |stream: &mut SourceFlows| !senders.contains(&stream.source);
             if let Some(mut stream) = slot.take_if(is_gone) {
                 close_stream(ctx, &mut stream);
-                changed.gone.push(stream);
+                changed.removed.push(stream);
             }
         }
         for &sender in senders.iter().take(Config::SENDERS) {
-            let has = |slot: &Option<Stream>| slot.as_ref().is_some_and(|at| at.source == sender);
+            let has =
+                |slot: &Option<SourceFlows>| slot.as_ref().is_some_and(|at| at.source == sender);
             if self.streams.iter().skip(STREAMS).any(has) {
                 continue;
             }
             let free = self.streams.iter().skip(STREAMS).position(Option::is_none);
             let at = free.map_or(self.streams.len(), |free| free + STREAMS);
-            let stream = Some(Stream::new(sender));
+            let stream = Some(SourceFlows::new(sender));
             if at == self.streams.len() {
                 self.streams.push(stream);
             } else {
                 self.streams[at] = stream;
             }
             let at = u8::try_from(at).expect("senders are far below 254");
-            changed.come.push((at, sender));
+            changed.added.push((at, sender));
         }
-        let own = |slot: &Option<Stream>| slot.as_ref().is_some_and(|at| at.source == me);
+        let own = |slot: &Option<SourceFlows>| slot.as_ref().is_some_and(|at| at.source == me);
         let own = self.streams.iter().skip(STREAMS).position(own);
-        if let Some(mesh) = &mut self.many {
+        if let Some(mesh) = &mut self.mesh {
             mesh.own = own.map(|own| own + STREAMS);
         }
-        self.each_fed(|flow| flow.set_copies(copies));
+        self.each_mesh_flow(|flow| flow.set_copies(copies));
         changed
     }
 
-    /// What the channel to `peer` carried may be lost: others are asked for its frames.
-    pub(super) fn forget_feed(&mut self, ctx: &mut Ctx<'_>, peer: PeerIndex) {
-        self.each_fed(|flow| flow.on_neighbour_gone(ctx, peer));
+    /// Grafts the other neighbours if `peer`, whose channel closed, was an eager peer.
+    pub(super) fn on_mesh_channel_down(&mut self, ctx: &mut Ctx<'_>, peer: PeerIndex) {
+        self.each_mesh_flow(|flow| flow.on_neighbour_gone(ctx, peer));
     }
 
-    /// Does something with the flows of all of many senders.
-    pub(super) fn each_fed(&mut self, mut act: impl FnMut(&mut crate::timed::Timed)) {
+    /// Calls `act` on the flows of all mesh senders.
+    pub(super) fn each_mesh_flow(&mut self, mut act: impl FnMut(&mut crate::timed::Timed)) {
         for stream in self.streams.iter_mut().skip(STREAMS).flatten() {
             for flow in stream.flows.iter_mut().flatten() {
                 if let super::Flow::Timed(flow) = flow {

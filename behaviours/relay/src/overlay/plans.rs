@@ -3,48 +3,48 @@
 use opus_core::Time;
 use opus_model::Class;
 
-use super::{Flow, Overlay};
+use super::{Flow, OpenOverlay};
 use crate::{
     command::FlowId,
     flow::{Ctx, FlowRef},
     header::{Header, Kind},
     install::{Install, InstallError},
-    peer::{PeerIndex, Want},
-    route::Route,
+    peer::{PeerIndex, PendingControl},
+    route::PlanRouter,
     stats::FlowStats,
     timed::Timed,
 };
 
-impl Overlay {
-    /// Takes a plan. Errors: [`InstallError`]; state is unchanged.
+impl OpenOverlay {
+    /// Installs a plan. Errors: [`InstallError`]; state is unchanged.
     pub(crate) fn install(
         &mut self,
         ctx: &mut Ctx<'_>,
         install: &Install,
     ) -> Result<(), InstallError> {
-        let at = self.place(install.flow).ok_or(InstallError::NoFlow)?;
+        let at = self.flow_ref(install.flow).ok_or(InstallError::NoFlow)?;
         match self.flow(ctx, at) {
             Some(Flow::Timed(flow)) => flow.install(ctx, install)?,
             Some(Flow::Complete(_)) | None => return Err(InstallError::NoFlow),
         }
         if install.serves {
-            self.tell_served(ctx, at);
+            self.report_served(ctx, at);
         }
         Ok(())
     }
 
-    /// The parent need not send what a plan brings.
-    fn tell_served(&self, ctx: &mut Ctx<'_>, at: FlowRef) {
-        let want = Want::Digest(at);
+    /// Notifies the parent that a plan serves this node, so that the tree can skip it.
+    fn report_served(&self, ctx: &mut Ctx<'_>, at: FlowRef) {
+        let want = PendingControl::Digest(at);
         if let Some(parent) = self.parent
             && !ctx.peers.get(parent).control.contains(&want)
         {
-            ctx.want(parent, want);
+            ctx.queue_control(parent, want);
         }
     }
 
-    /// The tree's edges changed, or a channel to a neighbour: who says that a plan serves it says
-    /// it anew, and so do we.
+    /// Refreshes plan coverage after an edge or channel change: forgets former children and
+    /// notifies the parent again.
     pub(crate) fn renew_served(&mut self, ctx: &mut Ctx<'_>) {
         let mut planned = Vec::new();
         for (stream, of) in self.streams.iter_mut().enumerate() {
@@ -62,11 +62,11 @@ impl Overlay {
                 stream: u8::try_from(stream).expect("two slots"),
                 flow: u8::try_from(number).expect("below 16"),
             };
-            self.tell_served(ctx, at);
+            self.report_served(ctx, at);
         }
     }
 
-    /// What the channel to `peer` carried may be lost, and with it what it said of plans.
+    /// Forgets the plans that `peer` reported, because frames on its channel may have been lost.
     pub(super) fn forget_served(&mut self, peer: PeerIndex) {
         for stream in self.streams.iter_mut().flatten() {
             for flow in stream.flows.iter_mut().flatten() {
@@ -77,15 +77,16 @@ impl Overlay {
         }
     }
 
-    /// Frames of `flow` follow the plan of `epoch` from here on; false if it is not known.
+    /// Switches `flow` to the plan of `epoch`. Returns `false` if that plan is unknown.
     pub(crate) fn follow(&mut self, flow: FlowId, epoch: u64) -> bool {
         let followed = self
-            .place(flow)
+            .flow_ref(flow)
             .and_then(|at| self.with_route(at, |route, _| route.follow(epoch)));
         followed == Some(true)
     }
 
-    /// Whether `peer` may send such a frame of flow `at`; `None` if there is no use for it here.
+    /// Whether `peer` may send this frame of flow `at`. `None` means that the frame is unusable
+    /// here, through no fault of the sender.
     pub(crate) fn may_send(
         &self,
         now: Time,
@@ -97,33 +98,33 @@ impl Overlay {
         let route = self.timed(at).and_then(|flow| flow.route.as_deref());
         match header.kind {
             Kind::Data | Kind::Top => {
-                let is_before = route.is_some_and(|route| route.is_before(peer));
+                let is_before = route.is_some_and(|route| route.is_inbound(peer));
                 let may = is_before || self.is_upstream(now, stream, peer);
-                // By a plan that was forgotten here they come from anywhere: nobody is to blame.
+                // If this node has lost its plan, planned frames can arrive from any peer.
                 let is_planned = header.epoch != 0
                     || (header.kind == Kind::Top && self.class != Class::Complete);
                 (may || !is_planned).then_some(may)
             }
             Kind::Digest => Some(self.is_downstream(now, stream, peer)),
             Kind::Ack | Kind::Cannot | Kind::Nack => {
-                // A child that the newest plan leaves out still answers by its last part.
-                let may = route?.is_after(peer);
+                // A child that the newest plan omits still replies according to its old part.
+                let may = route?.is_outbound(peer);
                 (may || !self.children.contains(&peer)).then_some(may)
             }
             Kind::Parity => None,
         }
     }
 
-    /// The timer for missing acknowledgements of flow `at`.
-    pub(crate) fn on_mend(&mut self, ctx: &mut Ctx<'_>, at: FlowRef) {
+    /// Handles the acknowledgement timeout of flow `at`.
+    pub(crate) fn on_ack_timeout(&mut self, ctx: &mut Ctx<'_>, at: FlowRef) {
         self.with_route(at, |route, stats| route.on_timeout(ctx, stats));
     }
 
-    /// Does something with the plans of flow `at`, if it has any.
+    /// Calls `act` on the router of flow `at`, if it has one.
     pub(crate) fn with_route<R>(
         &mut self,
         at: FlowRef,
-        act: impl FnOnce(&mut Route, &mut FlowStats) -> R,
+        act: impl FnOnce(&mut PlanRouter, &mut FlowStats) -> R,
     ) -> Option<R> {
         let stream = self.streams[at.stream as usize].as_mut()?;
         match stream.flows[at.flow as usize].as_mut()? {
@@ -135,8 +136,8 @@ impl Overlay {
         }
     }
 
-    /// Does something with the plans of all flows.
-    pub(crate) fn each_route(&mut self, mut act: impl FnMut(&mut Route, &mut FlowStats)) {
+    /// Calls `act` on the routers of all flows.
+    pub(crate) fn each_route(&mut self, mut act: impl FnMut(&mut PlanRouter, &mut FlowStats)) {
         let streams = self.streams.iter_mut().flatten();
         for flow in streams.flat_map(|stream| stream.flows.iter_mut().flatten()) {
             if let Flow::Timed(flow) = flow
@@ -147,7 +148,7 @@ impl Overlay {
         }
     }
 
-    /// Flow `at` if it is a timed one.
+    /// Returns flow `at` if it is timed.
     pub(crate) fn timed(&self, at: FlowRef) -> Option<&Timed> {
         let stream = self.streams[at.stream as usize].as_ref()?;
         match stream.flows[at.flow as usize].as_ref()? {
@@ -156,8 +157,8 @@ impl Overlay {
         }
     }
 
-    fn place(&self, flow: FlowId) -> Option<FlowRef> {
-        let of = |slot: &Option<super::Stream>| {
+    fn flow_ref(&self, flow: FlowId) -> Option<FlowRef> {
+        let of = |slot: &Option<super::SourceFlows>| {
             slot.as_ref()
                 .is_some_and(|stream| stream.source == flow.source)
         };

@@ -6,8 +6,10 @@ use super::{PeerIndex, Peers};
 use crate::config::Config;
 
 impl Peers {
-    /// As [`Self::intern`], for a plan of `source`. Such neighbours take none of the second half of
-    /// the room, so that real ones find some, and those of one source an eighth of it at most.
+    /// Like [`Self::intern`], for a neighbour listed in a plan of `source`.
+    ///
+    /// A source can invent node ids, so such neighbours are admitted only while the table is less
+    /// than half full. One source may fill at most an eighth of it.
     pub(crate) fn intern_planned(
         &mut self,
         id: NodeId,
@@ -17,13 +19,15 @@ impl Peers {
         if let Some(found) = self.find(id) {
             return Some(found);
         }
-        let named = self.slots.iter();
-        let named = named.filter(|peer| peer.named_by == Some(source)).count();
-        if self.index.len() >= config.peers_max / 2 || named >= config.peers_max / 8 {
+        let planned = self.slots.iter();
+        let planned = planned
+            .filter(|peer| peer.planned_by == Some(source))
+            .count();
+        if self.index.len() >= config.peers_max / 2 || planned >= config.peers_max / 8 {
             return None;
         }
         let at = self.intern(id, config)?;
-        self.get_mut(at).named_by = Some(source);
+        self.get_mut(at).planned_by = Some(source);
         Some(at)
     }
 }
@@ -32,23 +36,23 @@ impl Peers {
 mod tests {
     use super::*;
 
-    /// How many of eight nodes a plan of `source` may name.
-    fn name(peers: &mut Peers, source: u32, config: &Config) -> usize {
+    /// Adds eight nodes for a plan of `source`, and returns how many were admitted.
+    fn add_planned(peers: &mut Peers, source: u32, config: &Config) -> usize {
         let id = NodeId::from_index;
         let nodes = (0..8).map(|node| id(100 * source + node));
-        let named = nodes.filter_map(|node| peers.intern_planned(node, id(source), config));
-        named.count()
+        let planned = nodes.filter_map(|node| peers.intern_planned(node, id(source), config));
+        planned.count()
     }
 
     #[test]
-    fn names_leave_room_for_real_neighbours_and_for_the_plans_of_others() {
+    fn plans_leave_space_for_edges_and_other_sources() {
         let config = Config {
             peers_max: 32,
             ..Config::default()
         };
         let mut peers = Peers::new();
-        let named = [1, 2, 1, 3, 4, 5].map(|source| name(&mut peers, source, &config));
-        assert_eq!(named, [4, 4, 4, 4, 4, 0], "those known already count once");
+        let planned = [1, 2, 1, 3, 4, 5].map(|source| add_planned(&mut peers, source, &config));
+        assert_eq!(planned, [4, 4, 4, 4, 4, 0], "known peers count once");
         let real = NodeId::from_index(900);
         let at = peers.intern(real, &config);
         assert!(at.is_some());
@@ -57,17 +61,17 @@ mod tests {
     }
 
     #[test]
-    fn who_connects_or_is_forgotten_counts_no_more() {
+    fn connected_or_released_peers_leave_the_plan_quota() {
         let config = Config {
             peers_max: 32,
             ..Config::default()
         };
         let mut peers = Peers::new();
-        assert_eq!(name(&mut peers, 1, &config), 4);
+        assert_eq!(add_planned(&mut peers, 1, &config), 4);
         peers.intern(NodeId::from_index(100), &config).unwrap();
-        assert_eq!(name(&mut peers, 1, &config), 5);
+        assert_eq!(add_planned(&mut peers, 1, &config), 5);
         let last = peers.find(NodeId::from_index(104)).unwrap();
         peers.release(last);
-        assert_eq!(name(&mut peers, 1, &config), 5);
+        assert_eq!(add_planned(&mut peers, 1, &config), 5);
     }
 }

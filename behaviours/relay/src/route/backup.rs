@@ -1,83 +1,84 @@
-//! Frames of a planned flow that this node may send again: bounded, and the oldest go first.
+//! Bounded retransmission buffer of a planned flow.
 //!
-//! They stand in the order in which they came. A table by the low bits of a sequence says where. It
-//! has four places or more for each frame, so that two hardly ever share one; if they do, the older
-//! one is mended no more. Nothing is allocated for a frame once both have grown.
+//! Frames are stored in arrival order and indexed by the low bits of their sequence number. The
+//! index has at least four slots per frame, so collisions are rare. After a collision, the older
+//! frame can no longer be retransmitted. Once both tables have grown, inserting allocates nothing.
 
 use std::{collections::VecDeque, time::Duration};
 
 use bytes::Bytes;
 
-use super::part::Marks;
+use super::part::FrameMarks;
 use crate::{flow::Ctx, peer::PeerIndex, queue::Queued};
 
-/// Frames of a flow at most. Overflow: the oldest goes and is mended no more.
+/// Maximum frames per flow. Overflow: the oldest is dropped.
 const FRAMES_MAX: usize = 65_536;
-/// Places at least and at most; 4 bytes each.
-const PLACES_MIN: usize = 1_024;
-const PLACES_MAX: usize = 4 * FRAMES_MAX;
+/// Minimum and maximum number of index slots, of 4 bytes each.
+const SLOTS_MIN: usize = 1_024;
+const SLOTS_MAX: usize = 4 * FRAMES_MAX;
 
-/// A frame that was sent on, and what is known of it.
+/// A forwarded frame and its delivery state.
 #[derive(Debug)]
-pub(super) struct Kept {
+pub(super) struct SentFrame {
     pub(super) seq: u64,
-    /// Without bytes once it is past its deadline: answers still tell of the links.
+    /// The payload is dropped at the deadline. The record stays, since replies still show link
+    /// health.
     pub(super) item: Queued,
-    /// Of the plan that it follows.
+    /// Epoch of the frame's plan.
     pub(super) epoch: u64,
-    /// `None`: sent here, or told already that it can go nowhere.
+    /// The sender; `None` at the source, or after `Cannot` was sent.
     pub(super) from: Option<PeerIndex>,
-    pub(super) marks: Marks,
+    pub(super) marks: FrameMarks,
 }
 
-/// See the module. Bytes count among those of all backup rings.
+/// Retransmittable frames. Their bytes count towards the node's buffer total.
 #[derive(Debug, Default)]
-pub(super) struct Backup {
-    frames: VecDeque<Kept>,
-    /// How many of them, from the front, are past their deadline.
+pub(super) struct RetransmitBuffer {
+    frames: VecDeque<SentFrame>,
+    /// Number of frames at the front that are past their deadline.
     past: usize,
-    /// The first one's number in the order of arrival; wraps.
+    /// Arrival number of the first frame; wraps.
     first: u32,
-    /// By the low bits of a sequence: the number of the last frame there.
-    places: Vec<u32>,
+    /// Arrival number of the latest frame for each value of the low sequence bits.
+    index: Vec<u32>,
     bytes: usize,
 }
 
-impl Backup {
+impl RetransmitBuffer {
     pub(super) fn is_empty(&self) -> bool {
         self.frames.is_empty()
     }
 
-    pub(super) fn get(&self, seq: u64) -> Option<&Kept> {
+    pub(super) fn get(&self, seq: u64) -> Option<&SentFrame> {
         self.find(seq).map(|at| &self.frames[at])
     }
 
-    pub(super) fn get_mut(&mut self, seq: u64) -> Option<&mut Kept> {
+    pub(super) fn get_mut(&mut self, seq: u64) -> Option<&mut SentFrame> {
         self.find(seq).map(|at| &mut self.frames[at])
     }
 
-    /// Keeps a frame. Overflow of the flow's or of the node's share: older ones go.
-    pub(super) fn insert(&mut self, ctx: &mut Ctx<'_>, kept: Kept) {
+    /// Stores a frame. Overflow of the flow's or the node's limit: the oldest frames are dropped.
+    pub(super) fn insert(&mut self, ctx: &mut Ctx<'_>, kept: SentFrame) {
         let bytes = kept.item.frame.len();
         while self.is_full(ctx, bytes) && self.pop(ctx) {}
         self.bytes += bytes;
         *ctx.ring_bytes += bytes;
         self.frames.push_back(kept);
-        if self.places.len() < (4 * self.frames.len()).clamp(PLACES_MIN, PLACES_MAX) {
+        if self.index.len() < (4 * self.frames.len()).clamp(SLOTS_MIN, SLOTS_MAX) {
             self.widen();
         } else {
-            self.point(self.frames.len() - 1);
+            self.add_to_index(self.frames.len() - 1);
         }
     }
 
     fn widen(&mut self) {
-        self.places = vec![0; (2 * self.places.len()).max(PLACES_MIN)];
+        self.index = vec![0; (2 * self.index.len()).max(SLOTS_MIN)];
         for at in 0..self.frames.len() {
-            self.point(at);
+            self.add_to_index(at);
         }
     }
 
-    /// Drops the bytes of what is past its deadline, and all of what is by `longer`.
+    /// Drops payloads at their deadline, and whole records `longer` after it.
     pub(super) fn expire(&mut self, ctx: &mut Ctx<'_>, longer: Duration) {
         let now = ctx.now;
         while let Some(kept) = self.frames.get_mut(self.past)
@@ -88,7 +89,7 @@ impl Backup {
             *ctx.ring_bytes -= frame.len();
             self.past += 1;
         }
-        let is_over = |kept: &Kept| kept.item.expires + longer <= now;
+        let is_over = |kept: &SentFrame| kept.item.expires + longer <= now;
         while self.past > 0 && self.frames.front().is_some_and(is_over) {
             self.pop(ctx);
         }
@@ -116,23 +117,23 @@ impl Backup {
     }
 
     fn find(&self, seq: u64) -> Option<usize> {
-        let &number = self.places.get(self.place(seq))?;
+        let &number = self.index.get(self.slot_of(seq))?;
         let at = number.wrapping_sub(self.first) as usize;
         let is_there = self.frames.get(at).is_some_and(|kept| kept.seq == seq);
         is_there.then_some(at)
     }
 
-    /// Notes where the frame at `at` stands.
-    fn point(&mut self, at: usize) {
-        let place = self.place(self.frames[at].seq);
-        if let Some(number) = self.places.get_mut(place) {
+    /// Adds the frame at `at` to the index.
+    fn add_to_index(&mut self, at: usize) {
+        let slot = self.slot_of(self.frames[at].seq);
+        if let Some(number) = self.index.get_mut(slot) {
             let at = u32::try_from(at).expect("at most 65,536");
             *number = self.first.wrapping_add(at);
         }
     }
 
-    fn place(&self, seq: u64) -> usize {
-        let mask = (self.places.len() as u64).wrapping_sub(1);
+    fn slot_of(&self, seq: u64) -> usize {
+        let mask = (self.index.len() as u64).wrapping_sub(1);
         usize::try_from(seq & mask).unwrap_or(usize::MAX)
     }
 }
@@ -147,7 +148,7 @@ mod tests {
     use super::*;
     use crate::{config::Config, flow::Outputs, peer::Peers};
 
-    /// Calls `act` with a node that has nothing but this.
+    /// Calls `act` with the context of an otherwise empty node.
     fn with_node(
         ring_bytes: &mut usize,
         config: &Config,
@@ -167,26 +168,27 @@ mod tests {
         });
     }
 
-    fn kept(now: Time, seq: u64) -> Kept {
+    fn kept(now: Time, seq: u64) -> SentFrame {
         let frame = Bytes::from_static(&[7; 100]);
-        Kept {
+        SentFrame {
             seq,
             item: Queued::new(now, frame, now + Duration::from_micros(300), 1),
             epoch: 1,
             from: None,
-            marks: Marks::default(),
+            marks: FrameMarks::default(),
         }
     }
 
     proptest! {
-        /// One frame a microsecond, some of them elsewhere; known for 300 us and 300 us more.
+        /// Inserts one frame per microsecond, skipping some numbers. Payloads live 300 us, records
+        /// 600 us.
         #[test]
-        fn it_finds_what_a_map_finds_and_counts_its_bytes(
+        fn buffer_matches_a_reference_map_and_counts_bytes(
             start in prop::sample::select(vec![0_u64, 1 << 40 | 1]),
             steps in prop::collection::vec(1_u64..4, 1..1_500),
         ) {
             let config = Config::default();
-            let mut backup = Backup::default();
+            let mut backup = RetransmitBuffer::default();
             let (mut map, mut ring_bytes, mut seq) = (BTreeMap::new(), 0, start);
             for (us, step) in (0..).zip(steps) {
                 seq += step;

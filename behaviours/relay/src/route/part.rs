@@ -1,11 +1,12 @@
-//! The standard rule for one frame at one node, as decisions over plain data.
+//! The forwarding rule for one frame at one node, as decisions over plain data.
 //!
-//! `opus_model::rule` says the rule and what comes of it; here are its points 1, 3 and 4. Two
-//! things are added that the prediction leaves out, for links that are out longer than a frame
-//! lives: a link without channel is not sent on, and one whose last sends all went unanswered, or
-//! were answered by *cannot*, is *suspect*. A frame that would go over such a link goes over a
-//! standby link too, at once; a node that has none says *cannot* itself, so that the next one
-//! upstream does.
+//! `opus_model::rule` defines the rule; this module implements its points 1, 3 and 4. It adds two
+//! cases that the prediction omits, for outages that outlast a frame:
+//!
+//! - A link without a channel is not used.
+//! - A link is *suspect* if its last sends all went unanswered or drew a `Cannot`. Frames for it
+//!   also go over a standby link immediately. A node without a standby link sends `Cannot` itself,
+//!   so that the upstream node reroutes.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -17,128 +18,128 @@ use crate::{install::Install, peer::PeerIndex};
 /// A set of links of a part: bit i is link i.
 pub(super) type Links = u32;
 
-/// Sends in a row without any answer that make a link suspect. 3: with 3 % loss each way a good
-/// link is suspected once in 5,000 lone frames, and then costs one send.
+/// Consecutive unanswered sends that make a link suspect. With 3 % loss in each direction, a good
+/// link is suspected once per 5,000 isolated frames, at the cost of one extra send.
 const STRIKES: u8 = 3;
-/// Sends of a link that await an answer at most. Overflow: a further one is not awaited.
+/// Maximum outstanding replies per link. Overflow: further sends are not tracked.
 const AWAITED_MAX: usize = 65_536;
-/// Where there is time an answer may be this much later than its plan says. Timers of a busy
-/// machine fire milliseconds late, and on short links nothing else would cover that.
+/// Extra time for a reply when the deadline permits. Timers on a busy machine fire milliseconds
+/// late, which the timeout of a short link cannot absorb.
 const LATENESS: Duration = Duration::from_millis(10);
 
 /// One node's part of one plan.
 #[derive(Debug)]
-pub(super) struct Part {
+pub(super) struct PlanPart {
     pub(super) epoch: u64,
-    /// Its lease.
+    /// End of its lease.
     pub(super) until: Time,
-    /// Who may send, and whether it awaits acknowledgements.
-    pub(super) before: Vec<(PeerIndex, bool)>,
-    pub(super) after: Vec<Link>,
+    /// Permitted senders, and whether each awaits acknowledgements.
+    pub(super) inbound: Vec<(PeerIndex, bool)>,
+    pub(super) outbound: Vec<PlanLink>,
     /// Links that carry first copies, in plan order, and whether they are lazy.
-    hot: Vec<(usize, bool)>,
-    pub(super) mends: bool,
-    /// The parent in the tree need send none of its frames.
+    primary: Vec<(usize, bool)>,
+    pub(super) retransmits: bool,
+    /// Whether the tree parent can skip frames of this plan.
     pub(super) serves: bool,
     standby: Vec<usize>,
     /// Links without a channel.
     pub(super) down: Links,
 }
 
-/// A link to a neighbour.
+/// An outbound link of a plan.
 #[derive(Debug)]
-pub(super) struct Link {
+pub(super) struct PlanLink {
     pub(super) peer: PeerIndex,
     delay: Duration,
     pub(super) timeout: Duration,
     remaining: Duration,
-    /// When an answer is missing, and of which frame, by [`Patience`]. Each in the order of time,
-    /// for all wait equally long; those answered are skipped when they come to the front.
-    pub(super) awaited: [VecDeque<Awaited>; Patience::ALL.len()],
-    /// Last answer.
-    answered: Time,
-    /// The last frame acknowledged, and which of the 64 before it were noted then.
+    /// Outstanding replies, in one queue per [`AckMode`]. Each queue has a single timeout and is
+    /// therefore sorted by deadline. Answered entries are skipped when they reach the front.
+    pub(super) awaited: [VecDeque<Awaited>; AckMode::ALL.len()],
+    /// Time of the last reply.
+    replied_at: Time,
+    /// Sequence number and bitmap of the last acknowledgement processed.
     noted: (u64, u64),
     strikes: u8,
-    /// The last frame that gave one.
-    struck: u64,
+    /// Highest sequence number that caused a strike.
+    last_strike: u64,
 }
 
-/// How long the answer to a frame can wait.
+/// How long the acknowledgement of a frame may be delayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Patience {
-    /// It is to come at once.
-    Urgent,
-    /// It can be one for several frames.
-    Patient,
-    /// And come late.
-    Lenient,
+pub(super) enum AckMode {
+    /// The receiver must reply immediately.
+    Immediate,
+    /// The receiver may batch acknowledgements.
+    Delayed,
+    /// As `Delayed`, with an allowance for late timers.
+    Relaxed,
 }
 
-impl Patience {
-    pub(super) const ALL: [Self; 3] = [Self::Urgent, Self::Patient, Self::Lenient];
+impl AckMode {
+    pub(super) const ALL: [Self; 3] = [Self::Immediate, Self::Delayed, Self::Relaxed];
 
-    /// How much longer than the link's timeout it is waited for.
-    fn more(self) -> Duration {
+    /// Time added to the link's timeout.
+    fn extra_time(self) -> Duration {
         match self {
-            Self::Urgent => Duration::ZERO,
-            Self::Patient => answers::DELAY,
-            Self::Lenient => answers::DELAY + LATENESS,
+            Self::Immediate => Duration::ZERO,
+            Self::Delayed => answers::DELAY,
+            Self::Relaxed => answers::DELAY + LATENESS,
         }
     }
 }
 
-/// A send whose answer is awaited.
+/// A send whose reply is outstanding.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Awaited {
-    /// The answer is missing then.
+    /// Deadline of the reply.
     pub(super) due: Time,
     pub(super) seq: u64,
-    /// The second one over its link.
+    /// Whether this is the second send over the link.
     pub(super) again: bool,
 }
 
-/// Where the first copy of a frame goes.
+/// Links chosen for the first copy of a frame.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct First {
+pub(super) struct FirstSends {
     pub(super) sends: Links,
-    /// Suspect links among them for which a standby link stands in already.
+    /// Suspect links in `sends` that a standby link already covers.
     pub(super) covered: Links,
-    /// There would be time, but no link that is known to work: it is for others to do something.
+    /// Whether time remains but no link is known to work, so that the upstream node must reroute.
     pub(super) is_stuck: bool,
 }
 
-/// Which way a frame goes first that is sent again.
+/// Preferred link for a retransmission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Way {
-    /// The link works: it brought later frames.
+pub(super) enum RetryPath {
+    /// The same link, which has delivered later frames.
     Same,
-    /// Nothing came of it.
+    /// A standby link, because the first one did not reply.
     Other,
 }
 
-/// What a node knows of one frame.
+/// Per-link state of one frame.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Marks {
-    /// Sent once at least.
+pub(super) struct FrameMarks {
+    /// Links used at least once.
     pub(super) tried: Links,
-    /// Sent twice: no more.
+    /// Links used twice, which is the limit.
     pub(super) twice: Links,
-    /// The neighbour holds the frame, or can do nothing with it.
+    /// Links whose neighbour has the frame or has sent `Cannot`.
     pub(super) holds: Links,
-    /// An answer is awaited.
+    /// Links with an outstanding reply.
     pub(super) awaited: Links,
-    /// The neighbour has said that it can do nothing with the frame.
+    /// Links whose neighbour has sent `Cannot`.
     pub(super) refused: Links,
 }
 
-impl Marks {
-    /// Whether the answer to the first send over `link`, or to the second, is awaited.
+impl FrameMarks {
+    /// Whether the reply to the first or second (`again`) send over `link` is outstanding.
     pub(super) fn awaits(&self, link: usize, again: bool) -> bool {
         self.awaited & bit(link) != 0 && (self.twice & bit(link) != 0) == again
     }
 
-    /// Whether nobody is left who may bring the frame on.
+    /// Whether no neighbour remains that could forward the frame.
     pub(super) fn is_lost(&self) -> bool {
         self.awaited == 0 && self.tried & self.holds & !self.refused == 0
     }
@@ -157,91 +158,96 @@ pub(super) fn each(mut links: Links) -> impl Iterator<Item = usize> {
     })
 }
 
-impl Part {
-    /// `before` and `after`: the neighbours that `install` names, in its order.
+impl PlanPart {
+    /// `inbound` and `outbound` are the indices of the neighbours in `install`, in its order.
     pub(super) fn new(
         install: &Install,
         until: Time,
-        before: &[PeerIndex],
-        after: &[PeerIndex],
+        inbound: &[PeerIndex],
+        outbound: &[PeerIndex],
     ) -> Self {
         let awaits = install.before.0.iter().map(|before| before.awaits);
         let us = |us: u32| Duration::from_micros(us.into());
-        let links = install.after.0.iter().zip(after);
+        let links = install.after.0.iter().zip(outbound);
         Self {
             epoch: install.epoch,
             until,
-            before: before.iter().copied().zip(awaits).collect(),
-            after: links
-                .map(|(link, &peer)| Link {
+            inbound: inbound.iter().copied().zip(awaits).collect(),
+            outbound: links
+                .map(|(link, &peer)| PlanLink {
                     peer,
                     delay: us(link.delay_us),
                     timeout: us(link.timeout_us),
                     remaining: us(link.remaining_us),
                     awaited: Default::default(),
-                    answered: Time::ZERO,
+                    replied_at: Time::ZERO,
                     noted: (0, 0),
                     strikes: 0,
-                    struck: 0,
+                    last_strike: 0,
                 })
                 .collect(),
-            hot: install
+            primary: install
                 .hot
                 .0
                 .iter()
                 .map(|hot| (hot.link.into(), hot.lazy))
                 .collect(),
-            mends: install.mends,
+            retransmits: install.mends,
             serves: install.serves,
             standby: install.standby.0.iter().map(|&link| link.into()).collect(),
             down: 0,
         }
     }
 
-    /// Whether frames go on from this node.
+    /// Whether this node forwards frames under the plan.
     pub(super) fn relays(&self) -> bool {
-        !(self.hot.is_empty() && self.standby.is_empty())
+        !(self.primary.is_empty() && self.standby.is_empty())
     }
 
-    /// No frame goes on from this node. Answers to earlier frames are still accepted.
+    /// Stops forwarding. Replies to earlier frames are still accepted.
     pub(super) fn stop_relaying(&mut self) {
-        self.hot.clear();
+        self.primary.clear();
         self.standby.clear();
-        self.mends = false;
+        self.retransmits = false;
     }
 
     /// The link to `peer`.
     pub(super) fn link_to(&self, peer: PeerIndex) -> Option<usize> {
-        self.after.iter().position(|link| link.peer == peer)
+        self.outbound.iter().position(|link| link.peer == peer)
     }
 
-    /// Whether a copy sent over `link` at `at` can still be in time, by least delays.
+    /// Whether a copy sent over `link` at `at` can meet its deadline, assuming minimum delays.
     fn fits(&self, link: usize, at: Time, expires: Time) -> bool {
-        let of = &self.after[link];
-        at + of.delay + of.remaining <= expires
+        let state = &self.outbound[link];
+        at + state.delay + state.remaining <= expires
     }
 
-    /// How long the answer to a frame sent over `link` at `at` can wait: even if it is missing
-    /// twice in a row, whatever can be tried after the first time fits.
-    pub(super) fn patience(&self, link: usize, at: Time, expires: Time) -> Patience {
-        let timeout = self.after[link].timeout;
-        let can_be = |patience: &Patience| {
-            let late = at + (timeout + patience.more()) * 2;
-            let mut ways = self.standby.iter().copied().chain([link]);
-            ways.all(|way| !self.fits(way, at + timeout, expires) || self.fits(way, late, expires))
+    /// Chooses the longest acknowledgement delay that costs no retransmission option. Every link
+    /// that is in time after one plain timeout must still be in time after two extended ones.
+    pub(super) fn ack_mode(&self, link: usize, at: Time, expires: Time) -> AckMode {
+        let timeout = self.outbound[link].timeout;
+        let can_be = |ack_mode: &AckMode| {
+            let late = at + (timeout + ack_mode.extra_time()) * 2;
+            let mut options = self.standby.iter().copied().chain([link]);
+            options.all(|option| {
+                !self.fits(option, at + timeout, expires) || self.fits(option, late, expires)
+            })
         };
-        let longer = [Patience::Lenient, Patience::Patient];
-        longer.into_iter().find(can_be).unwrap_or(Patience::Urgent)
+        let longer = [AckMode::Relaxed, AckMode::Delayed];
+        longer
+            .into_iter()
+            .find(can_be)
+            .unwrap_or(AckMode::Immediate)
     }
 
-    /// Points 1 and 4 of the rule.
-    pub(super) fn first(&self, marks: &Marks, at: Time, expires: Time) -> First {
+    /// Chooses the links for a first copy (points 1 and 4 of the rule).
+    pub(super) fn first(&self, marks: &FrameMarks, at: Time, expires: Time) -> FirstSends {
         let mut marks = *marks;
         let (mut sends, mut suspects, mut covered): (Links, Links, Links) = (0, 0, 0);
-        // A standby link stands in for each that does not work; without hot links one does anyway.
-        let mut missing = u32::from(self.hot.is_empty());
+        // Use one standby link per failed primary link, or one if there are no primary links.
+        let mut missing = u32::from(self.primary.is_empty());
         let mut first_timeout = None;
-        for &(link, lazy) in &self.hot {
+        for &(link, lazy) in &self.primary {
             if marks.holds & bit(link) != 0 || !self.fits(link, at, expires) {
                 continue;
             }
@@ -252,15 +258,15 @@ impl Part {
             let waits =
                 lazy && first_timeout.is_some_and(|timeout| self.fits(link, at + timeout, expires));
             if !waits {
-                first_timeout.get_or_insert(self.after[link].timeout);
+                first_timeout.get_or_insert(self.outbound[link].timeout);
                 sends |= bit(link);
                 suspects |= Links::from(self.is_suspect(link)) << link;
             }
         }
-        let is_unsure = missing > 0 || suspects != 0;
+        let is_degraded = missing > 0 || suspects != 0;
         marks.tried |= sends;
-        let stand_ins = std::iter::repeat_n(0, missing as usize).chain(each(suspects).map(bit));
-        for suspect in stand_ins {
+        let replacements = std::iter::repeat_n(0, missing as usize).chain(each(suspects).map(bit));
+        for suspect in replacements {
             let Some(link) = self.usable(&marks, at, expires) else {
                 break;
             };
@@ -268,45 +274,45 @@ impl Part {
             sends |= bit(link);
             covered |= suspect;
         }
-        let is_sure = each(sends).any(|link| !self.is_suspect(link));
-        First {
+        let has_healthy = each(sends).any(|link| !self.is_suspect(link));
+        FirstSends {
             sends,
             covered,
-            is_stuck: is_unsure && !self.after.is_empty() && !is_sure,
+            is_stuck: is_degraded && !self.outbound.is_empty() && !has_healthy,
         }
     }
 
     fn is_suspect(&self, link: usize) -> bool {
-        self.after[link].strikes >= STRIKES
+        self.outbound[link].strikes >= STRIKES
     }
 
-    /// Hot links over which a further copy would go if copies were not suppressed.
-    pub(super) fn further(&self, marks: &Marks, at: Time, expires: Time) -> Links {
-        let hot = self.hot.iter().map(|&(link, _)| link);
+    /// Primary links that a duplicate would take without suppression.
+    pub(super) fn duplicate_links(&self, marks: &FrameMarks, at: Time, expires: Time) -> Links {
+        let hot = self.primary.iter().map(|&(link, _)| link);
         let open = hot.filter(|&link| (marks.holds | self.down) & bit(link) == 0);
         let open = open.filter(|&link| self.fits(link, at, expires));
         open.fold(0, |links, link| links | bit(link))
     }
 
-    /// Point 3: where a frame goes whose send over `link` was not answered, or was lost.
-    pub(super) fn instead(
+    /// Chooses the link for a retransmission after a send over `link` failed (point 3 of the rule).
+    pub(super) fn retry_link(
         &self,
-        (link, way): (usize, Way),
-        marks: &Marks,
+        (link, retry): (usize, RetryPath),
+        marks: &FrameMarks,
         at: Time,
         expires: Time,
     ) -> Option<usize> {
         let closed = marks.twice | marks.holds | self.down;
         let again = closed & bit(link) == 0 && self.fits(link, at, expires);
         let again = again.then_some(link);
-        match way {
-            Way::Same => again.or_else(|| self.usable(marks, at, expires)),
-            Way::Other => self.usable(marks, at, expires).or(again),
+        match retry {
+            RetryPath::Same => again.or_else(|| self.usable(marks, at, expires)),
+            RetryPath::Other => self.usable(marks, at, expires).or(again),
         }
     }
 
-    /// The first standby link that is untried, fits and leads to no known holder.
-    fn usable(&self, marks: &Marks, at: Time, expires: Time) -> Option<usize> {
+    /// The first standby link that is untried, in time, and leads to a node without the frame.
+    fn usable(&self, marks: &FrameMarks, at: Time, expires: Time) -> Option<usize> {
         let closed = marks.tried | marks.holds | self.down;
         let mut open = self
             .standby
@@ -317,32 +323,32 @@ impl Part {
     }
 }
 
-impl Link {
-    /// Awaits an answer for `seq`, sent at `at`, `again` if for the second time. Returns until
-    /// when; `None` if too many are awaited.
+impl PlanLink {
+    /// Starts awaiting the reply to `seq`, sent at `at`; `again` marks a second send. Returns its
+    /// deadline, or `None` if too many replies are outstanding.
     pub(super) fn wait(
         &mut self,
         (seq, again): (u64, bool),
         at: Time,
-        patience: Patience,
+        ack_mode: AckMode,
     ) -> Option<Time> {
-        let due = at + self.timeout + patience.more();
-        let awaited = &mut self.awaited[patience as usize];
-        let has_room = awaited.len() < AWAITED_MAX;
-        has_room.then(|| {
+        let due = at + self.timeout + ack_mode.extra_time();
+        let awaited = &mut self.awaited[ack_mode as usize];
+        let has_space = awaited.len() < AWAITED_MAX;
+        has_space.then(|| {
             awaited.push_back(Awaited { due, seq, again });
             due
         })
     }
 
-    /// Takes the next frame whose answer is missing at `now`.
-    pub(super) fn pop_missing(&mut self, now: Time, patience: Patience) -> Option<Awaited> {
-        let awaited = &mut self.awaited[patience as usize];
+    /// Takes the next send whose reply is overdue at `now`.
+    pub(super) fn pop_missing(&mut self, now: Time, ack_mode: AckMode) -> Option<Awaited> {
+        let awaited = &mut self.awaited[ack_mode as usize];
         let is_due = awaited.front().is_some_and(|sent| sent.due <= now);
         is_due.then(|| awaited.pop_front()).flatten()
     }
 
-    /// Which of the 64 frames before `seq` were noted with the last acknowledgement.
+    /// Which of the 64 frames before `seq` the last acknowledgement covered.
     pub(super) fn noted_before(&self, seq: u64) -> u64 {
         let (last, before) = self.noted;
         match u32::try_from(seq.saturating_sub(last)) {
@@ -352,30 +358,30 @@ impl Link {
         }
     }
 
-    /// `seq` is acknowledged, and of the 64 before it those in `before`.
+    /// Records an acknowledgement of `seq` with the bitmap `before`.
     pub(super) fn note(&mut self, seq: u64, before: u64) {
         self.noted = (seq, before);
     }
 
-    /// `seq` is acknowledged. It speaks for the link unless it was sent before one that failed: an
-    /// acknowledgement that waited for others comes late.
-    pub(super) fn on_answer(&mut self, now: Time, seq: u64) {
-        self.answered = now;
-        if seq > self.struck {
+    /// Records a reply to `seq`. It clears the strikes unless the frame predates the last failure,
+    /// because a delayed acknowledgement can arrive after the link has failed.
+    pub(super) fn on_reply(&mut self, now: Time, seq: u64) {
+        self.replied_at = now;
+        if seq > self.last_strike {
             self.strikes = 0;
         }
     }
 
-    /// The neighbour can do nothing with `seq`.
+    /// Adds a strike because the neighbour cannot forward `seq`.
     pub(super) fn on_cannot(&mut self, seq: u64) {
         self.strikes = self.strikes.saturating_add(1);
-        self.struck = self.struck.max(seq);
+        self.last_strike = self.last_strike.max(seq);
     }
 
-    /// The answer to a send is missing. It speaks against the link only if none has come since: of
-    /// many frames at once some may be lost.
-    pub(super) fn on_missing(&mut self, sent: Awaited, patience: Patience) {
-        if self.answered + self.timeout + patience.more() <= sent.due {
+    /// Records an overdue reply. It is a strike only if no reply has arrived since the send,
+    /// because a working link can lose some frames of a burst.
+    pub(super) fn on_missing(&mut self, sent: Awaited, ack_mode: AckMode) {
+        if self.replied_at + self.timeout + ack_mode.extra_time() <= sent.due {
             self.on_cannot(sent.seq);
         }
     }

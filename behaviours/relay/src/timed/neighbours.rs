@@ -1,45 +1,43 @@
-//! What a timed flow says to neighbours and to our node beside frames: who need not send, who is to
-//! go on, and what became of frames.
+//! Control traffic of a timed flow: digests to neighbours and counts for the local node.
 //!
-//! A digest of a timed flow says one thing: by which plan its sender is served (`served.rs`), or,
-//! where many send, whether the receiver is to go on or to stop, and from which frame on some are
-//! missing (`feeds.rs`).
+//! Timed flows reuse the digest frame for two messages. In a tree, it reports a plan that serves
+//! the sender (see `served`). In a mesh, it is a prune or a graft (see `eager`).
 
 use bytes::BytesMut;
 
-use super::{TOP_PERIOD, Timed, Told};
+use super::{ReportedCounts, TOP_PERIOD, Timed};
 use crate::{
     ack::Digest,
     command::Event,
-    feeds::Wish,
-    flow::{Control, Ctx},
+    feeds::MeshRequest,
+    flow::{ControlHeader, Ctx},
     forward::Verdict,
     header::{Header, Kind},
-    peer::{PeerIndex, Want},
+    peer::{PeerIndex, PendingControl},
     queue::Queued,
 };
 
-/// Positions that say what is wished.
-const GO_ON: u64 = 1;
-const STOP: u64 = 2;
+/// Values of `Digest::requested_start` that encode a graft and a prune.
+const GRAFT: u64 = 1;
+const PRUNE: u64 = 2;
 
 impl Timed {
-    /// Tells the counts each second; returns whether some are left to tell.
-    pub(super) fn tell_counts(&mut self, ctx: &mut Ctx<'_>) -> bool {
+    /// Emits the counts once per second. Returns whether some are still unreported.
+    pub(super) fn report_counts(&mut self, ctx: &mut Ctx<'_>) -> bool {
         let (offered, on_time) = (self.stats.offered, self.stats.on_time);
-        if offered == self.told.offered {
+        if offered == self.reported.offered {
             return false;
         }
-        if ctx.now - self.told.at < TOP_PERIOD {
+        if ctx.now - self.reported.at < TOP_PERIOD {
             return true;
         }
-        ctx.out.tell(Event::Flowed {
+        ctx.out.emit(Event::Flowed {
             flow: self.name.id,
-            offered: offered - self.told.offered,
-            on_time: on_time - self.told.on_time,
+            offered: offered - self.reported.offered,
+            on_time: on_time - self.reported.on_time,
         });
         let at = ctx.now;
-        self.told = Told {
+        self.reported = ReportedCounts {
             at,
             offered,
             on_time,
@@ -47,18 +45,17 @@ impl Timed {
         false
     }
 
-    /// Writes to the parent by which plans this node is served, or to a neighbour in a mesh whether
-    /// it is to send.
+    /// Writes a prune or graft to a mesh neighbour, or the serving plans to the parent.
     pub(crate) fn write_digest(&self, ctx: &mut Ctx<'_>, peer: PeerIndex, out: &mut BytesMut) {
-        if let Some(feeds) = &self.feeds {
-            let wish = match feeds.wish(peer) {
-                Wish::GoOn => GO_ON,
-                Wish::Stop => STOP,
+        if let Some(eager) = &self.eager {
+            let request = match eager.request_for(peer) {
+                MeshRequest::Graft => GRAFT,
+                MeshRequest::Prune => PRUNE,
             };
-            let wish = Some(wish);
+            let requested_start = Some(request);
             let digest = Digest {
-                wish,
-                ack: feeds.missing(),
+                requested_start,
+                ack: eager.missing(),
                 ..Digest::default()
             };
             self.write_one(ctx, peer, &digest, out);
@@ -76,7 +73,7 @@ impl Timed {
     }
 
     fn write_one(&self, ctx: &mut Ctx<'_>, peer: PeerIndex, digest: &Digest, out: &mut BytesMut) {
-        let control = Control {
+        let control = ControlHeader {
             kind: Kind::Digest,
             flags: 0,
             seq: 0,
@@ -84,7 +81,7 @@ impl Timed {
         ctx.write_control(peer, self.name.tag, control, &digest.encode(), out);
     }
 
-    /// A neighbour says by which plan it is served, or whether we are to send.
+    /// Handles a prune, a graft or a report of a serving plan.
     pub(crate) fn on_digest(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -92,17 +89,17 @@ impl Timed {
         digest: &Digest,
     ) -> Verdict {
         let now = ctx.now;
-        match (&mut self.feeds, digest.wish, digest.position) {
-            (Some(feeds), Some(GO_ON), _) => {
-                feeds.on_wish(now, from, Wish::GoOn);
-                // Whoever named a frame far ahead would end all later calls.
+        match (&mut self.eager, digest.requested_start, digest.position) {
+            (Some(eager), Some(GRAFT), _) => {
+                eager.on_request(now, from, MeshRequest::Graft);
+                // A graft for a frame far ahead would suppress all later grafts.
                 let ahead = digest.ack.saturating_sub(self.window.top());
                 if ahead < self.window.bits() {
-                    let called = feeds.pass_on(now, from, digest.ack);
-                    self.ask(ctx, called);
+                    let targets = eager.propagate_graft(now, from, digest.ack);
+                    self.queue_digests(ctx, targets);
                 }
             }
-            (Some(feeds), Some(STOP), _) => feeds.on_wish(now, from, Wish::Stop),
+            (Some(eager), Some(PRUNE), _) => eager.on_request(now, from, MeshRequest::Prune),
             (None, _, Some(epoch)) if epoch <= u16::MAX.into() => {
                 let epoch = u16::try_from(epoch).unwrap_or(0);
                 self.served.note(now, from, epoch);
@@ -112,29 +109,29 @@ impl Timed {
         Verdict::Accepted
     }
 
-    /// Frame `missing` does not come: neighbours that were asked to stop are asked to go on.
-    pub(super) fn call(&mut self, ctx: &mut Ctx<'_>, missing: u64) {
-        let feeds = self.feeds.as_mut();
-        let called = feeds.map(|feeds| feeds.call(ctx.now, missing));
-        self.ask(ctx, called.unwrap_or_default());
+    /// Grafts all neighbours because frame `missing` has not arrived.
+    pub(super) fn graft(&mut self, ctx: &mut Ctx<'_>, missing: u64) {
+        let eager = self.eager.as_mut();
+        let targets = eager.map(|eager| eager.graft(ctx.now, missing));
+        self.queue_digests(ctx, targets.unwrap_or_default());
     }
 
-    fn ask(&self, ctx: &mut Ctx<'_>, peers: Vec<PeerIndex>) {
+    fn queue_digests(&self, ctx: &mut Ctx<'_>, peers: Vec<PeerIndex>) {
         for peer in peers {
-            ctx.want(peer, Want::Digest(self.name.at));
+            ctx.queue_control(peer, PendingControl::Digest(self.name.at));
         }
     }
 
-    /// As many neighbours are to feed this node.
+    /// Sets the target number of eager peers.
     pub(crate) fn set_copies(&mut self, copies: usize) {
         let is_own = self.local_next.is_some();
-        if let Some(feeds) = self.feeds.as_mut().filter(|_| !is_own) {
-            feeds.set_keep(copies);
+        if let Some(eager) = self.eager.as_mut().filter(|_| !is_own) {
+            eager.set_target(copies);
         }
     }
 
-    /// `peer` is a new neighbour: it gets the last frames that are still in time.
-    pub(crate) fn welcome(&mut self, ctx: &mut Ctx<'_>, peer: PeerIndex) {
+    /// Sends the recent unexpired frames to the new neighbour `peer`.
+    pub(crate) fn send_recent(&mut self, ctx: &mut Ctx<'_>, peer: PeerIndex) {
         let to = ctx.peers.get_mut(peer);
         for item in self.recent.iter().filter(|_| to.up) {
             let epoch = Header::read(&item.frame).map_or(0, |header| header.epoch);
@@ -151,19 +148,19 @@ impl Timed {
         ctx.peers.wake(peer);
     }
 
-    /// The mesh has other edges.
+    /// Handles a change of the mesh edges.
     pub(crate) fn on_neighbours(&mut self, ctx: &mut Ctx<'_>, neighbours: &[PeerIndex]) {
-        let feeds = self.feeds.as_mut();
-        if feeds.is_some_and(|feeds| feeds.keep(neighbours)) {
-            self.call(ctx, self.window.top().saturating_add(1));
+        let eager = self.eager.as_mut();
+        if eager.is_some_and(|eager| eager.set_neighbours(neighbours)) {
+            self.graft(ctx, self.window.top().saturating_add(1));
         }
     }
 
-    /// The channel to a neighbour is gone.
+    /// Handles the loss of a mesh neighbour's channel.
     pub(crate) fn on_neighbour_gone(&mut self, ctx: &mut Ctx<'_>, peer: PeerIndex) {
-        let feeds = self.feeds.as_mut();
-        if feeds.is_some_and(|feeds| feeds.forget(peer)) {
-            self.call(ctx, self.window.top().saturating_add(1));
+        let eager = self.eager.as_mut();
+        if eager.is_some_and(|eager| eager.forget(peer)) {
+            self.graft(ctx, self.window.top().saturating_add(1));
         }
     }
 }

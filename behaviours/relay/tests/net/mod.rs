@@ -1,5 +1,5 @@
-//! A deterministic network of forwarding cores: links with delay, jitter, loss and copies, local
-//! programs that take what they are given, and a clock that only the test moves.
+//! A deterministic network of forwarding cores in virtual time. Links have delay, jitter, loss and
+//! duplication. Local sinks consume their deliveries immediately.
 
 #![allow(
     dead_code,
@@ -27,11 +27,11 @@ pub(crate) const OVERLAY: OverlayId = OverlayId(77);
 pub(crate) const KEY: [u8; 32] = [3; 32];
 pub(crate) const BOOT: u64 = 1 << 40;
 
-/// What links do to frames.
+/// Impairments of a link.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Faults {
     pub(crate) delay: Duration,
-    /// Up to this much more, each frame anew; beyond zero, frames are reordered.
+    /// Maximum extra delay, drawn per frame. Any jitter reorders frames.
     pub(crate) jitter: Duration,
     pub(crate) loss: f64,
     pub(crate) copies: f64,
@@ -44,28 +44,28 @@ pub(crate) const CALM: Faults = Faults {
     copies: 0.0,
 };
 
-/// A link with a rate takes no more than this ahead: what a socket buffers.
+/// Socket buffer of a rate-limited link, as transmission time.
 const BUFFERED: Duration = Duration::from_millis(10);
 
 enum Ev {
     Frame {
         from: usize,
         to: usize,
-        life: (u32, u32),
+        incarnation: (u32, u32),
         frame: Bytes,
     },
-    /// The socket takes more.
+    /// The socket is writable again.
     Writable { from: usize, to: usize },
 }
 
 pub(crate) struct Node {
     pub(crate) forward: Forward,
     pub(crate) alive: bool,
-    /// Counts its restarts: frames of an earlier life are not delivered.
-    life: u32,
+    /// Restart count. Frames from an earlier incarnation are not delivered.
+    incarnation: u32,
     pub(crate) got: BTreeMap<u32, Vec<(Time, Delivery)>>,
     pub(crate) events: Vec<Event>,
-    /// Sinks that do not take.
+    /// Sinks that do not consume their deliveries.
     pub(crate) stuck: Vec<u32>,
     pub(crate) verdicts: BTreeMap<&'static str, u64>,
 }
@@ -74,17 +74,17 @@ pub(crate) struct Net {
     pub(crate) now: Time,
     pub(crate) nodes: Vec<Node>,
     pub(crate) faults: Faults,
-    /// Links, from and to, that do something else; a loss of 1 cuts one.
+    /// Per-link overrides of `faults`, keyed by sender and receiver. A loss of 1 cuts the link.
     pub(crate) others: BTreeMap<(usize, usize), Faults>,
-    /// Data frames that were given to each link.
+    /// Data frames sent on each link.
     pub(crate) sends: BTreeMap<(usize, usize), u64>,
-    /// Bytes given to links, control frames first and data frames second, with their length fields.
+    /// Bytes of control frames and of data frames sent, including length fields.
     pub(crate) bytes_of: [u64; 2],
-    /// Links, from and to, whose far end does not read.
+    /// Links whose receiver has stopped reading.
     pub(crate) unread: BTreeSet<(usize, usize)>,
-    /// Bytes a second of each link; `None`: as many as come.
+    /// Link rate in bytes per second; `None` is unlimited.
     pub(crate) rate: Option<u64>,
-    /// How long after their time timers fire.
+    /// Delay added to every timer.
     pub(crate) lag: Duration,
     config: Config,
     class: Class,
@@ -150,7 +150,7 @@ impl Net {
             net.nodes.push(Node {
                 forward,
                 alive: true,
-                life: 0,
+                incarnation: 0,
                 got: BTreeMap::new(),
                 events: Vec::new(),
                 stuck: Vec::new(),
@@ -173,7 +173,7 @@ impl Net {
         forward
     }
 
-    /// Names the source everywhere and attaches its program.
+    /// Announces the source to all nodes and attaches its application.
     pub(crate) fn source(&mut self, node: usize, seq_first: u64) {
         for other in 0..self.nodes.len() {
             self.command(
@@ -211,7 +211,7 @@ impl Net {
         }
     }
 
-    /// Makes the edges those of `parents`; channels come up with edges and stay.
+    /// Sets the tree to `parents`. Channels open with their edges and stay open.
     pub(crate) fn tree(&mut self, parents: &[Option<usize>]) {
         self.parents = parents.to_vec();
         for (child, parent) in parents.iter().enumerate() {
@@ -219,13 +219,13 @@ impl Net {
                 self.connect(child, parent);
             }
         }
-        // Parents first: a child learns that it is accepted after its parent decided so.
+        // Update parents first, since a parent accepts a child before the child learns of it.
         for node in 0..parents.len() {
             self.edges(node);
         }
     }
 
-    /// Connects two nodes and notes the edge; [`Self::edges`] tells each node.
+    /// Connects two nodes and records the edge. [`Self::edges`] informs each node.
     pub(crate) fn set_parent(&mut self, child: usize, parent: usize) {
         self.parents[child] = Some(parent);
         self.connect(child, parent);
@@ -254,17 +254,17 @@ impl Net {
             let both = self.nodes[node].alive && self.nodes[peer].alive;
             if both && !self.nodes[node].forward.is_up(id(peer)) {
                 self.nodes[node].forward.link_up(self.now, id(peer));
-                let told = Command::Delay {
+                let command = Command::Delay {
                     peer: id(peer),
                     one_way: self.faults.delay,
                 };
-                self.nodes[node].forward.command(self.now, told);
+                self.nodes[node].forward.command(self.now, command);
                 self.drain(node);
             }
         }
     }
 
-    /// The channel between two nodes goes down at both.
+    /// Closes the channel between two nodes at both ends.
     pub(crate) fn disconnect(&mut self, a: usize, b: usize) {
         for (node, peer) in [(a, b), (b, a)] {
             self.nodes[node].forward.link_down(self.now, id(peer));
@@ -276,10 +276,10 @@ impl Net {
         self.connect(a, b);
     }
 
-    /// The process dies; neighbours see their channels go down at once.
+    /// Crashes a node. Its neighbours see their channels close immediately.
     pub(crate) fn kill(&mut self, node: usize) {
         self.nodes[node].alive = false;
-        self.nodes[node].life += 1;
+        self.nodes[node].incarnation += 1;
         for other in 0..self.nodes.len() {
             if other != node && self.nodes[other].alive {
                 self.nodes[other].forward.link_down(self.now, id(node));
@@ -288,7 +288,7 @@ impl Net {
         }
     }
 
-    /// The process starts anew, with nothing.
+    /// Restarts a node with empty state.
     pub(crate) fn restart(&mut self, node: usize) {
         self.nodes[node].alive = true;
         self.nodes[node].forward = self.fresh(node);
@@ -340,20 +340,21 @@ impl Net {
     }
 
     fn deliver_frame(&mut self) {
-        let (from, to, life, frame) = match self.queue.pop_first() {
+        let (from, to, incarnation, frame) = match self.queue.pop_first() {
             Some((
                 _,
                 Ev::Frame {
                     from,
                     to,
-                    life,
+                    incarnation,
                     frame,
                 },
-            )) => (from, to, life, frame),
+            )) => (from, to, incarnation, frame),
             Some((_, Ev::Writable { from, to })) => return self.fetch(from, to),
             None => return,
         };
-        let whole = self.nodes[to].alive && (self.nodes[from].life, self.nodes[to].life) == life;
+        let whole = self.nodes[to].alive
+            && (self.nodes[from].incarnation, self.nodes[to].incarnation) == incarnation;
         if !whole || !self.nodes[to].forward.is_up(id(from)) {
             return;
         }
@@ -407,7 +408,7 @@ impl Net {
         }
     }
 
-    /// The far end of a link reads again.
+    /// Makes the receiver of a link resume reading.
     pub(crate) fn read_again(&mut self, from: usize, to: usize) {
         self.unread.remove(&(from, to));
         self.fetch(from, to);
@@ -476,18 +477,18 @@ impl Net {
                 at = at + Duration::from_micros(self.rng.random_range(0..=jitter));
             }
             self.counter += 1;
-            let life = (self.nodes[from].life, self.nodes[to].life);
+            let incarnation = (self.nodes[from].incarnation, self.nodes[to].incarnation);
             let ev = Ev::Frame {
                 from,
                 to,
-                life,
+                incarnation,
                 frame: frame.clone(),
             };
             self.queue.insert((at, self.counter), ev);
         }
     }
 
-    /// What the sink of `node` got, as numbers of [`payload`].
+    /// The [`payload`] numbers delivered to the sink of `node`.
     pub(crate) fn numbers(&self, node: usize) -> Vec<u64> {
         let got = self.nodes[node].got.get(&att(node));
         got.into_iter()

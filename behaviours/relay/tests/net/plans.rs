@@ -11,7 +11,7 @@ use opus_relay::{Config, Terms, parts};
 
 use super::{BOOT, CALM, Faults, Net, flow_of, id};
 
-/// Frames at once, 1 ms apart.
+/// Frames per batch; batches are 1 ms apart.
 pub(crate) const BATCH: u32 = 50;
 
 pub(crate) fn reach(network: &Network, destination: usize, deadline_ms: f64) -> Reach<'_> {
@@ -23,7 +23,7 @@ pub(crate) fn reach(network: &Network, destination: usize, deadline_ms: f64) -> 
     Reach::new(network, flow)
 }
 
-/// The network with a node for each of the model's, the plan installed and followed.
+/// Builds the model's network, installs the plan and switches the source to it.
 pub(crate) fn planned(reach: &Reach<'_>, plan: &Plan, config: Config) -> Net {
     let nodes = reach.network.nodes();
     let deadline = Duration::from_secs_f64(reach.flow.deadline_ms / 1_000.0);
@@ -60,7 +60,7 @@ pub(crate) fn install(net: &mut Net, reach: &Reach<'_>, plan: &Plan, epoch: u64)
     assert!(forward.follow(net.now, flow_of(0), epoch));
 }
 
-/// Two ways of two links each, 10 ms a link.
+/// Two paths of two links each, with 10 ms per link.
 pub(crate) fn diamond() -> Network {
     let ends = [(0, 1), (1, 3), (0, 2), (2, 3)];
     let both = ends.iter().flat_map(|&(from, to)| [(from, to), (to, from)]);
@@ -68,7 +68,7 @@ pub(crate) fn diamond() -> Network {
     Network::new(4, links, vec![]).expect("a network")
 }
 
-/// 0 - 1 - 3 is hot; 1 can go back to 0, which can go by 2.
+/// The primary path is 0 - 1 - 3. Node 1 can return `Cannot` to 0, which then uses 2.
 pub(crate) fn with_standby() -> Plan {
     let mut plan = Plan::eager([0, 2]);
     let standby = [(0, vec![4]), (1, vec![]), (2, vec![6])];
