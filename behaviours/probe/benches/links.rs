@@ -1,4 +1,4 @@
-//! What the estimation of links costs: `cargo bench -p opus-probe`.
+//! Processor cost of link estimation: `cargo bench -p opus-probe`.
 
 use divan::{Bencher, counter::ItemsCount};
 use opus_core::{Input, Machine, NodeId, Seed, Time, pack::Few};
@@ -12,10 +12,10 @@ use opus_probe::{
 };
 use rand::RngExt;
 
-/// Slots that are told, an hour and 49 minutes: a full ring.
+/// Reported slots: a full ring of one hour and 49 minutes.
 const SLOTS: u64 = 65_536;
 
-/// Links of each node.
+/// Links per node.
 const DEGREE: u32 = 4;
 
 fn main() {
@@ -26,8 +26,8 @@ fn id(node: u32) -> NodeId {
     NodeId::from_index(node)
 }
 
-/// What each node of an overlay told for two hours, of links that fail in a percent of all slots.
-fn told(nodes: u32) -> LinkMap {
+/// Builds a map from two hours of reports, for links that fail in 1 % of all slots.
+fn reported_map(nodes: u32) -> LinkMap {
     let mut rng = Seed::new(1).rng();
     let mut map = LinkMap::new(65_536, 4_096);
     let chances = Chances {
@@ -39,7 +39,7 @@ fn told(nodes: u32) -> LinkMap {
         for from in 0..nodes {
             let links = (1..=DEGREE).map(|step| {
                 let lost = (0..64).fold(0, |bits, _| bits << 1 | u64::from(rng.random_bool(0.01)));
-                // Four of ten slots are probed.
+                // Four slots in ten are probed.
                 let known = 0x4a52_94a5_294a_5294;
                 LinkState {
                     to: id((from + step) % nodes),
@@ -63,14 +63,14 @@ fn told(nodes: u32) -> LinkMap {
     map
 }
 
-/// Loss, outage, delays and groups of 200 and 1,000 links, from what was told: before each plan.
+/// Computes loss, outage, delays and groups for 200 and 1,000 links, as before each plan.
 #[divan::bench(args = [50, 250], sample_count = 10)]
 fn overlay_of_nodes(bencher: Bencher<'_, '_>, nodes: u32) {
-    let map = told(nodes);
+    let map = reported_map(nodes);
     bencher.bench_local(|| map.overlay(SLOTS - 1));
 }
 
-/// Which of the 64 probes up to this one came in time: all but each 97th.
+/// Bitmap of the 64 probes up to `newest`. Every 97th probe is lost.
 fn in_time(newest: u32) -> u64 {
     let lost = newest % 97;
     if lost < 64 { !(1 << lost) } else { u64::MAX }
@@ -78,10 +78,10 @@ fn in_time(newest: u32) -> u64 {
 
 /// The low bits of a clock.
 fn clock_us(now: Time) -> u32 {
-    u32::try_from(now.as_micros() % (1 << 32)).expect("the rest is less")
+    u32::try_from(now.as_micros() % (1 << 32)).expect("the remainder fits in u32")
 }
 
-/// One second of a node that follows so many links, whose probes are answered at once.
+/// One second of a node that monitors `links` links whose probes are answered immediately.
 #[divan::bench(args = [16, 64], sample_count = 300, sample_size = 1)]
 fn second_of_links(bencher: Bencher<'_, '_>, links: u32) {
     let mut probe = Probe::new(Config::default(), Seed::new(1).rng());

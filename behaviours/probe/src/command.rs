@@ -1,4 +1,4 @@
-//! What our node asks of the probe, and what the probe tells it.
+//! Commands to the probe and the events that it emits.
 
 use std::time::Duration;
 
@@ -13,98 +13,99 @@ use crate::{
     state::LinkStates,
 };
 
-/// A wish of our own node. A refusal is [`Event::Refused`] with the same `id`.
+/// A request from the local node. A refused command emits [`Event::Refused`] with the same `id`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Command {
-    /// Tell the round-trip time to each target, from a measurement not older than `age_max`.
+    /// Requests the round-trip time to each target, from a measurement no older than `age_max`.
     ///
-    /// Every target is answered by one [`Event::Measured`] with this `id`. A fresh value is
-    /// answered at once; requests for a pair under way join it: a pair is measured once however
-    /// many overlays ask.
+    /// Each target yields one [`Event::Measured`] with this `id`. Fresh values are reported
+    /// immediately. Concurrent requests for a peer share one measurement.
     Measure {
-        /// Chosen by the caller; names the answers.
+        /// Chosen by the caller to match the results.
         id: u64,
         /// At most 64.
         targets: Vec<NodeId>,
-        /// An older value is measured again. Microseconds resolution.
+        /// Maximum age of a cached result, with microsecond resolution.
         age_max: Duration,
     },
-    /// Keep measuring this peer (tree edges); a refusal carries the id 0. Answers come as
-    /// [`Event::Measured`] with `id` 0 whenever the smoothed value moved by more than 5 %, and when
-    /// the peer falls silent.
+    /// Pings a peer periodically, as for a tree edge. Emits [`Event::Measured`] when the smoothed
+    /// round-trip time changes by more than 5 %, and when the peer stops replying. These events and
+    /// any refusal carry the id 0.
     Watch(NodeId),
-    /// Stop watching.
+    /// Stops watching a peer.
     Unwatch(NodeId),
-    /// What was said to this peer without a connection went nowhere: nobody knows an address.
+    /// Reports that a datagram to this peer was not sent because no address is known.
+    // RENAME-PUB NoWay NoAddress
     NoWay(NodeId),
-    /// Frames take the link to this peer: estimate its loss, outage and delay, and tell them as
-    /// [`Event::LinkStates`]. It is tried while there is a connection, which is for others to keep.
-    /// A refusal carries the id 0.
+    /// Starts estimating loss, outage and delay of the link to this peer, for
+    /// [`Event::LinkStates`]. The link is probed while it is connected; the caller keeps the
+    /// connection open. A refusal carries the id 0.
+    // RENAME-PUB Follow Monitor
     Follow(NodeId),
-    /// No more frames take it; what is known of it is forgotten.
+    /// Stops monitoring a link and discards its estimates.
+    // RENAME-PUB Unfollow Unmonitor
     Unfollow(NodeId),
-    /// What became of frames on a followed link, once in each slot of 100 ms in which there were
-    /// any: while acks tell, no probes are sent.
+    /// Reports the frames of one 100 ms slot on a monitored link. Probing pauses while such reports
+    /// include round-trip times.
     Frames {
         /// The far end.
         peer: NodeId,
-        /// What became of them.
+        /// Outcome of the frames.
         frames: Frames,
     },
-    /// What to believe of a link that was little tried: the median of the overlay's links.
+    /// Sets the prior for links with few samples: the median of the overlay's links.
     Prior(Prior),
-    /// The system's clock was corrected. It replaces [`crate::Config::epoch`].
+    /// Replaces [`crate::Config::epoch`] after the system clock was corrected.
     Clock(Duration),
-    /// Where this node stands, to be told with its link states. Those that say nothing are left
-    /// out, and those beyond eight.
+    /// Sets the topology hints for this node's link states. Keeps the first eight public ones.
     Hints(Vec<Hint>),
 }
 
-/// What became of the frames that were first sent over a link in one slot.
+/// Outcome of the frames first sent over a link in one slot.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Frames {
-    /// When the first of them was sent.
+    /// When the first frame was sent.
     pub sent_at: Time,
-    /// Whether that one got through.
+    /// Whether the first frame arrived.
     pub first: bool,
-    /// All of them.
+    /// Counts for all frames.
     pub acks: Acks,
-    /// A round trip of one, without the time that its ack was held back.
+    /// One round-trip sample, excluding the acknowledgement delay.
     pub rtt: Option<Duration>,
 }
 
-/// What the probe tells our own node.
+/// A notification for the local node.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event {
-    /// The path to `peer`, or `None` when it cannot be reached.
+    /// Result of a measurement, or a change of a watched peer.
     Measured {
-        /// The command's id; 0 for a watched peer.
+        /// Id of the command; 0 for a watched peer.
         id: u64,
         /// The far end.
         peer: NodeId,
-        /// What is known of the path.
+        /// Statistics of the path; `None` if the peer is unreachable.
         path: Option<PathStats>,
-        /// The peer's coordinate, as it told us.
+        /// The coordinate that the peer reported.
         coordinate: Option<Coordinate>,
     },
-    /// Our own coordinate moved by a twentieth of the round trip that moved it, or half a
-    /// millisecond if that is more.
+    /// The local coordinate moved by more than 5 % of the round-trip time that caused the move, and
+    /// by more than 0.5 ms.
     Moved(Coordinate),
-    /// A followed link fell silent, or answers again.
+    /// A monitored link stopped or resumed replying.
     Pulse {
         /// The far end.
         peer: NodeId,
-        /// What its silence means.
+        /// Its new state.
         pulse: Pulse,
     },
-    /// What the overlay should hear of the followed links: when something moved by a tenth, at most
-    /// each second, and at least each six.
+    /// Link states to publish to the overlay. Emitted when a value changes by 10 %, at most once
+    /// per second, and at least every 6 s.
     LinkStates(LinkStates),
     /// A command was refused; state is unchanged.
     Refused {
-        /// The command's id.
+        /// Id of the command.
         id: u64,
-        /// Why.
+        /// Cause of the refusal.
         reason: Refusal,
     },
 }
@@ -115,40 +116,40 @@ pub enum Refusal {
     /// More than 64 targets in one command.
     #[error("too many targets in one command")]
     TooManyTargets,
-    /// The table of paths or the queue of probes is full.
+    /// The table of paths or the queue of measurements is full.
     #[error("too many paths are being measured")]
     Busy,
 }
 
-/// What is known of the path to one peer. Round trips in microseconds.
+/// Statistics of the path to one peer. Round-trip times are in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PathStats {
-    /// Smallest round trip seen in the window.
+    /// Minimum round-trip time in the window.
     pub rtt_min_us: u32,
-    /// What the round trip takes if it waits nowhere: below the smallest by what the next one is
-    /// above it (Robson, Whitlock 1964, "Estimation of a truncation point"), a twentieth at most.
+    /// Estimated round-trip time without queueing: the minimum less its distance to the next
+    /// sample, by at most 5 % (Robson, Whitlock 1964, "Estimation of a truncation point").
     pub rtt_floor_us: u32,
-    /// Exponentially smoothed round trip.
+    /// Exponentially smoothed round-trip time.
     pub rtt_smoothed_us: u32,
     /// 95th percentile of the window.
     pub rtt_p95_us: u32,
-    /// Probes sent in the window.
+    /// Pings in the window.
     pub sent: u32,
-    /// Of those, unanswered within their timeout.
+    /// Pings in the window that timed out.
     pub lost: u32,
-    /// Age of the newest answer.
+    /// Age of the newest reply.
     pub age: Duration,
 }
 
-/// What is believed of a followed link.
+/// Current estimates for a monitored link.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Estimate {
-    /// Round trips of the last minute or two.
+    /// Round-trip times of the last one to two minutes.
     pub rtt: Quantiles,
-    /// Loss and outage to plan with: upper 90 % bounds.
+    /// Loss and outage for planning: upper 90 % bounds.
     pub planned: Chances,
-    /// Loss and outage as expected.
+    /// Expected loss and outage.
     pub expected: Chances,
-    /// Whether it still answers.
+    /// Whether the link still replies.
     pub pulse: Pulse,
 }

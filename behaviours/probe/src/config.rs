@@ -1,72 +1,71 @@
-//! What an operator or a test may set.
+//! Configuration of the probe.
 
 use std::time::Duration;
 
-/// Rates, times and capacities of a [`crate::Probe`].
+/// Rates, timeouts and capacities of a [`crate::Probe`].
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Measurements started a second. 4: a stranger may cost a dial (overlay.md, section 5).
+    /// Measurements started per second. Low, because an unconnected peer may cost a dial.
     pub measurements_per_s: u32,
-    /// Measurements that may start at once after a rest. 16: the landmarks of one overlay.
+    /// Burst of measurements: enough for the landmarks of one overlay.
     pub measurements_burst: u32,
-    /// Counted round trips a measurement; the first one after a connect comes on top. 3: the
-    /// least of three is within a few per cent of the propagation delay on most paths.
+    /// Counted round trips per measurement, excluding the first after a connect. On most paths, the
+    /// minimum of three is within a few per cent of the propagation delay.
     pub pings: u8,
-    /// Whether strangers are measured, and answered, by datagrams; else by a dial. Off where the
-    /// driver carries none, or where an outsider must learn nothing.
+    /// Whether to send and answer datagram pings. Otherwise unconnected peers are dialled. Disable
+    /// it if the driver has no datagrams, or if outsiders must learn nothing.
     pub datagrams: bool,
-    /// A datagram unanswered for this long is lost. 400 ms: few paths on earth take as long, and a
-    /// dead peer is found out by as much later.
+    /// Timeout of a datagram ping. Few paths on Earth take 400 ms, and a longer timeout would delay
+    /// the detection of a crashed peer.
     pub ask_timeout: Duration,
-    /// No datagrams for this long to a peer that only a dial reached; nor to any, if it was so with
-    /// several in a row.
+    /// How long to skip datagrams for a peer that only a dial reached, or for all peers after
+    /// several such cases in a row.
     pub deaf_for: Duration,
-    /// A ping unanswered for this long is lost.
+    /// Timeout of a ping over a connection.
     pub ping_timeout: Duration,
-    /// A dial unanswered for this long failed.
+    /// Timeout of a dial.
     pub dial_timeout: Duration,
-    /// Lost pings or connections that one measurement mends.
+    /// Retries per measurement after a lost ping or connection.
     pub retries: u8,
-    /// An unreachable peer is not dialled again for this long, unless it connects.
+    /// How long an unreachable peer is not dialled again, unless it connects.
     pub unreachable_for: Duration,
-    /// Time between pings to a watched peer, of which a random tenth is added or taken.
+    /// Interval between pings to a watched peer, with 10 % jitter in either direction.
     pub watch_interval: Duration,
-    /// Unanswered intervals after which a watched peer is told to be silent.
+    /// Unanswered intervals after which a watched peer is reported as unreachable.
     pub watch_silent_max: u8,
-    /// Watched peers. Overflow: the command is refused.
+    /// Maximum watched peers. Overflow: the command is refused.
     pub watched_max: usize,
-    /// Measurements queued and under way. Overflow: the command is refused.
+    /// Maximum queued and running measurements. Overflow: the command is refused.
     pub jobs_max: usize,
-    /// Requests that wait for one measurement. Overflow: the command is refused.
+    /// Maximum requests per measurement. Overflow: the command is refused.
     pub waiters_max: usize,
-    /// Paths remembered. Overflow: the one heard of longest ago is forgotten.
+    /// Maximum stored paths. Overflow: the least recently used is dropped.
     pub paths_max: usize,
-    /// Connected peers. Overflow: further ones are taken as not connected.
+    /// Maximum connected peers. Overflow: further peers are treated as unconnected.
     pub links_max: usize,
-    /// How long the path to a peer is remembered that is neither watched nor connected.
+    /// Idle time after which the path to an unwatched, unconnected peer is dropped.
     pub path_idle: Duration,
-    /// Pings of one peer answered a second.
+    /// Ping replies per second, per peer.
     pub answers_per_s: u32,
-    /// Pings of one peer answered at once after a rest.
+    /// Burst of ping replies, per peer.
     pub answers_burst: u32,
-    /// Probes of one peer answered a second, if it follows the link to us. 16: twice four pairs.
+    /// Link probes answered per second, per peer. This is twice the normal rate of four pairs.
     pub tries_per_s: u32,
-    /// Probes of one peer answered at once after a rest, and late answers taken. 512: what half a
-    /// minute adds up to while a stream is stuck.
+    /// Burst of link probes and late replies, per peer. It covers the backlog of a stream that
+    /// stalls for half a minute.
     pub tries_burst: u32,
-    /// What the clock that nodes share showed at [`opus_core::Time::ZERO`]: since the beginning of
-    /// 1970, as this node's clock has it. Slots of links are compared by it between nodes.
+    /// Unix time at [`opus_core::Time::ZERO`] by this node's clock. It aligns slots across nodes.
     pub epoch: Duration,
-    /// Datagrams answered a second, of all peers together. 256: 32 kB a second.
+    /// Datagram replies per second to all peers together. 256 replies are 32 kB.
     pub strangers_per_s: u32,
-    /// Datagrams answered at once after a rest, of all peers together.
+    /// Burst of datagram replies to all peers together.
     pub strangers_burst: u32,
-    /// Peers that ask by datagram, remembered. Overflow: the one heard longest ago is forgotten.
+    /// Maximum datagram senders tracked. Overflow: the least recently seen is dropped.
     pub strangers_max: usize,
 }
 
 impl Config {
-    /// Targets of one command. Overflow: the command is refused.
+    /// Maximum targets per command. Overflow: the command is refused.
     pub const TARGETS_MAX: usize = 64;
 }
 

@@ -1,32 +1,30 @@
-//! Which links fail together: shared-risk groups from what they did, and from what is known of
-//! where they run.
+//! Finds shared-risk groups: links that fail together, according to their history or their
+//! topology.
 //!
-//! Two links are compared by *episodes*: how often both began to lose at once. How many there would
-//! be by chance follows from how often each loses by itself, and how soon again; whether there are
-//! more is the tail of a Poisson distribution. That stands where a chi-square would, which takes
-//! slots for independent, though outages last, and wants five coincidences by chance, where a good
-//! link has a hundredth of one. Of all pairs those are believed of which at most one in twenty is
-//! chance (Benjamini, Hochberg 1995). Slots count half as much after ten minutes.
+//! Two links are compared by *episodes*: the number of times both started losing at once. The
+//! number expected by chance follows from each link's loss rate and burstiness. A Poisson tail
+//! gives the p-value of any excess. A chi-square test would not fit: it assumes independent slots
+//! although outages last, and it needs five expected coincidences where a good link has 0.01. The
+//! Benjamini-Hochberg procedure (1995) keeps the false discovery rate at 5 %. Slots are weighted
+//! with a half-life of ten minutes.
 //!
-//! Rare outages leave no trace for hours: at one in a thousand a pair needs over a million slots.
-//! There *hints* speak: links that end at nodes behind the same router, in the same subnet or of
-//! the same autonomous system are a group from the start, and what they do shows how much of their
-//! outage is shared.
+//! Rare outages leave no trace for hours: at a rate of 0.001, a pair needs over a million slots.
+//! *Topology hints* cover this case. Links to nodes that share a router, subnet or autonomous
+//! system form a group from the start. Their history then determines how much outage they share.
 //!
-//! Weaknesses: links that are busy at the same hours look correlated, and are. A group whose
-//! members never failed together is believed to share little, but not nothing.
+//! Links that are busy at the same hours appear correlated, and in effect they are. A group whose
+//! members never failed together keeps a small shared outage.
 //!
-//! Source: relay.md, section 6; Aldous 1989, "Probability approximations via the Poisson clumping
-//! heuristic".
+//! Source: Aldous 1989, "Probability approximations via the Poisson clumping heuristic".
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use opus_model::{Beta, significance::believed};
 
 use self::{
-    common::{Columns, Common, Draws, Known},
+    common::{Columns, JointLosses, JointSlots, SlotSample},
     hinted::HintedPairs,
-    row::{Row, weighed},
+    row::{LossHistory, weighted_count},
 };
 use crate::{
     hint::Hint,
@@ -37,68 +35,68 @@ mod common;
 mod hinted;
 mod row;
 
-/// The links that each hint speaks of.
+/// The links that each hint applies to.
 pub type Hinted = BTreeMap<Hint, BTreeSet<Link>>;
 
-/// Of what is believed one in twenty may be chance.
+/// Accepted false discovery rate.
 const FALSE_RATE: f64 = 0.05;
 
-/// A slot counts half as much after this: ten minutes.
+/// Half-life of a slot's weight in seconds.
 const HALF_LIFE_S: f64 = 600.0;
 
-/// Words of 64 slots that are looked at: an hour. All older ones together weigh a sixtieth.
+/// Words of 64 slots to examine: one hour. All older slots together weigh a sixtieth.
 const WORDS_MAX: usize = 576;
 
-/// Pairs that are looked at closely. Overflow: the likeliest by chance are left out.
+/// Maximum pairs evaluated exactly. Overflow: those with the highest p-value are omitted.
 const CANDIDATES_MAX: usize = 65_536;
 
-/// Shared-risk groups. Overflow: the weakest findings are left out, then the last hints.
+/// Maximum shared-risk groups. Overflow: the weakest findings are omitted, then the last hints.
 const GROUPS_MAX: usize = 1_024;
 
-/// Two links that fail together by more than chance.
+/// Two links that fail together significantly more often than by chance.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Finding {
-    /// The links, the lesser first.
+    /// The links in ascending order.
     pub links: [Link; 2],
     /// Their correlation coefficient, -1..=1.
     pub phi: f64,
-    /// How likely chance alone does as much.
+    /// Probability of at least as many joint failures by chance (the p-value).
     pub chance: f64,
 }
 
 /// Links that share an outage.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Group {
-    /// At least two, rising.
+    /// At least two links, in ascending order.
     pub links: Vec<Link>,
-    /// How likely it is out, 0..=1.
+    /// Probability that the group is out, 0..=1.
     pub outage: f64,
-    /// Whether they were found to fail together; else it is a hint alone.
+    /// Whether joint failures were observed. Otherwise the group rests on a hint alone.
     pub found: bool,
 }
 
-/// What links did, ready to be compared.
+/// Loss histories of all links, prepared for comparison.
 #[derive(Debug)]
 pub struct Rows {
-    rows: Vec<Row>,
-    /// What a slot of each word counts.
+    rows: Vec<LossHistory>,
+    /// Weight of one slot in each word.
     weights: Vec<f64>,
 }
 
-/// Two links that may fail together by more than chance.
+/// A pair of links that may be correlated.
 #[derive(Clone, Copy, Debug)]
 struct Candidate {
     rows: [usize; 2],
-    common: Common,
-    known: Known,
-    /// What speaks for the pair before anything was seen; 1 on average of all.
+    common: JointLosses,
+    known: JointSlots,
+    /// Prior weight of the pair; the mean over all pairs is 1.
     weight: f64,
-    /// How likely chance does as much, divided by the weight.
-    chance: f64,
+    /// The p-value divided by the weight.
+    p_value: f64,
 }
 
 impl Rows {
-    /// The rows of all links in `ring` at the slot `now`.
+    /// Prepares the histories of all links in `ring` up to the slot `now`.
     pub fn new(ring: &Ring, now: u64) -> Self {
         let words = ring.words().min(WORDS_MAX);
         let span_s = SLOT.as_secs_f64() * 64.0;
@@ -109,45 +107,45 @@ impl Rows {
         let rows = ring.newest(now, words);
         Self {
             rows: rows
-                .map(|(link, row)| Row::new(link, row, &weights))
+                .map(|(link, row)| LossHistory::new(link, row, &weights))
                 .collect(),
             weights,
         }
     }
 
-    /// All pairs of links that fail together by more than chance, the surest first; at most 65,536.
+    /// All significantly correlated pairs, most significant first; at most 65,536.
     pub fn findings(&self, hints: &Hinted) -> Vec<Finding> {
         let count = self.rows.len();
         let pairs = count * count.saturating_sub(1) / 2;
-        // These chances are the least that may be, so none is left out that could be believed.
-        let mut candidates = believable(self.candidates(hints, pairs), pairs);
+        // These p-values are lower bounds, so the filter keeps every significant pair.
+        let mut candidates = significant(self.candidates(hints, pairs), pairs);
         for candidate in &mut candidates {
             let [a, b] = candidate.rows.map(|at| &self.rows[at]);
-            candidate.known = Known::new(a, b, &self.weights);
-            candidate.judge(a, b);
+            candidate.known = JointSlots::new(a, b, &self.weights);
+            candidate.update_p_value(a, b);
         }
-        let mut candidates = believable(candidates, pairs);
-        candidates.sort_by(|a, b| a.chance.total_cmp(&b.chance));
+        let mut candidates = significant(candidates, pairs);
+        candidates.sort_by(|a, b| a.p_value.total_cmp(&b.p_value));
         let findings = candidates.iter().map(|candidate| {
             let [a, b] = candidate.rows.map(|at| &self.rows[at]);
             Finding {
                 links: [a.link, b.link],
                 phi: candidate.known.phi(a, b, candidate.common.lost),
-                chance: candidate.chance * candidate.weight,
+                chance: candidate.p_value * candidate.weight,
             }
         });
         findings.collect()
     }
 
-    /// Pairs that may be believed, each with the least chance that it may have.
+    /// Pairs that may be significant, each with a lower bound on its p-value.
     fn candidates(&self, hints: &Hinted, pairs: usize) -> Vec<Candidate> {
         let mut hinted = HintedPairs::new(&self.rows, hints, pairs);
-        let draws = Draws::new(&self.rows, &self.weights);
+        let draws = SlotSample::new(&self.rows, &self.weights);
         let mut columns = Columns::new(&self.rows);
-        let mut common = vec![Common::default(); self.rows.len()];
-        let (mut candidates, mut most) = (Vec::new(), FALSE_RATE);
+        let mut common = vec![JointLosses::default(); self.rows.len()];
+        let (mut candidates, mut threshold) = (Vec::new(), FALSE_RATE);
         for (one, a) in self.rows.iter().enumerate() {
-            columns.meet_next(a, &self.weights, &mut common);
+            columns.compare_next(a, &self.weights, &mut common);
             hinted.mark(one);
             for (other, b) in self.rows.iter().enumerate().skip(one + 1) {
                 let common = std::mem::take(&mut common[other]);
@@ -157,28 +155,29 @@ impl Rows {
                 let mut candidate = Candidate {
                     rows: [one, other],
                     common,
-                    known: draws.least_known(one, other),
+                    known: draws.known_min(one, other),
                     weight: hinted.weight(one, other),
-                    chance: 0.0,
+                    p_value: 0.0,
                 };
-                candidate.judge(a, b);
-                if candidate.chance <= most {
+                candidate.update_p_value(a, b);
+                if candidate.p_value <= threshold {
                     candidates.push(candidate);
                 }
             }
             if candidates.len() > 2 * CANDIDATES_MAX {
-                let by_chance = |a: &Candidate, b: &Candidate| a.chance.total_cmp(&b.chance);
+                let by_chance = |a: &Candidate, b: &Candidate| a.p_value.total_cmp(&b.p_value);
                 let (_, last, _) = candidates.select_nth_unstable_by(CANDIDATES_MAX, by_chance);
-                most = last.chance;
+                threshold = last.p_value;
                 candidates.truncate(CANDIDATES_MAX);
             }
         }
         candidates
     }
 
-    /// The shared-risk groups: links that were found to fail together, each with each, and hints.
+    /// Builds the shared-risk groups from cliques of `findings` and from `hints`.
     ///
-    /// `outage`: of each link by itself, 0..=1; a group has at most that of its best link.
+    /// `outage` gives each link's own outage, 0..=1. A group's outage is at most that of its best
+    /// link.
     pub fn groups(
         &self,
         findings: &[Finding],
@@ -198,9 +197,9 @@ impl Rows {
         let sets = sets.into_iter().enumerate();
         let groups = sets.map(|(index, links)| {
             let each = links.iter().map(|&link| outage(link));
-            let most = each.fold(1.0, f64::min).max(0.0);
+            let outage_max = each.fold(1.0, f64::min).max(0.0);
             Group {
-                outage: self.shared(&links, most).min(most),
+                outage: self.shared(&links, outage_max).min(outage_max),
                 found: index < found,
                 links,
             }
@@ -208,13 +207,13 @@ impl Rows {
         groups.collect()
     }
 
-    /// How likely all of `links` are out at once by more than chance.
+    /// Estimates the probability that all `links` are out at once, beyond chance.
     ///
-    /// Before anything is known half of the outage of the best link, `most`, is taken for shared,
-    /// and that counts as much as one outage seen.
-    fn shared(&self, links: &[Link], most: f64) -> f64 {
+    /// The prior is half of `outage_max`, the outage of the best link, and weighs as much as one
+    /// observed outage.
+    fn shared(&self, links: &[Link], outage_max: f64) -> f64 {
         let rows = positions(&self.rows, links);
-        let rows: Vec<&Row> = rows.iter().map(|&row| &self.rows[row]).collect();
+        let rows: Vec<&LossHistory> = rows.iter().map(|&row| &self.rows[row]).collect();
         let mut all = vec![u64::MAX; self.weights.len()];
         let mut together = all.clone();
         for row in &rows {
@@ -224,41 +223,40 @@ impl Rows {
                 *together &= lost;
             }
         }
-        let known = weighed(all.iter().copied(), &self.weights);
-        let lost = weighed(together, &self.weights);
+        let known = weighted_count(all.iter().copied(), &self.weights);
+        let lost = weighted_count(together, &self.weights);
         let by_chance = rows.iter().fold(known, |left, row| {
             let alone = all.iter().zip(&row.lost).map(|(all, lost)| all & lost);
-            left * weighed(alone, &self.weights) / known.max(1.0)
+            left * weighted_count(alone, &self.weights) / known.max(1.0)
         });
         let shared = (lost - by_chance).max(0.0);
-        let before = (most / 2.0).max(1e-9);
+        let before = (outage_max / 2.0).max(1e-9);
         Beta::new(1.0 + shared, 1.0 / before + known - shared).mean()
     }
 }
 
 impl Candidate {
-    /// Reckons the chance anew from what is known of `a` and `b`, its rows.
-    fn judge(&mut self, a: &Row, b: &Row) {
-        self.chance = self.known.chance(a, b, self.common.episodes) / self.weight;
+    /// Recomputes the p-value from the pair's rows `a` and `b`.
+    fn update_p_value(&mut self, a: &LossHistory, b: &LossHistory) {
+        self.p_value = self.known.p_value(a, b, self.common.episodes) / self.weight;
     }
 }
 
-/// Those that may be believed of `pairs` tests.
-fn believable(mut candidates: Vec<Candidate>, pairs: usize) -> Vec<Candidate> {
-    let mut chances: Vec<f64> = candidates.iter().map(|it| it.chance).collect();
+/// Keeps the candidates that are significant among `pairs` tests.
+fn significant(mut candidates: Vec<Candidate>, pairs: usize) -> Vec<Candidate> {
+    let mut chances: Vec<f64> = candidates.iter().map(|it| it.p_value).collect();
     let bound = believed(&mut chances, pairs, FALSE_RATE);
-    candidates.retain(|candidate| bound.is_some_and(|bound| candidate.chance <= bound));
+    candidates.retain(|candidate| bound.is_some_and(|bound| candidate.p_value <= bound));
     candidates
 }
 
-/// Where the rows of `links` are, rising, in `rows` that rise by link; those without are left out.
-fn positions<'a>(rows: &[Row], links: impl IntoIterator<Item = &'a Link>) -> Vec<usize> {
+/// Ascending indices of `links` in the sorted `rows`. Links without a row are omitted.
+fn positions<'a>(rows: &[LossHistory], links: impl IntoIterator<Item = &'a Link>) -> Vec<usize> {
     let find = |link: &Link| rows.binary_search_by(|row| row.link.cmp(link)).ok();
     links.into_iter().filter_map(find).collect()
 }
 
-/// Sets of links of which each was found to fail with each other, from the surest finding on. A
-/// link may be in several.
+/// Groups the findings into cliques, starting with the most significant. A link may be in several.
 fn cliques(findings: &[Finding]) -> Vec<Vec<Link>> {
     let pairs: BTreeSet<[Link; 2]> = findings.iter().map(|finding| finding.links).collect();
     let is_found = |a: Link, b: Link| pairs.contains(&[a.min(b), a.max(b)]);
@@ -268,12 +266,12 @@ fn cliques(findings: &[Finding]) -> Vec<Vec<Link>> {
             continue;
         }
         let fits = |set: &[Link], new| set.iter().all(|&link| link == new || is_found(link, new));
-        let home = sets
+        let clique = sets
             .iter()
             .position(|set| (set.contains(&a) || set.contains(&b)) && fits(set, a) && fits(set, b));
-        match home {
-            Some(home) => {
-                let set = &mut sets[home];
+        match clique {
+            Some(clique) => {
+                let set = &mut sets[clique];
                 let new = if set.contains(&a) { b } else { a };
                 let at = set.partition_point(|&link| link < new);
                 set.insert(at, new);

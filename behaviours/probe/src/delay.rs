@@ -1,58 +1,59 @@
-//! The delay of a link: least, mean and the tail, and when its silence means something.
+//! Delay statistics and liveness of a link.
 //!
-//! Round trips are counted in bins of a sixteenth of an octave, so a percentile is right to some
-//! 3 % whatever the link, in a memory of fixed size. There are two such counts: one is filled for
-//! a minute, the one before it still speaks.
+//! Round-trip times are counted in a fixed-size histogram with 16 bins per octave, so percentiles
+//! are accurate to about 3 %. Two histograms rotate every minute, and estimates use both.
 //!
-//! The round trip timeout (RTO) is the 99th percentile and 2 ms. What takes so much longer than the
-//! fastest that its sender would have sent it again is late, and that is lost: it is no delay of
-//! the link. A link from which no byte came for one RTO since something was asked of it is
-//! *suspect*, after three it is *down*.
+//! The retransmission timeout (RTO) is the 99th percentile plus 2 ms. A probe that is late enough
+//! to have been retransmitted counts as lost, not as delay. A link is *suspect* after one RTO
+//! without a reply to a request, and *down* after three.
 
 use std::time::Duration;
 
 use opus_core::Time;
 
-/// How long round trips are counted before they begin to be forgotten. At four pairs a second these
-/// are 480, enough for a 99th percentile.
-const TURN: Duration = Duration::from_secs(60);
+/// Rotation period of the histograms. Four pairs per second give 480 samples, enough for a 99th
+/// percentile.
+const ROTATION: Duration = Duration::from_secs(60);
 
-/// Bins an octave.
-const FINE: u32 = 16;
+/// Bins per octave.
+const BINS_PER_OCTAVE: u32 = 16;
 
-/// No round trip is believed to be longer: 5 s, as on the wire.
+/// Maximum round-trip time: 5 s, as on the wire.
 const RTT_US_MAX: u32 = 5_000_000;
 
-/// Enough for [`RTT_US_MAX`]: 16 exact ones, then an octave from each power of two on.
+/// Bins up to [`RTT_US_MAX`]: 16 exact ones, then 16 per octave.
 const BINS: usize = 16 * (23 - 4 + 1);
 
-/// What the RTO is longer than the 99th percentile.
+/// Margin of the RTO above the 99th percentile.
 const RTO_MARGIN: Duration = Duration::from_millis(2);
 
-/// Less than a stream waits before it sends again what nothing followed: 25 ms and more over QUIC.
+/// Slack for short links. It is below the 25 ms or more that QUIC waits before it retransmits a
+/// tail packet.
 const SLACK_SHORT: Duration = Duration::from_millis(10);
 
-/// The RTO of a link without a single answer: 1 s, as TCP begins (RFC 6298).
+/// RTO before the first reply: 1 s, as in TCP (RFC 6298).
 pub(crate) const RTO_FIRST: Duration = Duration::from_secs(1);
 
-/// After so many RTOs of silence a link is down.
+/// Silent RTOs after which a link is down.
 const DOWN_AFTER: u32 = 3;
 
-/// What is known of the delay of a link, in microseconds; rising in this order but for the mean.
+/// Delay statistics of a link in microseconds. The mean and both percentiles are at least the
+/// minimum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Quantiles {
-    /// The least seen.
+    /// Minimum.
+    // RENAME-PUB least_us min_us
     pub least_us: u32,
-    /// The mean.
+    /// Mean.
     pub mean_us: u32,
-    /// One of twenty takes longer.
+    /// 95th percentile.
     pub p95_us: u32,
-    /// One of a hundred takes longer.
+    /// 99th percentile.
     pub p99_us: u32,
 }
 
 impl Quantiles {
-    /// In order, and none beyond 5 s.
+    /// Restores the order of the values and limits them to 5 s.
     #[must_use]
     pub fn clamped(self) -> Self {
         let least_us = self.least_us.min(RTT_US_MAX);
@@ -65,23 +66,23 @@ impl Quantiles {
         }
     }
 
-    /// How long to wait for an answer, of round trips: the 99th percentile and 2 ms.
+    /// The retransmission timeout for these round-trip times: the 99th percentile plus 2 ms.
     pub fn rto(&self) -> Duration {
         Duration::from_micros(self.p99_us.into()) + RTO_MARGIN
     }
 
-    /// How much longer than the fastest one way may take, of round trips: what takes longer is
-    /// answered after the RTO at best.
+    /// How far a one-way delay may exceed the minimum. Beyond it, the reply arrives after the RTO.
     ///
-    /// Always less than a round trip, unless that is short: so much longer at least takes what a
-    /// stream sends again. If that passed for in time it would stretch the RTO, and pass for ever.
+    /// Except on short links, the slack is less than a round trip, which is the minimum cost of a
+    /// retransmission on a stream. If retransmitted probes counted as in time, they would inflate
+    /// the RTO and keep counting.
     pub fn slack(&self) -> Duration {
-        let least = Duration::from_micros(self.least_us.into());
-        let before_again = (least * 3 / 4).max(SLACK_SHORT);
-        self.rto().saturating_sub(least).min(before_again)
+        let min = Duration::from_micros(self.least_us.into());
+        let before_again = (min * 3 / 4).max(SLACK_SHORT);
+        self.rto().saturating_sub(min).min(before_again)
     }
 
-    /// Of one way, if both take as long.
+    /// One-way delays, assuming a symmetric link.
     #[must_use]
     pub const fn halved(self) -> Self {
         Self {
@@ -93,48 +94,48 @@ impl Quantiles {
     }
 }
 
-/// Round trips of one link, the newest minute or two.
+/// Round-trip times of one link over the last one to two minutes.
 #[derive(Clone, Debug, Default)]
 pub struct Delays {
-    filled: Counts,
-    /// What was filled before.
-    before: Counts,
-    turned_at: Time,
+    current: Histogram,
+    /// The previous period.
+    previous: Histogram,
+    rotated_at: Time,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Counts {
-    least_us: u32,
-    greatest_us: u32,
+struct Histogram {
+    min_us: u32,
+    max_us: u32,
     sum_us: u64,
     count: u32,
-    /// [`BINS`] of them, or none yet.
+    /// [`BINS`] counters; empty before the first sample.
     bins: Box<[u16]>,
 }
 
 impl Delays {
-    /// Counts a round trip.
+    /// Records a round trip.
     pub fn count(&mut self, now: Time, rtt: Duration) {
-        if now.since(self.turned_at) >= TURN {
-            let idle = now.since(self.turned_at) >= 2 * TURN;
-            let filled = std::mem::take(&mut self.filled);
-            self.before = if idle { Counts::default() } else { filled };
-            self.turned_at = now;
+        if now.since(self.rotated_at) >= ROTATION {
+            let idle = now.since(self.rotated_at) >= 2 * ROTATION;
+            let filled = std::mem::take(&mut self.current);
+            self.previous = if idle { Histogram::default() } else { filled };
+            self.rotated_at = now;
         }
         let rtt_us = u32::try_from(rtt.as_micros()).unwrap_or(RTT_US_MAX);
-        self.filled.add(rtt_us.clamp(1, RTT_US_MAX));
+        self.current.add(rtt_us.clamp(1, RTT_US_MAX));
     }
 
-    /// What is known; `None` without a round trip.
+    /// Current statistics; `None` without samples.
     pub fn quantiles(&self) -> Option<Quantiles> {
-        let both = [&self.filled, &self.before];
-        let heard = both.iter().filter(|counts| counts.count > 0);
-        let least_us = heard.map(|counts| counts.least_us).min()?;
+        let both = [&self.current, &self.previous];
+        let nonempty = both.iter().filter(|counts| counts.count > 0);
+        let least_us = nonempty.map(|counts| counts.min_us).min()?;
         let count: u32 = both.iter().map(|counts| counts.count).sum();
         let sum_us: u64 = both.iter().map(|counts| counts.sum_us).sum();
         let mean_us = u32::try_from(sum_us / u64::from(count)).unwrap_or(RTT_US_MAX);
-        let greatest_us = self.filled.greatest_us.max(self.before.greatest_us);
-        let of = |share| self.percentile(count, share).min(greatest_us);
+        let greatest_us = self.current.max_us.max(self.previous.max_us);
+        let of = |percent| self.percentile(count, percent).min(greatest_us);
         let (p95_us, p99_us) = (of(95), of(99));
         let quantiles = Quantiles {
             least_us,
@@ -145,15 +146,15 @@ impl Delays {
         Some(quantiles.clamped())
     }
 
-    /// How long to wait for an answer; 1 s while nothing is known.
+    /// The retransmission timeout; 1 s without samples.
     pub fn rto(&self) -> Duration {
         self.quantiles().as_ref().map_or(RTO_FIRST, Quantiles::rto)
     }
 
-    /// The upper end of the bin in which the nearest rank lies.
-    fn percentile(&self, count: u32, share: u32) -> u32 {
-        let rank = (u64::from(count) * u64::from(share)).div_ceil(100);
-        let bins = [&self.filled.bins, &self.before.bins];
+    /// Upper edge of the bin that holds the nearest rank.
+    fn percentile(&self, count: u32, percent: u32) -> u32 {
+        let rank = (u64::from(count) * u64::from(percent)).div_ceil(100);
+        let bins = [&self.current.bins, &self.previous.bins];
         let mut below = 0;
         for bin in 0..BINS {
             let in_bin = bins.iter().filter_map(|bins| bins.get(bin)).copied();
@@ -166,11 +167,11 @@ impl Delays {
     }
 }
 
-impl Counts {
+impl Histogram {
     fn add(&mut self, rtt_us: u32) {
         if self.bins.is_empty() {
             self.bins = vec![0; BINS].into_boxed_slice();
-            self.least_us = rtt_us;
+            self.min_us = rtt_us;
         }
         let bin = bin_of(rtt_us);
         if self.bins[bin] == u16::MAX {
@@ -179,11 +180,11 @@ impl Counts {
         self.bins[bin] += 1;
         self.count += 1;
         self.sum_us += u64::from(rtt_us);
-        self.least_us = self.least_us.min(rtt_us);
-        self.greatest_us = self.greatest_us.max(rtt_us);
+        self.min_us = self.min_us.min(rtt_us);
+        self.max_us = self.max_us.max(rtt_us);
     }
 
-    /// Makes room where a bin is full: the shares stay what they are.
+    /// Halves all counts when a bin is full, which preserves their proportions.
     fn halve(&mut self) {
         let before = u64::from(self.count);
         self.count = 0;
@@ -197,60 +198,64 @@ impl Counts {
 
 /// The bin of a round trip of at most [`RTT_US_MAX`].
 fn bin_of(rtt_us: u32) -> usize {
-    if rtt_us < FINE {
+    if rtt_us < BINS_PER_OCTAVE {
         return rtt_us as usize;
     }
-    let octave = rtt_us.ilog2() - FINE.ilog2();
-    (octave * FINE + (rtt_us >> octave)) as usize
+    let octave = rtt_us.ilog2() - BINS_PER_OCTAVE.ilog2();
+    (octave * BINS_PER_OCTAVE + (rtt_us >> octave)) as usize
 }
 
-/// The longest round trip of a bin.
+/// The longest round-trip time in a bin.
 fn end_us(bin: usize) -> u32 {
-    let bin = u32::try_from(bin).expect("there are a few hundred");
-    if bin < FINE {
+    let bin = u32::try_from(bin).expect("there are only a few hundred bins");
+    if bin < BINS_PER_OCTAVE {
         return bin;
     }
-    let octave = bin / FINE - 1;
-    ((bin % FINE + FINE + 1) << octave) - 1
+    let octave = bin / BINS_PER_OCTAVE - 1;
+    ((bin % BINS_PER_OCTAVE + BINS_PER_OCTAVE + 1) << octave) - 1
 }
 
-/// Whether a link still answers.
+/// Whether a link still replies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+// RENAME-PUB Pulse Liveness
 pub enum Pulse {
-    /// It does, or nothing was asked of it.
+    /// No reply is overdue.
     #[default]
     Up,
-    /// No byte for one RTO: what waits for it goes another way.
+    /// Silent for one RTO. Queued traffic should take another path.
     Suspect,
-    /// No byte for three.
+    /// Silent for three RTOs.
     Down,
 }
 
-/// Since when a link owes a byte.
+/// Tracks how long a reply has been outstanding on a link.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Silence {
-    asked_at: Option<Time>,
-    heard_at: Option<Time>,
+    requested_at: Option<Time>,
+    received_at: Option<Time>,
 }
 
 impl Silence {
-    /// Something was sent at `at` that would be answered; it may be told late.
+    /// Records a request sent at `at`, which may lie in the past.
+    // RENAME-PUB asked on_request
     pub fn asked(&mut self, at: Time) {
-        if self.heard_at.is_none_or(|heard_at| heard_at <= at) {
-            let first = self.asked_at.map_or(at, |asked_at| asked_at.min(at));
-            self.asked_at = Some(first);
+        if self.received_at.is_none_or(|heard_at| heard_at <= at) {
+            let first = self.requested_at.map_or(at, |asked_at| asked_at.min(at));
+            self.requested_at = Some(first);
         }
     }
 
-    /// Any byte came.
+    /// Records any received traffic.
+    // RENAME-PUB heard on_receive
     pub fn heard(&mut self, now: Time) {
-        self.asked_at = None;
-        self.heard_at = Some(now);
+        self.requested_at = None;
+        self.received_at = Some(now);
     }
 
-    /// What the silence means by now.
+    /// Liveness at `now`.
+    // RENAME-PUB pulse liveness
     pub fn pulse(&self, now: Time, rto: Duration) -> Pulse {
-        let silent = self.asked_at.map_or(Duration::ZERO, |at| now.since(at));
+        let silent = self.requested_at.map_or(Duration::ZERO, |at| now.since(at));
         if silent >= rto * DOWN_AFTER {
             Pulse::Down
         } else if silent >= rto {
@@ -260,9 +265,9 @@ impl Silence {
         }
     }
 
-    /// When it will mean more, if no byte comes.
+    /// When the liveness changes next if the link stays silent.
     pub fn next(&self, now: Time, rto: Duration) -> Option<Time> {
-        let asked_at = self.asked_at?;
+        let asked_at = self.requested_at?;
         match self.pulse(now, rto) {
             Pulse::Up => Some(asked_at + rto),
             Pulse::Suspect => Some(asked_at + rto * DOWN_AFTER),
@@ -278,7 +283,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_round_trip_has_its_bin() {
+    fn every_round_trip_maps_to_its_bin() {
         let mut last = 0;
         for rtt_us in (0..2_000).chain((2_000..=RTT_US_MAX).step_by(31)) {
             let bin = bin_of(rtt_us);
@@ -290,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn the_figures_of_known_round_trips_are_right() {
+    fn statistics_match_known_samples() {
         let mut delays = Delays::default();
         assert_eq!((delays.quantiles(), delays.rto()), (None, RTO_FIRST));
         for ms in 1..=1_000 {
@@ -310,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_sent_again_is_late_even_if_it_came_first() {
+    fn slack_stays_below_the_cost_of_a_retransmission() {
         let slack = |least_us, p99_us| {
             let quantiles = Quantiles {
                 least_us,
@@ -326,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn old_round_trips_are_forgotten_after_a_minute_or_two() {
+    fn samples_expire_within_two_minutes() {
         let mut delays = Delays::default();
         for second in 0..300 {
             let rtt_ms = if second < 60 { 10 } else { 90 };
@@ -338,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_counts_from_the_first_question_without_an_answer() {
+    fn silence_starts_at_the_first_unanswered_request() {
         let rto = Duration::from_millis(20);
         let mut silence = Silence::default();
         let at = Time::from_millis;
@@ -352,7 +357,11 @@ mod tests {
         assert_eq!(silence.next(at(1_060), rto), None);
         silence.heard(at(1_070));
         silence.asked(at(1_065));
-        assert_eq!(silence.pulse(at(2_000), rto), Pulse::Up, "asked before");
+        assert_eq!(
+            silence.pulse(at(2_000), rto),
+            Pulse::Up,
+            "the request predates the reply"
+        );
         silence.asked(at(1_990));
         silence.asked(at(1_975));
         assert_eq!(silence.pulse(at(2_000), rto), Pulse::Suspect);
@@ -360,7 +369,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn figures_stay_in_order_whatever_comes_in(
+        fn quantiles_stay_ordered_for_any_input(
             rtts in proptest::collection::vec(any::<(u32, u32)>(), 1..200),
             repeated in 0..3_000_usize,
         ) {

@@ -1,33 +1,33 @@
-//! Topology hints: where a node stands, and so with whom it may fail though it never did yet.
+//! Topology hints: a node's location in the network, as evidence of shared risk before any failure.
 //!
-//! Rare outages leave no trace for hours (see [`crate::correlate`]). Two nodes behind the same
-//! router, in the same subnet or of the same autonomous system may share one all the same. Each
-//! node tells its own. Private addresses say nothing: half of all homes have the same.
+//! Rare outages leave no trace for hours (see [`crate::correlate`]). Nodes that share a router,
+//! subnet or autonomous system may still fail together. Each node reports its own hints. Private
+//! addresses are useless as hints, because unrelated homes use the same ones.
 //!
-//! Weakness: a node may tell hints of others, and is then planned around together with them.
+//! Hints are not verified. A node that reports another node's hints is grouped with it.
 //!
-//! Source: Opus 3.4 ("topology hints"); the ranges are those of RFC 1918, 3927, 4291 and 6598.
+//! Source: Opus 3.4 ("topology hints"); address ranges from RFC 1918, 3927, 4291 and 6598.
 
 use opus_core::{
     Malformed,
     pack::{Pack, Reader, Writer},
 };
 
-/// Hints that a node tells. Overflow: the last are left out.
+/// Maximum hints per node. Overflow: the last ones are omitted.
 pub const HINTS_MAX: usize = 8;
 
-/// Where a node stands. Addresses are IPv6, or IPv4 as `::ffff:a.b.c.d`.
+/// A node's location in the network. Addresses are IPv6, or IPv4 as `::ffff:a.b.c.d`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Hint {
-    /// Behind this router: the first with a public address on its way to others.
+    /// The first router with a public address on its outbound path.
     FirstHop([u8; 16]),
-    /// In this subnet: a /24, or a /48 of IPv6. See [`Hint::subnet`].
+    /// Its subnet: a /24 for IPv4 or a /48 for IPv6. See [`Hint::subnet`].
     Subnet([u8; 16]),
-    /// In this autonomous system, as a table says that its operator configured.
+    /// Its autonomous system, from a table that the operator configured.
     System(u32),
 }
 
-/// The first bytes of an IPv4 address.
+/// Prefix of an IPv4-mapped address.
 const MAPPED: [u8; 12] = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff];
 
 impl Hint {
@@ -39,7 +39,7 @@ impl Hint {
         Self::Subnet(subnet)
     }
 
-    /// Whether it says anything: its address is public, its system has a number.
+    /// Whether the hint is usable: a public address or a nonzero system number.
     pub fn is_public(self) -> bool {
         match self {
             Self::FirstHop(address) => is_public(address),
@@ -88,7 +88,7 @@ impl Pack for Hint {
         if hint.is_public() {
             Ok(hint)
         } else {
-            Err(Malformed::Invalid("a topology hint that says nothing"))
+            Err(Malformed::Invalid("topology hint is not public"))
         }
     }
 }
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn private_addresses_say_nothing_and_are_refused() {
+    fn rejects_hints_with_private_addresses() {
         for (address, public) in [
             (four([8, 8, 8, 8]), true),
             (four([100, 63, 0, 1]), true),
@@ -138,8 +138,8 @@ mod tests {
         ] {
             for hint in [Hint::FirstHop(address), Hint::subnet(address)] {
                 assert_eq!(hint.is_public(), public, "{hint:?}");
-                let told = from_bytes::<Hint>(&to_bytes(&hint));
-                assert_eq!(told.ok(), public.then_some(hint));
+                let decoded = from_bytes::<Hint>(&to_bytes(&hint));
+                assert_eq!(decoded.ok(), public.then_some(hint));
             }
         }
         assert!(!Hint::System(0).is_public());

@@ -1,36 +1,47 @@
-//! Measured paths between nodes: one measurement a pair, however many overlays ask.
+//! Measures paths and links between nodes, on behalf of all overlays of a node.
 //!
-//! A measurement is a few pings one after the other: over the connection if there is one, else by
-//! datagrams that need none. A peer that answers none of these is dialled, and remembered as deaf
-//! for a while; after a few such in a row the node itself stops trying for as long. The first
-//! round trip after a connect also opens the protocol's substreams and counts only while there is
-//! no other. Round trips go into a window of the newest 64 pings per peer, from which the
-//! smallest, the smoothed, the 95th percentile and the losses are read. An answer younger than the
-//! caller's limit is given at once; a pair under way is joined. Measurements start by a budget per
-//! second, because a stranger may cost a dial. A *watched* peer (an edge of a tree) is pinged at a
-//! steady interval outside of that budget, and its caller learns changes and silence.
+//! # Paths
 //!
-//! Each counted round trip also fits the node's network coordinate anew (Vivaldi's, with height, in
-//! `opus_model::coordinate`), which travels on every ping and pong.
+//! A measurement is a few consecutive pings. It uses an existing connection, or else datagrams. A
+//! peer that answers no datagram is dialled, and datagrams to it are suspended for a while. After
+//! several such peers in a row, the node suspends all datagram pings. The first round trip on a
+//! connection includes stream setup, so it counts only while there is no other sample.
 //!
-//! A *followed* link, one that frames take, gets pairs of probes ([`outage`] says why pairs), or is
-//! judged by the acks of its frames. What is believed of its loss, outage and delay is told to the
-//! overlay ([`state`]) with what it did in each tenth of a second ([`ring`]); a [`map::LinkMap`]
-//! joins what all nodes tell and finds links that fail together ([`correlate`]).
+//! The last 64 pings per peer yield the minimum, smoothed and 95th-percentile round-trip time, and
+//! the loss count. Fresh results are served from the cache, and concurrent requests share one
+//! measurement. Measurements are rate-limited because each may cost a dial. A *watched* peer, such
+//! as a tree neighbour, is pinged periodically outside that limit. The caller is notified when its
+//! delay changes or it stops replying.
 //!
-//! The rooms: `machine` dispatches, `measure` holds measurements under way and their queue, `reach`
-//! who asks without a connection and whether we do, `watch` the watched peers, `path` one window,
-//! `table` all of them, `follow` one followed link, `pairs` its probes, `wire` the messages.
+//! Each counted round trip refits the node's network coordinate (Vivaldi with height, see
+//! `opus_model::coordinate`). Every ping and pong carries the sender's coordinate.
 //!
-//! It deliberately does not decide whom to measure, and never measures on its own but what is
-//! watched or followed.
+//! # Links
 //!
-//! Weaknesses: a round trip includes the time in both nodes' queues, so a busy node looks further
-//! away, which for a tree is rather wanted. The transport repairs losses, so a *lost* ping is one
-//! that came too late. A peer may delay its pongs to look far; it cannot look near, since nonces
-//! are random. What strangers ask by datagram is answered within limits for each and for all, and
-//! never penalised, since anybody may repeat what another said. Rare shared outages, below one in a
-//! hundred, are found by hints alone.
+//! A *monitored* link is one that carries frames. It is sampled by probe pairs (see [`outage`]) or
+//! by the acknowledgements of its frames. The node publishes its loss, outage and delay
+//! ([`state`]), together with its outcome in each 100 ms slot ([`ring`]). A [`map::LinkMap`] merges
+//! the reports of all nodes and finds shared-risk groups ([`correlate`]).
+//!
+//! # Modules
+//!
+//! `machine` dispatches to the parts: `measure` (measurements in progress), `watch` (watched
+//! peers), `datagram` (limits for datagram pings), `locator` (the coordinate), `table` and `path`
+//! (ping history), and `monitor` (monitored links). `wire` defines the messages.
+//!
+//! The probe does not choose which peers to measure. Only watched peers and monitored links cause
+//! traffic without a request.
+//!
+//! # Limitations
+//!
+//! - Round trips include queueing in both nodes, so a busy node appears further away. For building
+//!   trees this is desirable.
+//! - The transport repairs losses, so a *lost* ping is one that arrived too late.
+//! - A peer can delay its pongs to appear further away. Random nonces stop it from appearing
+//!   closer.
+//! - Datagram pings are rate-limited per peer and in total, but never penalised, because anyone can
+//!   replay them.
+//! - Shared outages rarer than 1 % are found only through topology hints.
 //!
 //! Source: Opus 3.1 and 3.2 (few probes, approximate knowledge), 3.4 (correlation of failures).
 

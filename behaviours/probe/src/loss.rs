@@ -1,9 +1,9 @@
-//! What to plan with on a link: loss and outage as three memories have them.
+//! Loss and outage estimates of a link over three time scales.
 //!
-//! Counts fade with a mean life of 1 s, 30 s and 10 min. The longest memory is the least noisy, and
-//! says how much worse the link may well be: its upper 90 % bound. A shorter one takes its place as
-//! soon as it surely lies above, so a link that turned bad is planned with as bad within seconds,
-//! and one that recovered is trusted again only after minutes.
+//! Counts decay with mean lifetimes of 1 s, 30 s and 10 min. The longest window has the least
+//! noise, and its upper 90 % bound is the value for planning. A shorter window replaces it as soon
+//! as its estimate is significantly higher. Plans thus react to a degraded link within seconds, but
+//! trust a recovered one only after minutes.
 
 use std::time::Duration;
 
@@ -11,58 +11,60 @@ use opus_core::Time;
 
 use crate::outage::{Acks, Prior, Tries};
 
-/// Mean lives, the longest first.
-const MEMORIES: [Duration; 3] = [
+/// Mean lifetimes of the windows, longest first.
+const LIFETIMES: [Duration; 3] = [
     Duration::from_secs(600),
     Duration::from_secs(30),
     Duration::from_secs(1),
 ];
 
-/// The bound to plan with: nine of ten links are better.
+/// Quantile used for planning: the true value is lower with 90 % probability.
 const PLANNED: f64 = 0.9;
 
-/// A shorter memory lies surely above when all but this share of its belief does. A tenth would
-/// find a link bad by mistake in every tenth look.
-const DOUBT: f64 = 0.01;
+/// Significance level for a shorter window to override. At 0.1, every tenth check would wrongly
+/// mark a link as bad.
+const SIGNIFICANCE: f64 = 0.01;
 
-/// Counts are collected for this long before the memories fade: an ack costs a few additions.
-const FADE_EVERY: Duration = Duration::from_millis(100);
+/// Interval between decay steps. In between, counting an acknowledgement takes only a few
+/// additions.
+const DECAY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Loss and outage of one link.
 #[derive(Clone, Copy, Debug, PartialEq)]
+// RENAME-PUB Chances LossRates
 pub struct Chances {
-    /// How likely one send is lost while there is no outage, 0..=1.
+    /// Probability that one send is lost outside an outage, 0..=1.
     pub loss: f64,
-    /// How likely every send is lost for longer than a round trip, 0..=1.
+    /// Probability that all sends are lost for longer than a round trip, 0..=1.
     pub outage: f64,
 }
 
-/// What was sent over one link, and what became of it.
+/// Decaying send and loss counts of one link.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Losses {
-    /// In the order of [`MEMORIES`].
-    memories: [Tries; 3],
-    /// What is not in the memories yet.
+    /// In the order of [`LIFETIMES`].
+    windows: [Tries; 3],
+    /// Counts since the last decay step.
     fresh: Tries,
-    faded_at: Time,
-    /// Whether what was counted last was lost whole.
+    decayed_at: Time,
+    /// Whether the last pair or batch was lost entirely.
     out: bool,
 }
 
 impl Losses {
-    /// Counts a pair of probes, one round trip timeout apart, by what got through.
+    /// Counts a pair of probes sent one RTO apart. The flags are true for a probe that arrived.
     pub fn count_pair(&mut self, now: Time, first: bool, second: bool) {
-        self.fade(now);
+        self.decay(now);
         self.fresh.add_pair(first, second, self.out);
         self.out = !first && !second;
     }
 
-    /// Counts frames by their acks.
+    /// Counts frames by their acknowledgements.
     pub fn count_acks(&mut self, now: Time, acks: Acks, prior: Prior) {
-        self.fade(now);
-        let untold = acks.lost > acks.again;
-        let share = if untold {
-            self.memories[0].both_lost_share(prior)
+        self.decay(now);
+        let has_unrepeated = acks.lost > acks.again;
+        let share = if has_unrepeated {
+            self.windows[0].both_lost_share(prior)
         } else {
             0.0
         };
@@ -72,50 +74,50 @@ impl Losses {
         }
     }
 
-    /// What to plan with: the upper 90 % bounds.
+    /// Values for planning: the upper 90 % bounds.
     pub fn planned(&self, prior: Prior) -> Chances {
-        let memories = self.memories.map(|mut memory| {
-            memory.add(&self.fresh);
-            memory
+        let memories = self.windows.map(|mut window| {
+            window.add(&self.fresh);
+            window
         });
         let [long, ..] = &memories;
-        let mut chances = Chances {
+        let mut rates = Chances {
             loss: long.loss(prior).quantile(PLANNED),
             outage: long.outage(prior, true).quantile(PLANNED),
         };
-        for memory in &memories[1..] {
-            let (loss, outage) = (memory.loss(prior), memory.outage(prior, false));
-            if loss.cumulated(chances.loss) < DOUBT {
-                chances.loss = loss.quantile(PLANNED);
+        for window in &memories[1..] {
+            let (loss, outage) = (window.loss(prior), window.outage(prior, false));
+            if loss.cumulated(rates.loss) < SIGNIFICANCE {
+                rates.loss = loss.quantile(PLANNED);
             }
-            if outage.cumulated(chances.outage) < DOUBT {
-                chances.outage = outage.quantile(PLANNED);
+            if outage.cumulated(rates.outage) < SIGNIFICANCE {
+                rates.outage = outage.quantile(PLANNED);
             }
         }
-        chances
+        rates
     }
 
-    /// What is expected by the longest memory: for the overlay's median, and to be shown.
+    /// Expected values over the longest window, for display and for the overlay's median.
     pub fn expected(&self, prior: Prior) -> Chances {
-        let mut memory = self.memories[0];
-        memory.add(&self.fresh);
+        let mut window = self.windows[0];
+        window.add(&self.fresh);
         Chances {
-            loss: memory.loss(prior).mean(),
-            outage: memory.outage(prior, false).mean(),
+            loss: window.loss(prior).mean(),
+            outage: window.outage(prior, false).mean(),
         }
     }
 
-    fn fade(&mut self, now: Time) {
-        let passed = now.since(self.faded_at);
-        if passed < FADE_EVERY {
+    fn decay(&mut self, now: Time) {
+        let passed = now.since(self.decayed_at);
+        if passed < DECAY_INTERVAL {
             return;
         }
-        for (memory, life) in self.memories.iter_mut().zip(MEMORIES) {
-            memory.add(&self.fresh);
-            memory.fade(libm::exp(-passed.as_secs_f64() / life.as_secs_f64()));
+        for (window, life) in self.windows.iter_mut().zip(LIFETIMES) {
+            window.add(&self.fresh);
+            window.fade(libm::exp(-passed.as_secs_f64() / life.as_secs_f64()));
         }
         self.fresh = Tries::default();
-        self.faded_at = now;
+        self.decayed_at = now;
     }
 }
 

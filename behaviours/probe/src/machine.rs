@@ -1,4 +1,4 @@
-//! The machine: inputs to measurements, watches and answers. Dispatch only.
+//! The [`Probe`] machine, which dispatches inputs and timers to its parts.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -12,14 +12,14 @@ use rand::RngExt;
 use crate::{
     Command, Config, Event, Message, PathStats, Refusal,
     anchors::Anchors,
-    follow::{Answer, Followed},
+    follow::{MonitoredLink, ProbeReply},
     hint::{HINTS_MAX, Hint},
     measure::{Flight, Jobs, Phase},
     outage::Prior,
     path::{Path, Sample},
-    reach::{Hope, Strangers},
+    reach::{DatagramBackoff, DatagramSenders},
     state::{LINKS_MAX, Telling},
-    table::Table,
+    table::PathTable,
     watch::Watched,
 };
 
@@ -28,37 +28,38 @@ mod following;
 mod measuring;
 mod watching;
 
-/// A coordinate that drifted by this share of the round trip that moved it is told: a twentieth.
+/// Movement of the coordinate that triggers an event, as a fraction of the round-trip time.
 const DRIFT_SHARE: f64 = 0.05;
 
-/// How often a peer moves us by what it says, in one connection: as often as it would in a
-/// measurement.
+/// Maximum coordinate updates from one connection's reported round trips; as many as one
+/// measurement causes.
 const STEPS_MAX: u8 = 2;
 
-/// Less drift than this, in milliseconds, is never told: no decision depends on it.
+/// Minimum movement in milliseconds that triggers an event. No decision depends on less.
 const DRIFT_MS_MIN: f64 = 0.5;
 
-/// Measures paths for the whole node. See the crate for how, [`Machine`] for the calls.
+/// Measures paths and links for the whole node. See the [crate documentation](crate) for the
+/// protocol and [`Machine`] for the interface.
 #[derive(Debug)]
 pub struct Probe {
-    /// Shared by the machines of a process, if there are many.
+    /// Shared between the machines of one process.
     config: Arc<Config>,
     rng: Draws,
     timers: Timers<Timer>,
-    /// Drained after each mutation; holds what one mutation makes.
+    /// Outputs of the current mutation; the driver drains them after each one.
     outputs: VecDeque<Output<Message, Event>>,
     coordinate: Coordinate,
     told: Coordinate,
-    paths: Table,
+    paths: PathTable,
     anchors: Anchors,
     jobs: Jobs,
     watched: Watched,
-    /// Connected peers; at most `Config::links_max`. Overflow: taken as not connected.
-    links: FlatMap<NodeId, Link>,
-    strangers: Strangers,
-    hope: Hope,
-    /// Links that frames take; at most [`LINKS_MAX`]. Overflow: the command is refused.
-    followed: FlatMap<NodeId, Box<Followed>>,
+    /// Connected peers, at most `Config::links_max`. Overflow: the peer is treated as unconnected.
+    connections: FlatMap<NodeId, ConnectionState>,
+    senders: DatagramSenders,
+    backoff: DatagramBackoff,
+    /// Monitored links, at most [`LINKS_MAX`]. Overflow: the command is refused.
+    followed: FlatMap<NodeId, Box<MonitoredLink>>,
     prior: Prior,
     hints: Few<Hint, HINTS_MAX>,
     telling: Telling,
@@ -66,35 +67,35 @@ pub struct Probe {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Timer {
-    /// The budget has a token for what is queued.
+    /// The rate limit admits the next queued measurement.
     Start,
-    /// The measurement's dial or ping took too long.
+    /// A measurement's dial or ping timed out.
     Job(NodeId),
-    /// The watched peer's next ping is due.
+    /// The next ping to a watched peer is due.
     Watch(NodeId),
-    /// Paths that nobody asks for any more are forgotten.
+    /// Idle paths are due for removal.
     Sweep,
-    /// A probe of a followed link is due, or its fate.
-    Follow(NodeId),
-    /// The link states are looked at.
-    Tell,
+    /// A monitored link has a probe to send or an outcome to settle.
+    Monitor(NodeId),
+    /// The link states are due for a check.
+    Report,
 }
 
-/// What is remembered of a connection.
+/// State of one connection.
 #[derive(Clone, Debug)]
-struct Link {
-    /// Whether a ping was answered on it: later ones find their substreams open.
+struct ConnectionState {
+    /// Whether a ping was answered on it, so that its substreams are open.
     warm: bool,
-    /// What this peer may ask.
+    /// Rate limit for replies to this peer.
     answers: Bucket,
-    /// How often it has moved us by what it said.
+    /// Coordinate updates caused by this peer's reports.
     steps: u8,
-    /// Its probes, if it follows the link to us.
-    tries: Option<Box<following::Tries>>,
+    /// Its link probes, if it monitors the link to this node.
+    tries: Option<Box<following::ProbeReceiver>>,
 }
 
 impl Probe {
-    /// A probe that knows nobody and stands at the origin.
+    /// Creates a probe without peers, with its coordinate at the origin.
     pub fn new(config: impl Into<Arc<Config>>, rng: Rng) -> Self {
         let config = config.into();
         let timers = Timers::new(config.jobs_max + config.watched_max + LINKS_MAX + 3);
@@ -104,13 +105,13 @@ impl Probe {
             outputs: VecDeque::new(),
             coordinate: Coordinate::default(),
             told: Coordinate::default(),
-            paths: Table::new(config.paths_max),
+            paths: PathTable::new(config.paths_max),
             anchors: Anchors::default(),
             jobs: Jobs::new(&config),
             watched: Watched::new(),
-            links: FlatMap::new(),
-            strangers: Strangers::new(&config),
-            hope: Hope::default(),
+            connections: FlatMap::new(),
+            senders: DatagramSenders::new(&config),
+            backoff: DatagramBackoff::default(),
             followed: FlatMap::new(),
             prior: Prior::default(),
             hints: Few::default(),
@@ -119,22 +120,22 @@ impl Probe {
         }
     }
 
-    /// Where this node stands.
+    /// This node's network coordinate.
     pub fn coordinate(&self) -> Coordinate {
         self.coordinate
     }
 
-    /// What is known of the path to `peer`, if any ping in its window was answered.
+    /// Statistics of the path to `peer`, if any ping in its window was answered.
     pub fn path(&self, now: Time, peer: NodeId) -> Option<PathStats> {
         self.paths.get(peer)?.stats(now)
     }
 
-    /// The coordinate that `peer` told, if its path is remembered.
+    /// The coordinate that `peer` reported, while its path is stored.
     pub fn peer_coordinate(&self, peer: NodeId) -> Option<Coordinate> {
         self.paths.get(peer)?.coordinate
     }
 
-    /// All known paths, by rising peer.
+    /// All known paths, in ascending order of peer.
     pub fn paths(&self, now: Time) -> impl Iterator<Item = (NodeId, PathStats)> {
         let stats = move |path: &Path| path.stats(now);
         self.paths
@@ -143,17 +144,18 @@ impl Probe {
     }
 
     fn on_connected(&mut self, now: Time, peer: NodeId) {
-        if self.links.len() >= self.config.links_max && !self.links.contains_key(&peer) {
+        if self.connections.len() >= self.config.links_max && !self.connections.contains_key(&peer)
+        {
             return;
         }
         let answers = Bucket::new(self.config.answers_per_s, self.config.answers_burst);
-        let link = Link {
+        let link = ConnectionState {
             warm: false,
             answers,
             steps: 0,
             tries: None,
         };
-        self.links.insert(peer, link);
+        self.connections.insert(peer, link);
         if let Some(path) = self.paths.get_mut(peer) {
             path.unreachable_at = None;
         }
@@ -161,21 +163,21 @@ impl Probe {
         if self.watched.contains_key(&peer) {
             self.ping_watched(now, peer);
         }
-        self.attend(now, peer);
+        self.drive_link(now, peer);
     }
 
     fn on_disconnected(&mut self, now: Time, peer: NodeId) {
-        self.links.remove(&peer);
+        self.connections.remove(&peer);
         if let Some(watch) = self.watched.get_mut(&peer) {
             watch.flight = None;
         }
         self.on_job_disconnected(now, peer);
-        self.attend(now, peer);
+        self.drive_link(now, peer);
     }
 
     fn on_message(&mut self, now: Time, from: NodeId, message: Message) {
         if !message.is_datagram() {
-            self.on_heard(now, from);
+            self.on_traffic(now, from);
         }
         match message {
             Message::Ping {
@@ -205,33 +207,33 @@ impl Probe {
                 nonce,
                 coordinate,
                 rtt_us,
-            } => self.on_ask(now, from, nonce, coordinate.into(), rtt_us),
+            } => self.on_datagram_ping(now, from, nonce, coordinate.into(), rtt_us),
             Message::Told { nonce, coordinate } => {
-                self.on_told(now, from, nonce, coordinate.into());
+                self.on_datagram_pong(now, from, nonce, coordinate.into());
             }
             Message::Try {
                 number,
                 sent_us,
                 slack_us,
-            } => self.on_try(now, from, number, sent_us, slack_us),
+            } => self.on_link_probe(now, from, number, sent_us, slack_us),
             Message::Tried {
                 newest,
                 in_time,
                 sent_us,
             } => {
-                let answer = Answer {
+                let reply = ProbeReply {
                     newest,
                     in_time,
                     sent_us,
                 };
-                self.on_tried(now, from, answer);
+                self.on_link_probe_reply(now, from, reply);
             }
         }
     }
 
-    /// Whether `from` may move us once more by what it says, which nothing proves.
+    /// Whether another unverified round-trip time from `from` may update the coordinate.
     fn may_step(&mut self, from: NodeId) -> bool {
-        let link = self.links.get_mut(&from);
+        let link = self.connections.get_mut(&from);
         link.is_some_and(|link| {
             let may = link.steps < STEPS_MAX;
             link.steps += u8::from(may);
@@ -239,11 +241,11 @@ impl Probe {
         })
     }
 
-    /// Takes a token of what `from` may ask; penalises it if there is none.
+    /// Takes a token from the rate limit of `from`, and penalises the peer if there is none.
     fn admit(&mut self, now: Time, from: NodeId) -> bool {
-        let link = self.links.get_mut(&from);
+        let link = self.connections.get_mut(&from);
         let admitted = link.is_some_and(|link| link.answers.take(now));
-        if !admitted && self.links.contains_key(&from) {
+        if !admitted && self.connections.contains_key(&from) {
             self.outputs
                 .push_back(Output::Penalise(from, Offence::Flood));
         }
@@ -260,11 +262,11 @@ impl Probe {
                 return;
             };
             job.answered = true;
-            let deaf = std::mem::take(&mut job.asked_in_vain);
+            let needed_dial = std::mem::take(&mut job.datagrams_failed);
             let warm = self.warm(from);
             self.record(now, from, flight, coordinate, warm);
-            if deaf {
-                self.on_deaf(now, from);
+            if needed_dial {
+                self.on_datagrams_blocked(now, from);
             }
             self.on_job_answered(now, from, warm);
             return;
@@ -277,17 +279,17 @@ impl Probe {
             self.on_watch_answered(now, from);
             return;
         }
-        // Late, or never asked for: the former is rare enough for the peer's own bucket.
+        // A late or unsolicited pong. Late ones are rare enough to fit in the peer's rate limit.
         self.admit(now, from);
     }
 
-    /// Whether a ping was answered on this connection before; from here on one was.
+    /// Marks the connection as warm and returns whether it already was.
     fn warm(&mut self, peer: NodeId) -> bool {
-        let link = self.links.get_mut(&peer);
+        let link = self.connections.get_mut(&peer);
         link.is_some_and(|link| std::mem::replace(&mut link.warm, true))
     }
 
-    /// Takes one round trip. `counts`: no set-up was in it.
+    /// Records a round trip. `counts` is false if it included stream setup.
     fn record(
         &mut self,
         now: Time,
@@ -307,7 +309,7 @@ impl Probe {
         path.unreachable_at = None;
         if counts {
             path.record(now, Sample::Answered(rtt_us));
-            self.anchors.take(peer, coordinate, rtt_us);
+            self.anchors.record(peer, coordinate, rtt_us);
             self.settle_coordinate();
         } else {
             path.record(now, Sample::Setup(rtt_us));
@@ -315,17 +317,17 @@ impl Probe {
     }
 
     fn sweep(&mut self, now: Time) {
-        let (links, watched) = (&self.links, &self.watched);
+        let (links, watched) = (&self.connections, &self.watched);
         let wanted = |peer| links.contains_key(&peer) || watched.contains_key(&peer);
         self.paths.sweep(now, self.config.path_idle, wanted);
-        self.strangers.sweep(now);
+        self.senders.sweep(now);
         if !self.paths.is_empty() {
             self.timers
                 .set(Timer::Sweep, now + self.config.path_idle / 2);
         }
     }
 
-    /// One step towards or away from a peer that says how far it is.
+    /// Takes one Vivaldi step, using a round-trip time that the peer reported.
     fn move_coordinate(&mut self, peer: &Coordinate, rtt_us: u32) {
         let direction = std::array::from_fn(|_| self.rng.random_range(-1.0..1.0));
         let sample_ms = f64::from(rtt_us) / 1e3;
@@ -333,7 +335,7 @@ impl Probe {
         self.tell_moved(sample_ms);
     }
 
-    /// Stands where all that we measured lately fits best.
+    /// Refits the coordinate to all anchors.
     fn settle_coordinate(&mut self) {
         let direction = std::array::from_fn(|_| self.rng.random_range(-1.0..1.0));
         let samples = self.anchors.iter();
@@ -369,12 +371,12 @@ impl Probe {
         self.send(peer, message);
     }
 
-    /// Answers `id` with what is known of `peer`.
-    fn tell(&mut self, now: Time, id: u64, peer: NodeId) {
+    /// Emits the current result for `peer` in reply to command `id`.
+    fn report(&mut self, now: Time, id: u64, peer: NodeId) {
         let path = self.paths.get(peer);
         let reachable = path.filter(|path| path.unreachable_at.is_none());
         let Some(stats) = reachable.and_then(|path| path.stats(now)) else {
-            self.tell_unreachable(id, peer);
+            self.report_unreachable(id, peer);
             return;
         };
         let measured = Event::Measured {
@@ -386,7 +388,7 @@ impl Probe {
         self.outputs.push_back(Output::Event(measured));
     }
 
-    fn tell_unreachable(&mut self, id: u64, peer: NodeId) {
+    fn report_unreachable(&mut self, id: u64, peer: NodeId) {
         let measured = Event::Measured {
             id,
             peer,
@@ -425,9 +427,9 @@ impl Machine for Probe {
             }) => self.on_measure(now, id, &targets, age_max),
             Input::Command(Command::Watch(peer)) => self.on_watch(now, peer),
             Input::Command(Command::Unwatch(peer)) => self.on_unwatch(peer),
-            Input::Command(Command::NoWay(peer)) => self.on_no_way(now, peer),
-            Input::Command(Command::Follow(peer)) => self.on_follow(now, peer),
-            Input::Command(Command::Unfollow(peer)) => self.on_unfollow(peer),
+            Input::Command(Command::NoWay(peer)) => self.on_no_address(now, peer),
+            Input::Command(Command::Follow(peer)) => self.on_monitor(now, peer),
+            Input::Command(Command::Unfollow(peer)) => self.on_unmonitor(peer),
             Input::Command(Command::Frames { peer, frames }) => self.on_frames(now, peer, frames),
             Input::Command(Command::Clock(epoch)) => self.on_clock(now, epoch),
             Input::Command(Command::Prior(prior)) => self.prior = prior.clamped(),
@@ -446,11 +448,11 @@ impl Machine for Probe {
         while let Some(timer) = self.timers.pop_due(now) {
             match timer {
                 Timer::Start => self.start_queued(now),
-                Timer::Job(peer) => self.on_mishap(now, peer),
+                Timer::Job(peer) => self.on_job_failure(now, peer),
                 Timer::Watch(peer) => self.on_watch_due(now, peer),
                 Timer::Sweep => self.sweep(now),
-                Timer::Follow(peer) => self.attend(now, peer),
-                Timer::Tell => self.on_tell_due(now),
+                Timer::Monitor(peer) => self.drive_link(now, peer),
+                Timer::Report => self.on_report_due(now),
             }
         }
     }
@@ -458,11 +460,11 @@ impl Machine for Probe {
     fn poll_timeout(&self) -> Option<Deadline> {
         self.timers.next(|timer| match timer {
             Timer::Start => "start the next measurement",
-            Timer::Job(_) => "a measurement takes too long",
+            Timer::Job(_) => "measurement timeout",
             Timer::Watch(_) => "ping a watched peer",
             Timer::Sweep => "forget old paths",
-            Timer::Follow(_) => "try a followed link",
-            Timer::Tell => "look at the link states",
+            Timer::Monitor(_) => "probe a monitored link",
+            Timer::Report => "check the link states",
         })
     }
 
@@ -475,7 +477,7 @@ impl Machine for Probe {
     }
 }
 
-/// How far apart two coordinates are, milliseconds: points and heights.
+/// Distance between two coordinates in milliseconds, including their heights.
 fn drift_ms(a: &Coordinate, b: &Coordinate) -> f64 {
     let (a_ms, b_ms) = (a.position_ms(), b.position_ms());
     let squares = a_ms

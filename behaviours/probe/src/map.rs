@@ -1,15 +1,13 @@
-//! What who plans knows of an overlay's links: the link states of all nodes, joined.
+//! The planner's view of an overlay's links, merged from the link states of all nodes.
 //!
-//! A [`LinkMap`] takes link states in any order and as often as they come. From them it makes the
-//! network that reliability and plans are computed from: delays, loss, outage, and shared-risk
-//! groups by what failed together and by topology hints. The outage of a group is taken off that of
-//! its links, so that each link is out as often as its node tells.
+//! A [`LinkMap`] accepts link states in any order, including duplicates. It builds the network
+//! model for reliability and planning: delays, loss, outage and shared-risk groups. A group's
+//! outage is subtracted from that of its links, so each link's total matches its node's report.
 //!
-//! Weaknesses: what a node tells of its links nobody checks here; it can shun them or attract
-//! frames, and the relay's feedback finds out. A node that tells nothing for half a minute is
-//! forgotten with its links.
+//! Reports are not verified. A node can repel or attract frames with false ones, which only the
+//! relay's feedback reveals. A node that reports nothing for 30 s is removed with its links.
 //!
-//! Source: Opus 3.4; relay.md, section 6.
+//! Source: Opus 3.4.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,47 +25,46 @@ use crate::{
     state::{LinkState, LinkStates},
 };
 
-/// A node that told nothing for this long is forgotten: five tellings.
+/// Time without a report after which a node is removed: five report intervals.
 const FORGET_AFTER: Duration = Duration::from_secs(30);
 
-/// Links of the largest map. What they did takes 64 MB, and they make eight million pairs, which
-/// are all compared.
+/// Maximum links in any map. Their histories take 64 MB, and all eight million pairs are compared.
 const LINKS_MAX: usize = 4_096;
 
 /// The link states of an overlay.
 #[derive(Clone, Debug)]
 pub struct LinkMap {
-    /// At most as many as links. Overflow: what the node tells is refused.
-    nodes: FlatMap<NodeId, Node>,
-    /// At most `links_max`. Overflow: the link is left out.
+    /// At most `links_max` nodes. Overflow: reports of new nodes are rejected.
+    nodes: FlatMap<NodeId, Reporter>,
+    /// At most `links_max` links. Overflow: new links are omitted.
     links: FlatMap<Link, LinkState>,
     links_max: usize,
     ring: Ring,
 }
 
 #[derive(Clone, Debug)]
-struct Node {
-    /// The newest slot that it told of.
+struct Reporter {
+    /// Newest slot in its last report.
     slot: u64,
-    told_at: Time,
+    reported_at: Time,
     hints: Few<Hint, HINTS_MAX>,
 }
 
-/// An overlay as it may be planned on.
+/// An overlay's network model, ready for planning.
 #[derive(Clone, Debug)]
 pub struct Overlay {
-    /// Rising; their positions are those in `network`.
+    /// Nodes in ascending order, indexed as in `network`.
     pub nodes: Vec<NodeId>,
-    /// Rising; their positions are those in `network`.
+    /// Links in ascending order, indexed as in `network`.
     pub links: Vec<Link>,
-    /// Each link costs 1 a send.
+    /// The model. Each send costs 1.
     pub network: Network,
-    /// Shared-risk groups; their positions are those in `network`.
+    /// Shared-risk groups, indexed as in `network`.
     pub groups: Vec<Group>,
 }
 
 impl LinkMap {
-    /// Room for `links_max` links, 4,096 at most, and `slots` of each, as [`Ring::new`] has it.
+    /// Creates a map for `links_max` links, at most 4,096, with `slots` each as in [`Ring::new`].
     pub fn new(slots: usize, links_max: usize) -> Self {
         let links_max = links_max.min(LINKS_MAX);
         Self {
@@ -78,8 +75,8 @@ impl LinkMap {
         }
     }
 
-    /// Takes what `from` told; `slot`: our own slot now. Tells whether it is news, and so worth
-    /// passing on: older and repeated states are not.
+    /// Merges a report of `from`; `slot` is the current local slot. Returns whether the report is
+    /// new and worth forwarding. Older and repeated reports are not.
     pub fn take(&mut self, now: Time, slot: u64, from: NodeId, states: &LinkStates) -> bool {
         self.forget(now);
         let known = self.nodes.get(&from);
@@ -87,14 +84,14 @@ impl LinkMap {
         if is_full || known.is_some_and(|node| node.slot >= states.slot) {
             return false;
         }
-        let node = Node {
+        let node = Reporter {
             slot: states.slot,
-            told_at: now,
+            reported_at: now,
             hints: states.hints.clone(),
         };
         self.nodes.insert(from, node);
-        let told: BTreeSet<NodeId> = states.links.0.iter().map(|state| state.to).collect();
-        self.keep_links(|link| link.from != from || told.contains(&link.to));
+        let reported: BTreeSet<NodeId> = states.links.0.iter().map(|state| state.to).collect();
+        self.keep_links(|link| link.from != from || reported.contains(&link.to));
         for state in states.links.0.iter().filter(|state| state.to != from) {
             let link = Link { from, to: state.to };
             if self.links.len() < self.links_max || self.links.contains_key(&link) {
@@ -105,9 +102,9 @@ impl LinkMap {
         true
     }
 
-    /// Forgets nodes that told nothing for 30 s, and what links did that nobody tells of.
+    /// Removes nodes that have not reported for 30 s, with their links and histories.
     pub fn forget(&mut self, now: Time) {
-        let is_stale = |node: &Node| now.since(node.told_at) >= FORGET_AFTER;
+        let is_stale = |node: &Reporter| now.since(node.reported_at) >= FORGET_AFTER;
         let stale = self.nodes.iter().filter(|(_, node)| is_stale(node));
         let stale: BTreeSet<NodeId> = stale.map(|(&id, _)| id).collect();
         if !stale.is_empty() {
@@ -116,7 +113,7 @@ impl LinkMap {
         }
     }
 
-    /// Forgets all nodes but those that `is_member` names, and their links.
+    /// Keeps only the nodes that satisfy `is_member`, and the links between them.
     pub fn keep(&mut self, is_member: impl Fn(NodeId) -> bool) {
         self.nodes.retain(|&id, _| is_member(id));
         self.keep_links(|link| is_member(link.from) && is_member(link.to));
@@ -130,23 +127,22 @@ impl LinkMap {
         }
     }
 
-    /// What to believe of a link that was little tried: for [`crate::Command::Prior`]. `None`
-    /// without links.
+    /// Median of all links, for [`crate::Command::Prior`]; `None` without links.
     pub fn prior(&self) -> Option<Prior> {
         Prior::median(self.links.values().map(Prior::from))
     }
 
-    /// What each link did, as it was: the joint distribution.
+    /// The recorded history of all links, which is their empirical joint distribution.
     pub const fn ring(&self) -> &Ring {
         &self.ring
     }
 
-    /// The overlay as it may be planned on; `slot`: our own slot now.
+    /// Builds the network model; `slot` is the current local slot.
     ///
-    /// `O(n^2)` of the links: .2 us a pair while most lose little, 5 us if all lose in a third of
-    /// their slots.
+    /// Takes `O(n^2)` for n links: 0.2 us per pair if losses are rare, and 5 us if all links lose
+    /// in a third of their slots.
     pub fn overlay(&self, slot: u64) -> Overlay {
-        let mut left: BTreeMap<Link, f64> = self
+        let mut remaining: BTreeMap<Link, f64> = self
             .links
             .iter()
             .map(|(&link, state)| (link, state.planned.outage.get()))
@@ -155,13 +151,13 @@ impl LinkMap {
         let rows = Rows::new(&self.ring, slot);
         let findings = rows.findings(&hinted);
         let mut groups = rows.groups(&findings, &hinted, |link| {
-            left.get(&link).copied().unwrap_or(0.0)
+            remaining.get(&link).copied().unwrap_or(0.0)
         });
         for group in &mut groups {
-            take_off(group, &mut left);
+            subtract_group(group, &mut remaining);
         }
         groups.retain(|group| group.outage > 0.0);
-        self.assemble(groups, &left)
+        self.assemble(groups, &remaining)
     }
 
     fn assemble(&self, groups: Vec<Group>, outages: &BTreeMap<Link, f64>) -> Overlay {
@@ -187,7 +183,7 @@ impl LinkMap {
         });
         let outages = groups.iter().map(|group| group.outage).collect();
         let network = Network::new(nodes.len(), states.collect(), outages)
-            .expect("its numbers are clamped, and no link leads back to its node");
+            .expect("the values are clamped, and no link is a self-loop");
         Overlay {
             nodes,
             links,
@@ -196,7 +192,7 @@ impl LinkMap {
         }
     }
 
-    /// The links that end at nodes which share a hint. A hint that one node has alone says nothing.
+    /// The links at nodes that share a hint. A hint of a single node is ignored.
     fn hinted(&self) -> Hinted {
         let mut sharing: BTreeMap<Hint, BTreeSet<NodeId>> = BTreeMap::new();
         for (&id, node) in &self.nodes {
@@ -219,16 +215,17 @@ impl LinkMap {
     }
 }
 
-/// Takes the outage of a group off what is left of its links'; a group has at most the least of it.
-fn take_off(group: &mut Group, left: &mut BTreeMap<Link, f64>) {
-    let own = |link| left.get(link).copied().unwrap_or(0.0);
-    let least = group.links.iter().map(own).fold(1.0, f64::min);
-    group.outage = group.outage.min(least);
+/// Subtracts a group's outage from the remaining outage of its links, after capping it at their
+/// minimum.
+fn subtract_group(group: &mut Group, remaining: &mut BTreeMap<Link, f64>) {
+    let own = |link| remaining.get(link).copied().unwrap_or(0.0);
+    let min = group.links.iter().map(own).fold(1.0, f64::min);
+    group.outage = group.outage.min(min);
     if group.outage >= 1.0 {
         return;
     }
     for link in &group.links {
-        if let Some(own) = left.get_mut(link) {
+        if let Some(own) = remaining.get_mut(link) {
             *own = (1.0 - (1.0 - *own) / (1.0 - group.outage)).clamp(0.0, 1.0);
         }
     }

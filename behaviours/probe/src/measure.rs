@@ -1,4 +1,4 @@
-//! Measurements: the queue of those that wait for the budget, and those under way.
+//! Queued and running measurements, with their rate limit.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -6,57 +6,54 @@ use opus_core::{Bucket, NodeId, Time};
 
 use crate::{Config, Refusal};
 
-/// One measurement of one peer, and who waits for it.
+/// One measurement of one peer.
 #[derive(Clone, Debug)]
 pub(crate) struct Job {
-    /// Ids of the commands to answer. Overflow: the command is refused.
+    /// Ids of the waiting commands. Overflow: the command is refused.
     pub(crate) waiters: Vec<u64>,
-    /// How far it is.
     pub(crate) phase: Phase,
-    /// Counted round trips that are still wanted.
+    /// Counted round trips still needed.
     pub(crate) pings_left: u8,
-    /// Mishaps that may still be mended.
+    /// Failures that may still be retried.
     pub(crate) retries_left: u8,
     /// Whether any ping of this measurement was answered.
     pub(crate) answered: bool,
-    /// Whether datagrams were tried first, and none was answered.
-    pub(crate) asked_in_vain: bool,
+    /// Whether datagrams were tried first and all went unanswered.
+    pub(crate) datagrams_failed: bool,
 }
 
-/// How far a measurement is.
+/// Progress of a measurement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// Waits for the budget.
+    /// Waiting for the rate limit.
     Queued,
-    /// Waits for the answer to a datagram.
-    Asking(Flight),
-    /// Waits for a connection.
+    /// Waiting for a datagram pong.
+    Datagram(Flight),
+    /// Waiting for a connection.
     Dialling,
-    /// Waits for an answer over the connection.
+    /// Waiting for a pong over the connection.
     Pinging(Flight),
 }
 
-/// A ping without its answer yet.
+/// An outstanding ping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Flight {
-    /// Of the ping.
     pub(crate) nonce: u64,
-    /// When it left.
     pub(crate) sent_at: Time,
 }
 
 /// All measurements.
 #[derive(Clone, Debug)]
 pub(crate) struct Jobs {
-    /// By peer; at most `Config::jobs_max`. Overflow: the command is refused.
+    /// At most `MeasureConfig::jobs_max`. Overflow: the command is refused.
     by_peer: BTreeMap<NodeId, Job>,
-    /// The queued ones, oldest first; a subset of `by_peer`.
+    /// Peers of the queued measurements, oldest first.
     queue: VecDeque<NodeId>,
     budget: Bucket,
 }
 
 impl Jobs {
-    /// No measurements, and a full budget.
+    /// Creates an empty set with a full token bucket.
     pub(crate) fn new(config: &Config) -> Self {
         Self {
             by_peer: BTreeMap::new(),
@@ -65,10 +62,11 @@ impl Jobs {
         }
     }
 
-    /// Makes command `id` wait for each of `targets`: joins what is under way, queues the rest.
+    /// Registers command `id` for each of `targets`. Joins existing measurements and queues the
+    /// rest.
     ///
     /// Errors: [`Refusal::Busy`]. State is unchanged.
-    pub(crate) fn ask(
+    pub(crate) fn request(
         &mut self,
         config: &Config,
         id: u64,
@@ -92,7 +90,7 @@ impl Jobs {
                     pings_left: config.pings.max(1),
                     retries_left: config.retries,
                     answered: false,
-                    asked_in_vain: false,
+                    datagrams_failed: false,
                 }
             });
             job.waiters.push(id);
@@ -100,7 +98,7 @@ impl Jobs {
         Ok(())
     }
 
-    /// The next queued peer, if the budget has a token for it.
+    /// Takes the next queued peer if the rate limit allows.
     pub(crate) fn start_next(&mut self, now: Time) -> Option<NodeId> {
         if self.queue.is_empty() || !self.budget.take(now) {
             return None;
@@ -108,7 +106,7 @@ impl Jobs {
         self.queue.pop_front()
     }
 
-    /// When the budget has a token for what is queued.
+    /// When the rate limit admits the next queued measurement.
     pub(crate) fn next_start(&self, now: Time) -> Option<Time> {
         (!self.queue.is_empty()).then(|| self.budget.next(now))
     }
@@ -118,19 +116,22 @@ impl Jobs {
         self.by_peer.get_mut(&peer)
     }
 
-    /// Takes the measurement of `peer` out, which must not be queued.
+    /// Removes the measurement of `peer`, which must have started.
     pub(crate) fn finish(&mut self, peer: NodeId) -> Option<Job> {
         let job = self.by_peer.remove(&peer)?;
-        debug_assert!(job.phase != Phase::Queued, "only what was started can end");
+        debug_assert!(
+            job.phase != Phase::Queued,
+            "a queued measurement cannot finish"
+        );
         if self.by_peer.is_empty() {
-            // Most of the time there are none, and an emptied map keeps a node.
+            // Free the memory: the set is usually empty, and an emptied `BTreeMap` keeps a node.
             (self.by_peer, self.queue) = (BTreeMap::new(), VecDeque::new());
         }
         Some(job)
     }
 
-    /// Whether a measurement of `peer` holds an interest in its connection.
-    pub(crate) fn holds(&self, peer: NodeId) -> bool {
+    /// Whether a measurement of `peer` has requested its connection.
+    pub(crate) fn needs_connection(&self, peer: NodeId) -> bool {
         let job = self.by_peer.get(&peer);
         job.is_some_and(|job| matches!(job.phase, Phase::Dialling | Phase::Pinging(_)))
     }

@@ -1,57 +1,57 @@
-//! Outage and loss kept apart, by sending twice.
+//! Separates outage from loss by sending twice.
 //!
-//! An *outage* hits every send of a frame over a link, *loss* hits each send anew: sending again
-//! mends only loss (relay.md, section 4). Of one send alone nobody can tell which it was. Of two,
-//! one round trip timeout apart, with `p1` the share of pairs whose first was lost and `p11` of
-//! those whose both were:
+//! An *outage* affects every send of a frame over a link, while *loss* affects each send
+//! independently. Retransmission therefore repairs only loss. A single send cannot distinguish
+//! them, but a pair sent one RTO apart can. Let `p1` be the fraction of pairs whose first send was
+//! lost, and `p11` the fraction with both lost:
 //!
 //! ```text
 //! loss = (p1 - p11) / (1 - p1)        1 - outage = (1 - p1) / (1 - loss)
 //! ```
 //!
-//! Probes go in pairs, so either half may be the lost one, and both ways round count. Of frames a
-//! second is sent only after a lost first. [`Tries`] adds up both kinds: a try counts for the loss
-//! where the other half of its pair got through, for then there was no outage; pairs lost whole and
-//! above the square of the loss are outage. The quotients are those above, and no subtraction of
-//! two noisy shares leads out of 0..=1.
+//! Probes always go in pairs, so a loss of either half counts. Frames are sent a second time only
+//! after a loss. [`Tries`] combines both kinds. A send counts towards the loss if the other half of
+//! its pair arrived, which rules out an outage. Pairs lost entirely, beyond the square of the loss,
+//! count as outage. This yields the formulas above without subtracting two noisy fractions, so
+//! results stay in 0..=1.
 //!
-//! Weakness: an outage that begins or ends between both halves counts as a loss.
+//! An outage that begins or ends between the two halves counts as a loss.
 
 use opus_model::Beta;
 
-/// Counts of what was sent over a link. Real numbers, because old ones fade.
+/// Send and loss counts of a link. They are real numbers because they decay.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
+// RENAME-PUB Tries SendCounts
 pub struct Tries {
     /// First sends.
     firsts: f64,
-    /// Sends lost while the other half of their pair got through.
+    /// Sends lost while the other half of their pair arrived.
     lost: f64,
-    /// Sends that got through, where the other half tells that a loss would have been seen.
+    /// Sends that arrived, in pairs where a loss would have been counted.
     through: f64,
-    /// Pairs lost whole.
+    /// Pairs lost entirely.
     both_lost: f64,
-    /// Of those, such as did not follow upon another: outages last.
+    /// Runs of consecutive pairs lost entirely.
     episodes: f64,
 }
 
-/// What became of frames on one link.
+/// Outcome of frames on one link.
 ///
-/// Each lost one may be sent again over the same link after a round trip timeout; what became of
-/// more sends does not count.
+/// A lost frame may be retransmitted over the same link after one RTO. Further sends are not
+/// counted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Acks {
     /// Frames sent for the first time.
     pub sent: u32,
-    /// Of those, not acknowledged in time.
+    /// Frames not acknowledged in time.
     pub lost: u32,
-    /// Of those, sent again.
+    /// Lost frames that were retransmitted.
     pub again: u32,
-    /// Of those, lost again.
+    /// Retransmissions that were lost too.
     pub lost_again: u32,
 }
 
-/// What is believed of a link before it was tried, and what its first few tries are weighed with:
-/// the overlay's median.
+/// Prior estimate for a link with few samples: the median of the overlay's links.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Prior {
     /// Loss, 0..=1.
@@ -60,16 +60,16 @@ pub struct Prior {
     pub outage: f64,
 }
 
-/// Tries that the prior counts for: 50, a dozen seconds of an idle link.
+/// Weight of the prior in samples: about twelve seconds of an idle link.
 const PRIOR_WEIGHT: f64 = 50.0;
 
-/// In 0..=1; what is no number is taken for 0.
+/// Clamps to 0..=1, mapping NaN to 0.
 pub(crate) fn probability(value: f64) -> f64 {
     if value > 0.0 { value.min(1.0) } else { 0.0 }
 }
 
 impl Default for Prior {
-    /// Of an overlay that nobody measured: one in a thousand each.
+    /// The prior for an unmeasured overlay: 0.001 each.
     fn default() -> Self {
         Self {
             loss: 1e-3,
@@ -79,7 +79,7 @@ impl Default for Prior {
 }
 
 impl Prior {
-    /// Both in 0..=1; what is no number counts as 0.
+    /// Clamps both values to 0..=1, mapping NaN to 0.
     #[must_use]
     pub fn clamped(self) -> Self {
         Self {
@@ -88,7 +88,7 @@ impl Prior {
         }
     }
 
-    /// The median of what others tell of their links, each figure by itself; `None` of no links.
+    /// Separate medians of loss and outage; `None` without links.
     pub fn median(links: impl IntoIterator<Item = Self>) -> Option<Self> {
         let links = links.into_iter().map(Self::clamped);
         let (mut loss, mut outage): (Vec<f64>, Vec<f64>) =
@@ -105,7 +105,8 @@ impl Prior {
 }
 
 impl Tries {
-    /// Counts a pair of probes by what got through; `follows`: the pair before was lost whole.
+    /// Counts a probe pair by which halves arrived. `follows` is true if the previous pair was lost
+    /// entirely.
     pub fn add_pair(&mut self, first: bool, second: bool, follows: bool) {
         self.firsts += 1.0;
         match (first, second) {
@@ -118,19 +119,19 @@ impl Tries {
         }
     }
 
-    /// Counts frames. Those that were lost and not sent again are shared out: `both_lost_share` of
-    /// them would have been lost again. Counts that contradict each other are cut.
+    /// Counts frames. Of the lost frames that were not retransmitted, the fraction
+    /// `both_lost_share` is assumed to be lost twice. Inconsistent counts are clamped.
     pub fn add_acks(&mut self, acks: Acks, both_lost_share: f64, follows: bool) {
         let lost = acks.lost.min(acks.sent);
         let again = acks.again.min(lost);
         let lost_again = f64::from(acks.lost_again.min(again));
         let share = probability(both_lost_share);
         let both_lost = lost_again + f64::from(lost - again) * share;
-        let mended = f64::from(lost) - both_lost;
+        let recovered = f64::from(lost) - both_lost;
         self.firsts += f64::from(acks.sent);
-        self.lost += mended;
-        // `mended / through` has to be the loss, and no second sends tell of more.
-        self.through += f64::from(acks.sent - lost) - mended;
+        self.lost += recovered;
+        // Keep `recovered / through` equal to the loss; successful frames have no second send.
+        self.through += f64::from(acks.sent - lost) - recovered;
         self.both_lost += both_lost;
         if both_lost >= 1.0 && !follows {
             self.episodes += 1.0;
@@ -146,7 +147,8 @@ impl Tries {
         self.episodes += other.episodes;
     }
 
-    /// Lets all counts fade to this share of themselves.
+    /// Multiplies all counts by `to`.
+    // RENAME-PUB fade decay
     pub fn fade(&mut self, to: f64) {
         for count in [
             &mut self.firsts,
@@ -159,7 +161,7 @@ impl Tries {
         }
     }
 
-    /// What is believed of the loss.
+    /// Posterior distribution of the loss.
     pub fn loss(&self, prior: Prior) -> Beta {
         let (hits, misses) = (prior.loss, 1.0 - prior.loss);
         Beta::new(
@@ -168,16 +170,16 @@ impl Tries {
         )
     }
 
-    /// What is believed of the outage, if losses are as likely as expected here.
+    /// Posterior distribution of the outage, given the expected loss.
     ///
-    /// `lasting`: pairs lost one after the other count as one outage, of which there might as well
-    /// have been none or two. That is what a long time tells; of this very moment each pair tells.
+    /// With `lasting`, consecutive lost pairs count as one outage, which widens the distribution.
+    /// That suits long-term estimates. For the current state of a link, each pair counts.
     pub fn outage(&self, prior: Prior, lasting: bool) -> Outage {
         let loss = self.loss(prior).mean();
         let by_loss = loss * loss;
         let length = if lasting && self.episodes > 0.0 {
-            // Lengths without memory: their squares have the mean `2 m^2 - m`, and it is these that
-            // the variance of the sum comes from.
+            // Geometric lengths with mean m have a mean square of `2 m^2 - m`, which determines the
+            // variance of their sum.
             (2.0 * self.both_lost / self.episodes - 1.0).max(1.0)
         } else {
             1.0
@@ -195,7 +197,7 @@ impl Tries {
         }
     }
 
-    /// How likely a frame that was lost once is lost again one round trip timeout later.
+    /// Probability that a lost frame is lost again one RTO later.
     pub fn both_lost_share(&self, prior: Prior) -> f64 {
         let loss = self.loss(prior).mean();
         let outage = self.outage(prior, false).mean();
@@ -205,11 +207,11 @@ impl Tries {
     }
 }
 
-/// What is believed of an outage: of pairs lost whole, those that losses do not explain.
+/// Posterior distribution of an outage: the pairs lost entirely that loss does not explain.
 #[derive(Clone, Copy, Debug)]
 pub struct Outage {
     both_lost: Beta,
-    /// The share of pairs that two losses take.
+    /// Fraction of pairs lost through two independent losses.
     by_loss: f64,
 }
 
@@ -219,12 +221,13 @@ impl Outage {
         self.beyond_loss(self.both_lost.mean())
     }
 
-    /// The outage that the true one does not exceed with the likelihood `share`, 0..=1.
+    /// The quantile of the outage at probability `share`, 0..=1.
     pub fn quantile(&self, share: f64) -> f64 {
         self.beyond_loss(self.both_lost.quantile(share))
     }
 
-    /// How likely the true outage is at most `outage`.
+    /// Probability that the true outage is at most `outage`.
+    // RENAME-PUB cumulated cdf
     pub fn cumulated(&self, outage: f64) -> f64 {
         self.both_lost
             .cumulated(self.by_loss + (1.0 - self.by_loss) * outage)
@@ -244,46 +247,46 @@ mod tests {
 
     use super::*;
 
-    /// What the prior says drowns in these many tries.
+    /// Enough samples to make the prior negligible.
     const MANY: f64 = 1e7;
 
     #[test]
-    fn both_are_told_apart_as_the_two_quotients_have_it() {
-        let mut tries = Tries::default();
-        // Of 10,000 pairs 400 lost the first alone, as many the second alone, 100 both.
+    fn estimates_match_the_closed_formulas() {
+        let mut counts = Tries::default();
+        // Of 10,000 pairs, 400 lose only the first half, 400 only the second, and 100 both.
         for _ in 0..400 {
-            tries.add_pair(false, true, false);
-            tries.add_pair(true, false, false);
+            counts.add_pair(false, true, false);
+            counts.add_pair(true, false, false);
         }
         for _ in 0..100 {
-            tries.add_pair(false, false, false);
+            counts.add_pair(false, false, false);
         }
         for _ in 0..9_100 {
-            tries.add_pair(true, true, false);
+            counts.add_pair(true, true, false);
         }
         let (p1, p11) = (0.05, 0.01);
         let loss = (p1 - p11) / (1.0 - p1);
         let outage = 1.0 - (1.0 - p1) / (1.0 - loss);
-        tries.fade(MANY / 1e4);
+        counts.fade(MANY / 1e4);
         let prior = Prior::default();
-        assert!((tries.loss(prior).mean() - loss).abs() < 1e-5);
-        assert!((tries.outage(prior, false).mean() - outage).abs() < 1e-5);
+        assert!((counts.loss(prior).mean() - loss).abs() < 1e-5);
+        assert!((counts.outage(prior, false).mean() - outage).abs() < 1e-5);
     }
 
     #[test]
-    fn frames_and_pairs_say_the_same_of_a_link() {
-        // Of 100,000 frames 5,000 were lost, of which 1,000 again: as above.
+    fn frames_and_pairs_give_the_same_estimate() {
+        // Of 100,000 frames, 5,000 are lost and 1,000 are lost twice: the same rates as above.
         let acks = Acks {
             sent: 100_000,
             lost: 5_000,
             again: 5_000,
             lost_again: 1_000,
         };
-        let mut tries = Tries::default();
-        tries.add_acks(acks, 0.7, false);
+        let mut counts = Tries::default();
+        counts.add_acks(acks, 0.7, false);
         let prior = Prior::default();
-        assert!((tries.loss(prior).mean() - 0.04 / 0.95).abs() < 1e-4);
-        // Frames that were not sent again count as those did that were.
+        assert!((counts.loss(prior).mean() - 0.04 / 0.95).abs() < 1e-4);
+        // Frames without a retransmission count like those with one.
         let single = Acks {
             again: 0,
             lost_again: 0,
@@ -291,21 +294,21 @@ mod tests {
         };
         let mut shared = Tries::default();
         shared.add_acks(single, 0.2, false);
-        assert_eq!(shared, tries);
-        let share = tries.both_lost_share(prior);
+        assert_eq!(shared, counts);
+        let share = counts.both_lost_share(prior);
         assert!((share - 0.2).abs() < 1e-3, "{share}");
     }
 
     #[test]
-    fn one_long_outage_is_believed_less_than_many_short_ones() {
+    fn one_long_outage_gives_wider_bounds_than_many() {
         let (mut one, mut many) = (Tries::default(), Tries::default());
         for index in 0..2_000 {
             let lost = index < 20;
             one.add_pair(!lost, !lost, index > 0);
             many.add_pair(!lost, !lost, false);
         }
-        let bounds = |tries: &Tries| {
-            let outage = tries.outage(Prior::default(), true);
+        let bounds = |counts: &Tries| {
+            let outage = counts.outage(Prior::default(), true);
             (outage.quantile(0.1), outage.quantile(0.9))
         };
         let ((one_low, one_high), (many_low, many_high)) = (bounds(&one), bounds(&many));
@@ -314,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn the_median_takes_each_figure_by_itself() {
+    fn median_treats_loss_and_outage_separately() {
         let link = |loss, outage| Prior { loss, outage };
         let links = [link(0.1, 0.0), link(0.2, 0.5), link(f64::NAN, 0.2)];
         assert_eq!(Prior::median(links), Some(link(0.1, 0.2)));
@@ -323,28 +326,28 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_number_stays_in_its_range_whatever_comes_in(
+        fn posteriors_stay_in_range_for_any_input(
             pairs in proptest::collection::vec(any::<[bool; 3]>(), 0..40),
             acks in proptest::collection::vec(any::<([u32; 4], f64)>(), 0..4),
             loss: f64,
             outage: f64,
             share: f64,
         ) {
-            let mut tries = Tries::default();
+            let mut counts = Tries::default();
             for [first, second, follows] in pairs {
-                tries.add_pair(first, second, follows);
+                counts.add_pair(first, second, follows);
             }
             for ([sent, lost, again, lost_again], share) in acks {
-                tries.add_acks(Acks { sent, lost, again, lost_again }, share, false);
+                counts.add_acks(Acks { sent, lost, again, lost_again }, share, false);
             }
             let prior = Prior { loss, outage }.clamped();
             for lasting in [false, true] {
-                let outage = tries.outage(prior, lasting);
-                for value in [outage.mean(), outage.quantile(share), tries.loss(prior).mean()] {
+                let outage = counts.outage(prior, lasting);
+                for value in [outage.mean(), outage.quantile(share), counts.loss(prior).mean()] {
                     prop_assert!((0.0..=1.0).contains(&value), "{value}");
                 }
             }
-            prop_assert!((0.0..=1.0).contains(&tries.both_lost_share(prior)));
+            prop_assert!((0.0..=1.0).contains(&counts.both_lost_share(prior)));
         }
     }
 }

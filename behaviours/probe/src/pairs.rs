@@ -1,71 +1,74 @@
-//! Probe pairs: two probes one round trip timeout apart, and what the far end says of them.
+//! Probe pairs: two probes sent one RTO apart, and the receiver's verdict on them.
 //!
-//! What counts is the way there alone, since frames go that way. So the far end judges: a probe is
-//! *in time* if it took no more than a given slack longer than the fastest of late, by the sender's
-//! stamp. Clocks need not agree for that, only run at the same rate. Over streams nothing is lost,
-//! it is late, and that is how it shows. Each answer names the newest 64 probes that were in time,
-//! so a lost answer is made good by the next. It is stamped as well: a round trip counts for the
-//! delay of the link only if both ways were in time.
+//! Only the forward direction matters, because frames travel that way, so the receiver judges each
+//! probe. A probe is *in time* if its transit time exceeds the recent minimum by at most a given
+//! slack. Transit times come from the sender's timestamp, so the clocks need only run at the same
+//! rate. On a reliable stream, loss shows up as such lateness.
 //!
-//! Weaknesses: no answer for 1.5 s counts as lost, though the way back alone may be out. The far
-//! end can make a link look as good or bad as it likes; it could drop the frames as well.
+//! Each reply has a bitmap of the last 64 probes, so the next reply makes up for a lost one.
+//! Replies carry timestamps too. A round trip counts as a delay sample only if both directions were
+//! in time.
+//!
+//! A probe without a reply for 1.5 s counts as lost, even if only the return path failed. The
+//! receiver can make a link appear as good or bad as it likes, but it could equally drop the
+//! frames.
 
 use std::{collections::VecDeque, time::Duration};
 
 use opus_core::Time;
 
-/// A probe that no answer spoke of for this long is lost.
-pub(crate) const GIVE_UP: Duration = Duration::from_millis(1_500);
+/// Time after which a probe without a verdict counts as lost.
+pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// The fastest of late: of the last 15 to 30 s. Clocks that run apart by a ten-thousandth have 3 ms
-/// between them by then.
-const TURN: Duration = Duration::from_secs(15);
+/// Rotation period of the minimum, which thus covers 15 to 30 s. Clocks that differ by 100 ppm
+/// drift 3 ms apart in that time.
+const ROTATION: Duration = Duration::from_secs(15);
 
-/// How much longer than the fastest of late something took, from the other end's stamps.
+/// Measures transit time above the recent minimum, from the peer's timestamps.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Fastest {
-    /// The least difference of both clocks at an arrival, in this turn and the one before, in
-    /// microseconds; wraps.
-    least_us: Option<[u32; 2]>,
-    turned_at: Time,
+pub(crate) struct Lateness {
+    /// Minimum clock difference on arrival in the current and the previous period, in microseconds;
+    /// wraps.
+    min_us: Option<[u32; 2]>,
+    rotated_at: Time,
 }
 
-impl Fastest {
-    /// Takes what was sent at `sent_us` by the other end's clock; gives how much longer it took, in
+impl Lateness {
+    /// Records a message with the peer's timestamp `sent_us`, and returns its lateness in
     /// microseconds.
     pub(crate) fn late_us(&mut self, now: Time, sent_us: u32) -> u32 {
         let difference_us = clock_us(now).wrapping_sub(sent_us);
-        let [mut this, mut before] = self.least_us.unwrap_or([difference_us; 2]);
-        if now.since(self.turned_at) >= TURN {
+        let [mut this, mut before] = self.min_us.unwrap_or([difference_us; 2]);
+        if now.since(self.rotated_at) >= ROTATION {
             (this, before) = (difference_us, this);
-            self.turned_at = now;
+            self.rotated_at = now;
         }
         this = earlier(this, difference_us);
-        self.least_us = Some([this, before]);
+        self.min_us = Some([this, before]);
         difference_us.wrapping_sub(earlier(this, before))
     }
 }
 
-/// The far end: which of the newest 64 probes of a peer came in time.
+/// Receiver side: which of a peer's last 64 probes arrived in time.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Arrivals {
     newest: u32,
-    /// Bit `i` is the probe `i` before the newest.
+    /// Bit `i` stands for probe `newest - i`.
     in_time: u64,
-    fastest: Fastest,
+    lateness: Lateness,
 }
 
 impl Arrivals {
-    /// Takes the probe `number`, sent at `sent_us` by the peer's clock; gives the newest number and
-    /// which were in time up to there.
-    pub(crate) fn take(
+    /// Records probe `number` with the peer's timestamp `sent_us`. Returns the newest number and
+    /// the bitmap.
+    pub(crate) fn record(
         &mut self,
         now: Time,
         number: u32,
         sent_us: u32,
         slack_us: u32,
     ) -> (u32, u64) {
-        let late_us = self.fastest.late_us(now, sent_us);
+        let late_us = self.lateness.late_us(now, sent_us);
         let ahead = number.wrapping_sub(self.newest);
         let bit = if ahead <= u32::MAX / 2 {
             self.in_time = self.in_time.checked_shl(ahead).unwrap_or(0);
@@ -81,7 +84,7 @@ impl Arrivals {
     }
 }
 
-/// The lesser of two numbers that wrap.
+/// The earlier of two wrapping timestamps.
 const fn earlier(a: u32, b: u32) -> u32 {
     if b.wrapping_sub(a) > u32::MAX / 2 {
         b
@@ -90,73 +93,72 @@ const fn earlier(a: u32, b: u32) -> u32 {
     }
 }
 
-/// The low bits of a clock in microseconds: they come again after 71 minutes.
+/// The low 32 bits of the time in microseconds, which wrap after 71 minutes.
 #[expect(clippy::cast_possible_truncation, reason = "it wraps on purpose")]
 pub(crate) const fn clock_us(now: Time) -> u32 {
     now.as_micros() as u32
 }
 
-/// Where one half of a pair is.
+/// State of one probe of a pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Half {
-    /// It will be sent then.
+    /// To be sent at this time.
     Due(Time),
-    /// Sent then, and nothing was said of it.
+    /// Sent at this time, with no verdict yet.
     Sent(Time),
-    /// Whether it got through in time.
+    /// Whether it arrived in time.
     Known(bool),
 }
 
-/// The near end: pairs whose fate is open.
+/// Sender side: pairs whose outcome is still open.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Pairs {
-    /// The number of the first half of the oldest pair.
+    /// Number of the first probe of the oldest pair.
     first: u32,
-    /// Oldest first. Each ends [`GIVE_UP`] after its second half was sent, at the latest.
-    open: VecDeque<Pair>,
+    /// Oldest first. A pair closes at most [`PROBE_TIMEOUT`] after its second probe was sent.
+    open: VecDeque<ProbePair>,
 }
 
 #[derive(Clone, Debug)]
-struct Pair {
+struct ProbePair {
     sent_at: Time,
     halves: [Half; 2],
 }
 
-/// What became of a pair.
+/// Outcome of a pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Fate {
-    /// When its first half was sent.
+pub(crate) struct PairOutcome {
+    /// When its first probe was sent.
     pub(crate) sent_at: Time,
-    /// Which half got through in time.
+    /// Which probes arrived in time.
     pub(crate) through: [bool; 2],
 }
 
 impl Pairs {
-    /// Begins a pair; gives the number of its first half, which is sent now. The second is due
-    /// `apart` later.
+    /// Starts a pair and returns the number of its first probe. The second is due `apart` later.
     pub(crate) fn begin(&mut self, now: Time, apart: Duration) -> u32 {
-        let before = u32::try_from(self.open.len()).expect("pairs end soon");
-        self.open.push_back(Pair {
+        let before = u32::try_from(self.open.len()).expect("few pairs are open");
+        self.open.push_back(ProbePair {
             sent_at: now,
             halves: [Half::Sent(now), Half::Due(now + apart)],
         });
         self.first.wrapping_add(2 * before)
     }
 
-    /// The number of a second half that is due, which is sent now.
+    /// Returns the number of a second probe that is due, and marks it as sent.
     pub(crate) fn repeat(&mut self, now: Time) -> Option<u32> {
-        let is_due = |pair: &Pair| matches!(pair.halves[1], Half::Due(at) if at <= now);
+        let is_due = |pair: &ProbePair| matches!(pair.halves[1], Half::Due(at) if at <= now);
         let at = self.open.iter().position(is_due)?;
         self.open[at].halves[1] = Half::Sent(now);
-        let before = u32::try_from(at).expect("pairs end soon");
+        let before = u32::try_from(at).expect("few pairs are open");
         Some(self.first.wrapping_add(2 * before + 1))
     }
 
-    /// Takes what the far end says; gives the round trip of the probe that it answers.
+    /// Handles a reply, and returns the round-trip time of the probe that it answers.
     ///
-    /// A probe that is not in time is lost as soon as one was answered that left more than `slack`
-    /// after it.
-    pub(crate) fn answered(
+    /// A probe missing from the bitmap is lost once a probe sent more than `slack` later is
+    /// answered.
+    pub(crate) fn on_reply(
         &mut self,
         now: Time,
         newest: u32,
@@ -181,38 +183,38 @@ impl Pairs {
         Some(now.since(newest_at))
     }
 
-    /// The fate of the oldest pair, once it is known or given up.
-    pub(crate) fn next_fate(&mut self, now: Time) -> Option<Fate> {
+    /// Takes the outcome of the oldest pair, once it is known or has timed out.
+    pub(crate) fn next_outcome(&mut self, now: Time) -> Option<PairOutcome> {
         let pair = self.open.front()?;
         let through = |half| match half {
             Half::Known(through) => Some(through),
-            Half::Sent(at) if now.since(at) >= GIVE_UP => Some(false),
+            Half::Sent(at) if now.since(at) >= PROBE_TIMEOUT => Some(false),
             Half::Sent(_) | Half::Due(_) => None,
         };
         let [first, second] = pair.halves.map(through);
-        let fate = Fate {
+        let outcome = PairOutcome {
             sent_at: pair.sent_at,
             through: [first?, second?],
         };
         self.open.pop_front();
         self.first = self.first.wrapping_add(2);
-        Some(fate)
+        Some(outcome)
     }
 
-    /// When a second half is due or the oldest pair is given up, whichever is first.
+    /// When the next second probe is due or the oldest pair times out, whichever is first.
     pub(crate) fn next(&self) -> Option<Time> {
         let halves = self.open.iter().flat_map(|pair| pair.halves);
         let due = halves.filter_map(|half| match half {
             Half::Due(at) => Some(at),
             Half::Sent(_) | Half::Known(_) => None,
         });
-        // Fates are told in order: until that of the oldest is known, those behind it wait.
+        // Outcomes are reported in order, so only the oldest pair's timeout matters.
         let oldest = self.open.front().into_iter().flat_map(|pair| pair.halves);
-        let given_up = oldest.filter_map(|half| match half {
-            Half::Sent(at) | Half::Due(at) => Some(at + GIVE_UP),
+        let timeouts = oldest.filter_map(|half| match half {
+            Half::Sent(at) | Half::Due(at) => Some(at + PROBE_TIMEOUT),
             Half::Known(_) => None,
         });
-        due.min().into_iter().chain(given_up.max()).min()
+        due.min().into_iter().chain(timeouts.max()).min()
     }
 
     fn half(&mut self, number: u32) -> Option<&mut Half> {
@@ -235,30 +237,31 @@ mod tests {
     }
 
     #[test]
-    fn what_takes_longer_than_the_fastest_and_the_slack_is_late() {
+    fn probe_beyond_minimum_plus_slack_is_late() {
         let mut arrivals = Arrivals::default();
-        // The peer's clock is ahead by an hour and a bit, and wraps on the way.
+        // The peer's clock is over an hour ahead, and wraps during the test.
         let sent_us = |ms: u64| clock_us(at(ms + 4_294_000));
         let slack_us = 10_000;
-        let mut take = |now, number, sent| arrivals.take(at(now), number, sent_us(sent), slack_us);
+        let mut take =
+            |now, number, sent| arrivals.record(at(now), number, sent_us(sent), slack_us);
         assert_eq!(take(130, 7, 100), (7, 0b1));
         assert_eq!(take(255, 8, 230), (8, 0b11), "faster");
         assert_eq!(take(395, 9, 360), (9, 0b111));
         assert_eq!(
             take(536, 11, 500),
             (11, 0b11100),
-            "late, and the one before is lost"
+            "late, and its predecessor is missing"
         );
         assert_eq!(take(537, 10, 520), (11, 0b11110), "overtaken");
         assert_eq!(
             take(2_000, 3_000_000_000, 1_970).1,
             0b11110,
-            "older than all"
+            "older than the bitmap"
         );
     }
 
     #[test]
-    fn a_route_that_grew_longer_is_in_time_again_after_half_a_minute() {
+    fn adapts_to_a_longer_route_within_30_s() {
         let mut arrivals = Arrivals::default();
         let mut in_time = Vec::new();
         for second in 0..60 {
@@ -266,7 +269,7 @@ mod tests {
             let sent = at(1_000 * second);
             let now = sent + Duration::from_millis(takes_ms);
             let number = u32::try_from(second).unwrap();
-            in_time.push(arrivals.take(now, number, clock_us(sent), 10_000).1 & 1);
+            in_time.push(arrivals.record(now, number, clock_us(sent), 10_000).1 & 1);
         }
         assert_eq!(in_time[..10], [1; 10]);
         assert_eq!(in_time[10..16], [0; 6]);
@@ -274,56 +277,56 @@ mod tests {
     }
 
     #[test]
-    fn each_half_has_its_fate_and_lost_answers_are_made_good() {
+    fn later_reply_makes_up_for_a_lost_one() {
         let mut pairs = Pairs::default();
-        let mut fates = Vec::new();
+        let mut outcomes = Vec::new();
         assert_eq!(pairs.begin(at(0), APART), 0);
         assert_eq!((pairs.next(), pairs.repeat(at(24))), (Some(at(25)), None));
         assert_eq!(pairs.repeat(at(25)), Some(1));
-        // The answer to the first was lost; that to the second speaks of both.
+        // The first reply was lost; the second covers both probes.
         assert_eq!(
-            pairs.answered(at(45), 1, 0b11, SLACK),
+            pairs.on_reply(at(45), 1, 0b11, SLACK),
             Some(Duration::from_millis(20))
         );
-        fates.extend(pairs.next_fate(at(45)));
+        outcomes.extend(pairs.next_outcome(at(45)));
         assert_eq!(pairs.begin(at(250), APART), 2);
         assert_eq!(pairs.repeat(at(275)), Some(3));
         assert_eq!(
-            pairs.answered(at(295), 3, 0b1101, SLACK),
+            pairs.on_reply(at(295), 3, 0b1101, SLACK),
             Some(Duration::from_millis(20))
         );
-        fates.extend(pairs.next_fate(at(295)));
+        outcomes.extend(pairs.next_outcome(at(295)));
         assert_eq!(pairs.begin(at(500), APART), 4);
         assert_eq!(
-            pairs.answered(at(520), 4, 0b11011, SLACK),
+            pairs.on_reply(at(520), 4, 0b11011, SLACK),
             Some(Duration::from_millis(20))
         );
         assert_eq!(pairs.repeat(at(525)), Some(5));
-        assert_eq!(pairs.next_fate(at(2_024)), None);
+        assert_eq!(pairs.next_outcome(at(2_024)), None);
         assert_eq!(pairs.next(), Some(at(2_025)));
-        fates.extend(pairs.next_fate(at(2_025)));
-        let through: Vec<_> = fates.iter().map(|fate| fate.through).collect();
+        outcomes.extend(pairs.next_outcome(at(2_025)));
+        let through: Vec<_> = outcomes.iter().map(|outcome| outcome.through).collect();
         assert_eq!(through, [[true, true], [false, true], [true, false]]);
-        assert_eq!((fates[2].sent_at, pairs.next()), (at(500), None));
+        assert_eq!((outcomes[2].sent_at, pairs.next()), (at(500), None));
     }
 
     #[test]
-    fn an_answer_that_overtook_another_condemns_nobody() {
+    fn reordered_reply_marks_no_probe_as_lost() {
         let mut pairs = Pairs::default();
         let close = Duration::from_millis(5);
         pairs.begin(at(0), close);
         pairs.repeat(at(5));
-        pairs.answered(at(25), 1, 0b01, SLACK);
+        pairs.on_reply(at(25), 1, 0b01, SLACK);
         assert_eq!(
-            pairs.next_fate(at(25)),
+            pairs.next_outcome(at(25)),
             None,
-            "the first may be in time yet"
+            "the first may still be in time"
         );
         pairs.begin(at(250), close);
-        pairs.answered(at(270), 2, 0b111, SLACK);
-        assert_eq!(pairs.next_fate(at(270)).unwrap().through, [true, true]);
+        pairs.on_reply(at(270), 2, 0b111, SLACK);
+        assert_eq!(pairs.next_outcome(at(270)).unwrap().through, [true, true]);
         assert_eq!(
-            pairs.answered(at(271), 99, u64::MAX, SLACK),
+            pairs.on_reply(at(271), 99, u64::MAX, SLACK),
             None,
             "never sent"
         );

@@ -1,4 +1,4 @@
-//! One measured path: a window of round trips and what follows from it.
+//! One measured path: a window of pings and its statistics.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -7,40 +7,39 @@ use opus_model::coordinate::Coordinate;
 
 use crate::PathStats;
 
-/// Probes in the window. 64: at one ping each 5 s a watched path remembers five minutes.
+/// Pings in the window: five minutes for a watched peer at one ping per 5 s.
 const WINDOW: usize = 64;
 
 /// The outcome of one ping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sample {
-    /// Round trip in microseconds.
+    /// Round-trip time in microseconds.
     Answered(u32),
-    /// Round trip in microseconds that also opened the protocol's substreams: counts only while
-    /// there is nothing better.
+    /// Round-trip time in microseconds that includes stream setup. Used only without other samples.
     Setup(u32),
-    /// No answer in time.
+    /// The ping timed out.
     Lost,
 }
 
-/// What is remembered of the path to one peer.
+/// Ping history of one peer.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Path {
-    /// At most [`WINDOW`], oldest first. Overflow: the oldest goes.
+    /// At most [`WINDOW`] samples, oldest first. Overflow: the oldest is dropped.
     window: VecDeque<Sample>,
     smoothed_us: Option<u32>,
     answered_at: Option<Time>,
-    /// When the peer last turned out to be unreachable, and has not connected since.
+    /// When the peer was last found unreachable; cleared when it connects.
     pub(crate) unreachable_at: Option<Time>,
-    /// Until when it is not asked by datagram, since only a dial reached it.
-    pub(crate) deaf_until: Time,
-    /// When anything was last heard or asked of it.
+    /// Datagram pings are suspended until this time, because only a dial reached the peer.
+    pub(crate) no_datagrams_until: Time,
+    /// When the path was last used.
     pub(crate) touched_at: Time,
-    /// The peer's coordinate, as it told us.
+    /// The coordinate that the peer reported.
     pub(crate) coordinate: Option<Coordinate>,
 }
 
 impl Path {
-    /// Takes the outcome of one ping.
+    /// Records the outcome of one ping.
     pub(crate) fn record(&mut self, now: Time, sample: Sample) {
         if self.window.len() >= WINDOW {
             self.window.pop_front();
@@ -57,13 +56,13 @@ impl Path {
         }
     }
 
-    /// Whether the newest answer is at most `age_max` old.
+    /// Whether the newest reply is at most `age_max` old.
     pub(crate) fn is_fresh(&self, now: Time, age_max: Duration) -> bool {
         self.answered_at
             .is_some_and(|answered| now.since(answered) <= age_max)
     }
 
-    /// What is known, or `None` if no answer is in the window.
+    /// Current statistics; `None` if the window has no reply.
     pub(crate) fn stats(&self, now: Time) -> Option<PathStats> {
         let answered_at = self.answered_at?;
         let mut round_trips = self.round_trips();
@@ -74,7 +73,7 @@ impl Path {
         let lost = self.window.iter().filter(|&&s| s == Sample::Lost).count();
         Some(PathStats {
             rtt_min_us,
-            rtt_floor_us: rtt_min_us - (next_us - rtt_min_us).min(rtt_min_us / FLOOR_SHARE),
+            rtt_floor_us: rtt_min_us - (next_us - rtt_min_us).min(rtt_min_us / FLOOR_DIVISOR),
             rtt_smoothed_us: self.smoothed_us.unwrap_or(rtt_min_us),
             rtt_p95_us,
             sent: u32::try_from(self.window.len()).expect("a window is small"),
@@ -83,7 +82,7 @@ impl Path {
         })
     }
 
-    /// The counted round trips, or those with set-up in them while there are no others.
+    /// The counted round trips, or the setup round trips if there are none.
     fn round_trips(&self) -> Vec<u32> {
         let counted = self.window.iter().filter_map(|&sample| match sample {
             Sample::Answered(rtt_us) => Some(rtt_us),
@@ -101,8 +100,8 @@ impl Path {
     }
 }
 
-/// The floor is below the smallest round trip by at most this share of it.
-const FLOOR_SHARE: u32 = 20;
+/// The floor lies below the minimum by at most the minimum divided by this value.
+const FLOOR_DIVISOR: u32 = 20;
 
 /// Exponential smoothing with weight 1/8 (Jacobson 1988), in whole microseconds.
 fn smooth(before: Option<u32>, rtt_us: u32) -> u32 {
@@ -110,7 +109,7 @@ fn smooth(before: Option<u32>, rtt_us: u32) -> u32 {
         return rtt_us;
     };
     let sum = u64::from(before) * 7 + u64::from(rtt_us) + 4;
-    u32::try_from(sum / 8).expect("a mean of two u32 is one")
+    u32::try_from(sum / 8).expect("a mean of u32 values fits in u32")
 }
 
 /// Index of the 95th percentile among `len` sorted values, by the nearest rank.
@@ -133,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn the_figures_of_a_known_window_are_right() {
+    fn statistics_match_a_known_window() {
         let answers = (1..=20).map(|ms| Sample::Answered(ms * 1_000));
         let path = path(answers.chain([Sample::Lost, Sample::Lost]));
         let stats = path.stats(Time::from_secs(25)).unwrap();
@@ -145,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_trip_with_set_up_in_it_counts_only_alone() {
+    fn setup_round_trip_counts_only_without_other_samples() {
         let alone = path([Sample::Setup(90)]);
         assert_eq!(alone.stats(Time::from_secs(2)).unwrap().rtt_min_us, 90);
         let more = path([Sample::Setup(90), Sample::Answered(100)]);
@@ -155,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_without_an_answer_is_not_known() {
+    fn path_without_replies_has_no_statistics() {
         let silent = path([Sample::Lost, Sample::Lost]);
         assert_eq!(silent.stats(Time::from_secs(3)), None);
         assert!(!silent.is_fresh(Time::from_secs(3), Duration::MAX));
@@ -168,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn the_smallest_of_the_window_forgets_what_left_it() {
+    fn minimum_ignores_samples_outside_the_window() {
         let early = [Sample::Answered(1)];
         let path = path(early.into_iter().chain([Sample::Answered(500); WINDOW]));
         let stats = path.stats(Time::from_secs(99)).unwrap();
@@ -177,16 +176,16 @@ mod tests {
 
     proptest! {
         #[test]
-        fn figures_are_ordered_and_within_the_samples(
+        fn statistics_are_ordered_and_within_the_samples(
             rtts in proptest::collection::vec(any::<u32>(), 1..100),
         ) {
             let path = path(rtts.iter().map(|&rtt| Sample::Answered(rtt)));
             let stats = path.stats(Time::from_secs(200)).unwrap();
-            let most = *rtts.iter().max().unwrap();
-            let least = *rtts.iter().min().unwrap();
+            let max = *rtts.iter().max().unwrap();
+            let min = *rtts.iter().min().unwrap();
             prop_assert!(stats.rtt_min_us <= stats.rtt_p95_us);
-            prop_assert!(stats.rtt_min_us >= least && stats.rtt_p95_us <= most);
-            prop_assert!((least..=most).contains(&stats.rtt_smoothed_us));
+            prop_assert!(stats.rtt_min_us >= min && stats.rtt_p95_us <= max);
+            prop_assert!((min..=max).contains(&stats.rtt_smoothed_us));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Peers that ask without a connection, and whether our own such questions are worth asking.
+//! Datagram pings: rate limits for incoming ones, and backoff for outgoing ones.
 
 use std::time::Duration;
 
@@ -6,41 +6,39 @@ use opus_core::{Bucket, FlatMap, NodeId, Time};
 
 use crate::Config;
 
-/// How often a stranger moves us by what it says, while it is remembered: as often as one
-/// measurement has it.
+/// Maximum coordinate updates from one tracked sender; as many as one measurement causes.
 const STEPS_MAX: u8 = 2;
 
-/// How often all strangers together move us, a second and at once after a rest: identities cost
-/// nothing.
+/// Rate per second and burst of coordinate updates from all senders together. Identities are free,
+/// so a per-sender limit is not enough.
 const STEPS: (u32, u32) = (1, 32);
 
-/// Strangers are forgotten after this: as long as an unwanted connection is kept.
-const STRANGER_IDLE: Duration = Duration::from_secs(60);
+/// Idle time after which a sender is dropped; the same as for an unused connection.
+const SENDER_IDLE: Duration = Duration::from_secs(60);
 
-/// So many peers in a row that only a dial reached mean that datagrams do not get through here.
-const IN_VAIN_MAX: u8 = 4;
+/// Consecutive peers reachable only by dial after which datagrams count as blocked locally.
+const FAILURES_MAX: u8 = 4;
 
-/// Whom we answer without a connection, and how much. Whatever exceeds it gets no answer, and no
-/// penalty: anybody may send again what another once said.
+/// Rate limits for datagram pings. Excess pings are dropped without a penalty, because anyone can
+/// replay another node's datagram.
 #[derive(Clone, Debug)]
-pub(crate) struct Strangers {
-    /// At most `Config::strangers_max`. Overflow: the one heard longest ago is forgotten.
-    by_peer: FlatMap<NodeId, Stranger>,
-    /// What all of them together may ask.
+pub(crate) struct DatagramSenders {
+    /// At most `DatagramConfig::senders_max`. Overflow: the least recently seen is dropped.
+    by_peer: FlatMap<NodeId, DatagramSender>,
+    /// Rate limit for replies to all senders together.
     answers: Bucket,
-    /// How often all of them together may move us.
+    /// Rate limit for coordinate updates from all senders together.
     steps: Bucket,
 }
 
 #[derive(Clone, Debug)]
-struct Stranger {
+struct DatagramSender {
     answers: Bucket,
     steps: u8,
-    heard_at: Time,
+    seen_at: Time,
 }
 
-impl Strangers {
-    /// Nobody has asked yet.
+impl DatagramSenders {
     pub(crate) fn new(config: &Config) -> Self {
         Self {
             by_peer: FlatMap::new(),
@@ -49,69 +47,69 @@ impl Strangers {
         }
     }
 
-    /// Takes a token of what `peer` may ask, and one of what all may.
+    /// Takes one token from the limit of `peer` and one from the shared limit.
     pub(crate) fn admit(&mut self, config: &Config, now: Time, peer: NodeId) -> bool {
         if !self.by_peer.contains_key(&peer) {
             self.sweep(now);
             if self.by_peer.len() >= config.strangers_max.max(1) {
-                let oldest = self.by_peer.iter().min_by_key(|(_, known)| known.heard_at);
+                let oldest = self.by_peer.iter().min_by_key(|(_, known)| known.seen_at);
                 if let Some((&oldest, _)) = oldest {
                     self.by_peer.remove(&oldest);
                 }
             }
         }
-        let stranger = self.by_peer.get_or_insert_with(peer, || Stranger {
+        let sender = self.by_peer.get_or_insert_with(peer, || DatagramSender {
             answers: Bucket::new(config.answers_per_s, config.answers_burst),
             steps: 0,
-            heard_at: now,
+            seen_at: now,
         });
-        stranger.heard_at = now;
-        stranger.answers.take(now) && self.answers.take(now)
+        sender.seen_at = now;
+        sender.answers.take(now) && self.answers.take(now)
     }
 
-    /// Whether `peer` may move us once more by what it says, which nothing proves.
+    /// Whether another unverified round-trip time from `peer` may update the coordinate.
     pub(crate) fn may_step(&mut self, now: Time, peer: NodeId) -> bool {
-        let stranger = self.by_peer.get_mut(&peer);
-        stranger.is_some_and(|stranger| {
-            let may = stranger.steps < STEPS_MAX && self.steps.take(now);
-            stranger.steps += u8::from(may);
+        let sender = self.by_peer.get_mut(&peer);
+        sender.is_some_and(|sender| {
+            let may = sender.steps < STEPS_MAX && self.steps.take(now);
+            sender.steps += u8::from(may);
             may
         })
     }
 
-    /// Forgets who has not asked for a while.
+    /// Drops idle senders.
     pub(crate) fn sweep(&mut self, now: Time) {
         self.by_peer
-            .retain(|_, known| now.since(known.heard_at) < STRANGER_IDLE);
+            .retain(|_, known| now.since(known.seen_at) < SENDER_IDLE);
     }
 }
 
-/// Whether datagrams get through at all from where this node is.
+/// Suspends outgoing datagram pings when the local network appears to block them.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Hope {
-    /// Peers in a row that did not hear ours, but took a dial.
-    in_vain: u8,
-    /// No questions before this.
-    rests_until: Time,
+pub(crate) struct DatagramBackoff {
+    /// Consecutive peers that ignored datagrams but accepted a dial.
+    failures: u8,
+    /// End of the current suspension.
+    suspended_until: Time,
 }
 
-impl Hope {
-    /// Whether a question is worth its timeout.
-    pub(crate) fn is_left(&self, now: Time) -> bool {
-        now >= self.rests_until
+impl DatagramBackoff {
+    /// Whether datagram pings are currently allowed.
+    pub(crate) fn is_allowed(&self, now: Time) -> bool {
+        now >= self.suspended_until
     }
 
-    /// A question was answered.
-    pub(crate) fn renew(&mut self) {
+    /// Resets the backoff after a datagram pong.
+    pub(crate) fn reset(&mut self) {
         *self = Self::default();
     }
 
-    /// A peer that did not answer was there all the same. After a rest one more such is enough for
+    /// Records a peer that was reachable only by dial. After a suspension, one more failure starts
     /// the next.
-    pub(crate) fn dwindle(&mut self, now: Time, rest: Duration) {
-        self.in_vain = self.in_vain.saturating_add(1).min(IN_VAIN_MAX);
-        if self.in_vain == IN_VAIN_MAX {
-            self.rests_until = now + rest;
+    pub(crate) fn on_failure(&mut self, now: Time, suspension: Duration) {
+        self.failures = self.failures.saturating_add(1).min(FAILURES_MAX);
+        if self.failures == FAILURES_MAX {
+            self.suspended_until = now + suspension;
         }
     }
 }
@@ -121,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strangers_share_a_limit_and_a_full_table_forgets_the_one_heard_longest_ago() {
+    fn senders_share_a_limit_and_the_table_is_bounded() {
         let config = Config {
             strangers_max: 2,
             strangers_per_s: 1,
@@ -130,32 +128,34 @@ mod tests {
             ..Config::default()
         };
         let [a, b, c] = [1, 2, 3].map(NodeId::from_index);
-        let mut strangers = Strangers::new(&config);
+        let mut senders = DatagramSenders::new(&config);
         let mut admitted = |peer| {
-            let asked = (0..9).filter(|_| strangers.admit(&config, Time(5), peer));
-            (asked.count(), strangers.by_peer.len())
+            let asked = (0..9).filter(|_| senders.admit(&config, Time(5), peer));
+            (asked.count(), senders.by_peer.len())
         };
-        assert_eq!(admitted(a), (3, 1), "its own limit");
-        assert_eq!(admitted(b), (2, 2), "that of all");
+        assert_eq!(admitted(a), (3, 1), "per-sender limit");
+        assert_eq!(admitted(b), (2, 2), "shared limit");
         assert_eq!(admitted(c), (0, 2));
-        strangers.sweep(Time(5) + STRANGER_IDLE);
-        assert!(strangers.by_peer.is_empty());
+        senders.sweep(Time(5) + SENDER_IDLE);
+        assert!(senders.by_peer.is_empty());
     }
 
     #[test]
-    fn hope_ends_after_a_few_in_a_row_and_returns_after_a_rest() {
-        let rest = Duration::from_secs(100);
-        let mut hope = Hope::default();
-        for _ in 1..IN_VAIN_MAX {
-            hope.dwindle(Time::ZERO, rest);
-            assert!(hope.is_left(Time::ZERO));
+    fn consecutive_failures_suspend_datagrams_temporarily() {
+        let suspension = Duration::from_secs(100);
+        let mut backoff = DatagramBackoff::default();
+        for _ in 1..FAILURES_MAX {
+            backoff.on_failure(Time::ZERO, suspension);
+            assert!(backoff.is_allowed(Time::ZERO));
         }
-        hope.dwindle(Time::ZERO, rest);
-        assert!(!hope.is_left(Time::from_secs(99)) && hope.is_left(Time::from_secs(100)));
-        hope.dwindle(Time::from_secs(100), rest);
-        assert!(!hope.is_left(Time::from_secs(199)));
-        hope.renew();
-        hope.dwindle(Time::from_secs(200), rest);
-        assert!(hope.is_left(Time::from_secs(200)));
+        backoff.on_failure(Time::ZERO, suspension);
+        assert!(
+            !backoff.is_allowed(Time::from_secs(99)) && backoff.is_allowed(Time::from_secs(100))
+        );
+        backoff.on_failure(Time::from_secs(100), suspension);
+        assert!(!backoff.is_allowed(Time::from_secs(199)));
+        backoff.reset();
+        backoff.on_failure(Time::from_secs(200), suspension);
+        assert!(backoff.is_allowed(Time::from_secs(200)));
     }
 }

@@ -1,15 +1,13 @@
-//! The scenario ring: when each link worked, as it was. The joint distribution of links is what
-//! they did at the same time, so it needs no model of why they fail.
+//! Per-slot history of when each link worked. Simultaneous outcomes form an empirical joint
+//! distribution, so no model of failure causes is needed.
 //!
-//! Time is cut into slots of 100 ms with a common number. A link has a bit per slot: its first
-//! frame or probe of that slot got through. A node keeps the newest of its own links ([`Slots`])
-//! and tells 64 at a time ([`Word`]); who plans keeps 4,096 to 65,536 of all links it hears of
-//! ([`Ring`]). What was not tried, or not told, is known as missing.
+//! Time is divided into globally numbered slots of 100 ms. Each link has one bit per slot, set if
+//! its first frame or probe in that slot arrived. A node keeps the recent slots of its own links
+//! ([`Slots`]) and reports 64 at a time ([`Word`]). A planner keeps 4,096 to 65,536 slots of every
+//! reported link ([`Ring`]). Slots without a send or a report are marked as unknown.
 //!
-//! Slots are those of a clock that nodes share to some ten milliseconds. Links of one node are
-//! aligned whatever its clock says.
-//!
-//! Source: relay.md, section 6.
+//! Slot numbers come from system clocks, which agree to some tens of milliseconds. The links of one
+//! node are always aligned with each other.
 
 use std::time::Duration;
 
@@ -18,35 +16,37 @@ use opus_core::{FlatMap, NodeId};
 /// Length of a slot.
 pub const SLOT: Duration = Duration::from_micros(SLOT_US);
 
-/// The same in microseconds.
+/// Length of a slot in microseconds.
 pub(crate) const SLOT_US: u64 = 100_000;
 
-/// Slots told at a time.
+/// Slots per report.
 pub const WORD: u64 = 64;
 
-/// Slots that a clock may be ahead of ours: 1 s.
+/// Slots by which a reporter's clock may be ahead of ours: 1 s.
 const AHEAD_MAX: u64 = 10;
 
 /// A directed link between two nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+// RENAME-PUB Link LinkId
 pub struct Link {
-    /// Who sends.
+    /// The sender.
     pub from: NodeId,
-    /// Who receives.
+    /// The receiver.
     pub to: NodeId,
 }
 
-/// What a link did in 64 slots. Bit `i` is the slot `i` before the newest.
+/// Outcomes of a link in 64 slots. Bit `i` stands for the slot `i` before the newest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+// RENAME-PUB Word SlotWord
 pub struct Word {
-    /// Whether anything was tried and its fate is known.
+    /// Slots with a send whose outcome is known.
     pub known: u64,
-    /// Whether the first that was tried got through; 0 where nothing is known.
+    /// Slots whose first send arrived; 0 for unknown slots.
     pub up: u64,
 }
 
 impl Word {
-    /// No slot is up of which nothing is known.
+    /// Clears the `up` bits of unknown slots.
     #[must_use]
     pub const fn clamped(self) -> Self {
         let Self { known, up } = self;
@@ -57,18 +57,18 @@ impl Word {
     }
 }
 
-/// The newest 128 slots of a link of our own: a word, and as long again for fates to be learnt.
+/// The last 128 slots of a local link: one word, plus as much again for late outcomes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Slots {
     newest: u64,
-    /// Bit `i` is the slot `i` before the newest.
+    /// Bit `i` stands for the slot `i` before the newest.
     known: u128,
     up: u128,
 }
 
 impl Slots {
-    /// Notes what became of a frame or probe sent in `slot`; the first of a slot counts. One that
-    /// is forgotten already is not noted.
+    /// Records the outcome of a send in `slot`. Only the first outcome per slot counts, and slots
+    /// older than the window are ignored.
     pub fn note(&mut self, slot: u64, up: bool) {
         self.advance(slot);
         let bit = u32::try_from(self.newest - slot);
@@ -110,32 +110,31 @@ impl Slots {
     }
 }
 
-/// What all links did that we hear of: a row of bits each.
+/// The history of all reported links, as one row of bits per link.
 ///
-/// The oldest 64 slots make room for the newest 64 at once, so a row holds up to so many less than
-/// it has room for.
+/// Slots are recycled 64 at a time, so a row may hold up to 64 fewer than its capacity.
 #[derive(Clone, Debug)]
 pub struct Ring {
-    /// Of a row; a power of two.
+    /// Words per row; a power of two.
     words: usize,
-    /// At most `links_max`. Overflow: refused.
-    rows: FlatMap<Link, Row>,
+    /// At most `links_max` rows. Overflow: new links are rejected.
+    rows: FlatMap<Link, SlotRow>,
     links_max: usize,
 }
 
-/// One link's slots, by rising number from the lowest bit on; word `slot / 64` stands at its
-/// remainder by the number of words.
+/// One link's slots in ascending order from the lowest bit. Word `slot / 64` is stored at that
+/// number modulo the row length.
 #[derive(Clone, Debug)]
-struct Row {
-    /// The number of the newest word.
+struct SlotRow {
+    /// Number of the newest word.
     newest: u64,
     known: Box<[u64]>,
     up: Box<[u64]>,
 }
 
 impl Ring {
-    /// Room for `slots` of at most `links_max` links. Slots are rounded up to a power of two
-    /// between 4,096 and 65,536: seven minutes and two hours.
+    /// Creates a ring for at most `links_max` links. `slots` is rounded up to a power of two from
+    /// 4,096 (seven minutes) to 65,536 (about two hours).
     pub fn new(slots: usize, links_max: usize) -> Self {
         let slots = slots.clamp(4_096, 65_536).next_power_of_two();
         Self {
@@ -145,24 +144,27 @@ impl Ring {
         }
     }
 
-    /// Takes what was told of `link` up to and including the slot `newest`; `now`: our own slot.
+    /// Merges a report for `link` that ends with the slot `newest`; `now` is the local slot.
     ///
-    /// Tells whether it was kept. It is not if it is older than the ring or a second ahead of us,
-    /// or if there are too many links.
+    /// Returns `false` if the report is older than the ring, more than a second ahead, or for a new
+    /// link in a full ring.
     pub fn merge(&mut self, now: u64, link: Link, newest: u64, word: Word) -> bool {
         let oldest_word = (now / 64 + 2).saturating_sub(self.words as u64);
         let first = newest.saturating_sub(WORD - 1);
-        let lawful = newest <= now.saturating_add(AHEAD_MAX) && first / 64 >= oldest_word;
+        let valid = newest <= now.saturating_add(AHEAD_MAX) && first / 64 >= oldest_word;
         let is_full = self.rows.len() >= self.links_max && !self.rows.contains_key(&link);
-        if !lawful || is_full {
+        if !valid || is_full {
             return false;
         }
         let words = self.words;
-        let row = self.rows.get_or_insert_with(link, || Row::new(words));
-        // By rising slot from `first` on.
-        let unborn = (WORD - 1).saturating_sub(newest);
+        let row = self.rows.get_or_insert_with(link, || SlotRow::new(words));
+        // Reverse the bits into ascending order, starting at `first`.
+        let before_zero = (WORD - 1).saturating_sub(newest);
         let Word { known, up } = word.clamped();
-        let (known, up) = (known.reverse_bits() >> unborn, up.reverse_bits() >> unborn);
+        let (known, up) = (
+            known.reverse_bits() >> before_zero,
+            up.reverse_bits() >> before_zero,
+        );
         let (number, shift) = (first / 64, first % 64);
         row.advance(newest / 64);
         row.put(number, known << shift, up << shift);
@@ -172,18 +174,18 @@ impl Ring {
         true
     }
 
-    /// Forgets links that `keep` does not accept.
+    /// Keeps only the links that satisfy `keep`.
     pub fn retain(&mut self, mut keep: impl FnMut(Link) -> bool) {
         self.rows.retain(|&link, _| keep(link));
     }
 
-    /// All links, rising.
+    /// All links in ascending order.
     pub fn links(&self) -> impl Iterator<Item = Link> {
         self.rows.keys().copied()
     }
 
-    /// All links, rising, and what they did by rising slot: known and up, 64 slots a word, as many
-    /// words each. The last word holds the slot `now`.
+    /// All links in ascending order, each with its `known` and `up` words, oldest first. All rows
+    /// have the same length, and the last word contains the slot `now`.
     pub fn rows(&self, now: u64) -> impl Iterator<Item = (Link, Vec<(u64, u64)>)> {
         self.newest(now, self.words)
     }
@@ -193,7 +195,7 @@ impl Ring {
         self.words
     }
 
-    /// As [`rows`](Self::rows), the newest so many words at most.
+    /// Like [`rows`](Self::rows), but limited to the newest `words` words.
     pub(crate) fn newest(
         &self,
         now: u64,
@@ -203,13 +205,13 @@ impl Ring {
         let last = now / 64;
         self.rows.iter().map(move |(&link, row)| {
             let numbers = (0..words).map(|at| (last + 1 + at).checked_sub(words));
-            let told = numbers.map(|number| number.and_then(|number| row.get(number)));
-            (link, told.map(Option::unwrap_or_default).collect())
+            let reported = numbers.map(|number| number.and_then(|number| row.get(number)));
+            (link, reported.map(Option::unwrap_or_default).collect())
         })
     }
 }
 
-impl Row {
+impl SlotRow {
     fn new(words: usize) -> Self {
         let zeros = || vec![0; words].into_boxed_slice();
         Self {
@@ -220,19 +222,19 @@ impl Row {
     }
 
     fn at(&self, number: u64) -> usize {
-        // The remainder by a power of two.
+        // The row length is a power of two, so masking gives the remainder.
         let words = self.known.len() as u64;
         usize::try_from(number & (words - 1)).expect("a row is short")
     }
 
-    /// The word of this number, unless it is forgotten or was never told.
+    /// The word with this number, if it is within the row.
     fn get(&self, number: u64) -> Option<(u64, u64)> {
-        let told = number <= self.newest && number + self.known.len() as u64 > self.newest;
+        let reported = number <= self.newest && number + self.known.len() as u64 > self.newest;
         let at = self.at(number);
-        told.then(|| (self.known[at], self.up[at]))
+        reported.then(|| (self.known[at], self.up[at]))
     }
 
-    /// Makes room up to this word.
+    /// Advances to word `number`, clearing the recycled words.
     fn advance(&mut self, number: u64) {
         let from = (self.newest + 1).max(number.saturating_sub(self.known.len() as u64 - 1));
         for stale in from..=number {
@@ -267,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_of_a_slot_counts_and_a_late_fate_finds_its_slot() {
+    fn records_first_outcome_per_slot_even_when_late() {
         let mut slots = Slots::default();
         slots.note(200, true);
         slots.note(200, false);
@@ -285,48 +287,48 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_ring_holds_what_was_told_and_knows_what_is_missing(
+        fn ring_matches_reports_and_marks_unknown_slots(
             start in 0_u64..9_000,
-            told in proptest::collection::vec((0_u64..300, any::<u64>(), any::<u64>()), 1..60),
+            reported in proptest::collection::vec((0_u64..300, any::<u64>(), any::<u64>()), 1..60),
         ) {
             let mut ring = Ring::new(4_096, 1);
             let mut right = BTreeMap::new();
             let mut now = start;
-            for (later, known, truth) in told {
+            for (later, known, truth) in reported {
                 now += later;
                 let word = Word { known, up: truth & known };
-                // The truth of a slot does not change: a second word says the same of it.
-                let mut lawful = word;
+                // A slot's outcome never changes, so overlapping reports must agree.
+                let mut valid = word;
                 for bit in 0..64 {
                     let Some(slot) = now.checked_sub(bit) else {
                         continue;
                     };
                     if known >> bit & 1 == 1 {
                         let up = *right.entry(slot).or_insert(truth >> bit & 1 == 1);
-                        lawful.up = lawful.up & !(1 << bit) | u64::from(up) << bit;
+                        valid.up = valid.up & !(1 << bit) | u64::from(up) << bit;
                     }
                 }
-                prop_assert!(ring.merge(now, link(1), now, lawful));
+                prop_assert!(ring.merge(now, link(1), now, valid));
             }
             let first = (now / 64 + 1) * 64;
             let (_, row) = ring.rows(now).next().unwrap();
             for (at, (known, up)) in (0..).zip(row) {
                 for bit in 0..64 {
                     let slot = (first + at * 64 + bit).checked_sub(4_096);
-                    let told = slot.and_then(|slot| right.get(&slot)).copied();
+                    let reported = slot.and_then(|slot| right.get(&slot)).copied();
                     let held = (known >> bit & 1 == 1).then_some(up >> bit & 1 == 1);
-                    prop_assert_eq!(held, told, "slot {:?} at {}", slot, now);
+                    prop_assert_eq!(held, reported, "slot {:?} at {}", slot, now);
                 }
             }
         }
 
         #[test]
-        fn nothing_told_breaks_a_ring(
-            told in proptest::collection::vec(any::<(u64, u32, u64, u64, u64)>(), 0..40),
+        fn arbitrary_reports_keep_the_ring_consistent(
+            reported in proptest::collection::vec(any::<(u64, u32, u64, u64, u64)>(), 0..40),
         ) {
             let mut ring = Ring::new(0, 3);
             let mut now = 0;
-            for (later, from, newest, known, up) in told {
+            for (later, from, newest, known, up) in reported {
                 now += later % 10_000;
                 let newest = if up % 3 == 0 { newest } else { now.saturating_sub(newest % 9_000) };
                 ring.merge(now, link(from % 5), newest, Word { known, up });
@@ -339,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_ahead_wipes_nothing() {
+    fn rejects_reports_from_the_future_or_distant_past() {
         let mut ring = Ring::new(4_096, 2);
         let word = Word { known: 1, up: 1 };
         assert!(ring.merge(5_000, link(1), 5_000, word));

@@ -1,9 +1,8 @@
-//! Link state: what a node tells the overlay of its links, and when.
+//! Link state reports: their wire format, and when to send them.
 //!
-//! Plans are made by who hears the link states of all nodes. A node tells its own when one of the
-//! figures moved by a tenth, at most once a second, and at least each 6 s, so that of the scenario
-//! ring, which is told 64 slots at a time, nothing is missing. How link states travel is not
-//! decided here.
+//! The planner collects the link states of all nodes. A node reports when a value changes by 10 %,
+//! but at most once per second. It also reports at least every 6 s, so that its 64-slot words leave
+//! no gap in the history. Distributing the reports is up to the caller.
 
 use std::time::Duration;
 
@@ -22,53 +21,55 @@ use crate::{
     ring::Word,
 };
 
-/// Links that a node tells of. Overflow: the asker is refused.
+/// Maximum monitored links per node. Overflow: the command is refused.
 pub const LINKS_MAX: usize = 64;
 
-/// Not told more often than this.
-const TELL_EVERY_MIN: Duration = Duration::from_secs(1);
+/// Minimum interval between reports.
+const REPORT_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
-/// Told at least this often: 60 of the 64 slots of a word.
-const TELL_EVERY_MAX: Duration = Duration::from_secs(6);
+/// Maximum interval between reports: 60 of the 64 slots of a word.
+const REPORT_INTERVAL_MAX: Duration = Duration::from_secs(6);
 
-/// A figure that moved by this share is news.
-const NEWS: f64 = 0.1;
+/// Relative change that triggers a report.
+const CHANGE_MIN: f64 = 0.1;
 
-/// Delays that differ by less are the same, in microseconds; no plan depends on it.
-const DELAY_US_SAME: u32 = 200;
+/// Delay changes below this many microseconds are ignored; no plan depends on them.
+const DELAY_CHANGE_US_MIN: u32 = 200;
 
-/// Likelihoods that differ by less are the same: a tenth of the misses that a target of .999 has.
-const CHANCE_SAME: f64 = 1e-4;
+/// Probability changes below this are ignored: a tenth of the misses that a 0.999 target allows.
+const PROBABILITY_CHANGE_MIN: f64 = 1e-4;
 
-/// A likelihood in billionths, at most 1: whole on the wire, and clamped when decoded.
+/// A probability in billionths. It is an integer on the wire, and clamped to 1 when decoded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+// RENAME-PUB Chance Probability
 pub struct Chance(u32);
 
 impl Chance {
     const ONE: u32 = 1_000_000_000;
 
-    /// Rounded up, so that no link looks better than it is; what is no number counts as 0.
+    /// Rounds up, so that no link appears better than it is. NaN becomes 0.
     pub fn new(likelihood: f64) -> Self {
         let billionths = (probability(likelihood) * f64::from(Self::ONE)).ceil();
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
-            reason = "it is whole, and between 0 and a billion"
+            reason = "the value is an integer between 0 and a billion"
         )]
         Self(billionths as u32)
     }
 
-    /// As it is told.
+    /// The wire value.
     pub const fn billionths(self) -> u32 {
         self.0
     }
 
-    /// As it was told; 1 at most.
+    /// Converts from the wire value, clamping to 1.
+    // RENAME-PUB of_billionths from_billionths
     pub fn of_billionths(billionths: u32) -> Self {
         Self(billionths.min(Self::ONE))
     }
 
-    /// In 0..=1.
+    /// The probability, in 0..=1.
     pub fn get(self) -> f64 {
         f64::from(self.0) / f64::from(Self::ONE)
     }
@@ -84,8 +85,9 @@ impl Pack for Chance {
     }
 }
 
-/// Loss and outage, as they are told.
+/// Loss and outage in wire format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+// RENAME-PUB Told ReportedLoss
 pub struct Told {
     /// As [`Chances::loss`].
     pub loss: Chance,
@@ -93,28 +95,28 @@ pub struct Told {
     pub outage: Chance,
 }
 
-/// What a node tells of one of its links.
+/// A node's report on one of its links.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LinkState {
     /// The far end.
     pub to: NodeId,
-    /// Of the way there: half of the round trip. Plan with the 95th percentile.
+    /// One-way delay, taken as half the round-trip time. Plans use the 95th percentile.
     pub delay: Quantiles,
-    /// To plan with: upper 90 % bounds.
+    /// Values for planning: upper 90 % bounds.
     pub planned: Told,
-    /// As expected: the overlay's median of these is what is believed of a new link. Of bounds it
-    /// would grow each time it goes round.
+    /// Expected values, whose median is the prior for new links. A median of upper bounds would
+    /// grow with every round of feedback.
     pub expected: Told,
-    /// What it did lately, up to and including the common slot.
+    /// Recent outcomes, up to and including [`LinkStates::slot`].
     pub slots: Word,
 }
 
-/// What a node tells of all its links.
+/// A node's report on all its links.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LinkStates {
-    /// The newest slot told of.
+    /// Newest slot in the report.
     pub slot: u64,
-    /// Where the node stands.
+    /// The node's topology hints.
     pub hints: Few<Hint, HINTS_MAX>,
     /// The links.
     pub links: Few<LinkState, LINKS_MAX>,
@@ -130,19 +132,20 @@ impl From<Chances> for Told {
 }
 
 impl LinkState {
-    fn is_news_after(&self, told: &Self) -> bool {
-        let (now, then) = (self.planned, told.planned);
+    fn differs_from(&self, reported: &Self) -> bool {
+        let (now, then) = (self.planned, reported.planned);
         let delays = [
-            (self.delay.mean_us, told.delay.mean_us),
-            (self.delay.p95_us, told.delay.p95_us),
+            (self.delay.mean_us, reported.delay.mean_us),
+            (self.delay.p95_us, reported.delay.p95_us),
         ];
         let chances = [(now.loss, then.loss), (now.outage, then.outage)];
         let mut chances = chances.iter().map(|(now, then)| (now.get(), then.get()));
-        let moved = |now: f64, then: f64, same: f64| (now - then).abs() > same.max(then * NEWS);
+        let moved =
+            |now: f64, then: f64, same: f64| (now - then).abs() > same.max(then * CHANGE_MIN);
         delays
             .iter()
-            .any(|&(now, then)| moved(now.into(), then.into(), DELAY_US_SAME.into()))
-            || chances.any(|(now, then)| moved(now, then, CHANCE_SAME))
+            .any(|&(now, then)| moved(now.into(), then.into(), DELAY_CHANGE_US_MIN.into()))
+            || chances.any(|(now, then)| moved(now, then, PROBABILITY_CHANGE_MIN))
     }
 }
 
@@ -155,7 +158,7 @@ impl From<&LinkState> for Prior {
     }
 }
 
-/// Each but the first three bytes or less, on a calm link.
+/// Encodes differences, so that all values but the first take at most three bytes on a stable link.
 impl Pack for Quantiles {
     fn pack(&self, to: &mut Writer) {
         let Self {
@@ -189,7 +192,7 @@ impl Pack for Quantiles {
     }
 }
 
-/// Losses are few, and make a short number.
+/// Encodes the lost slots, which are rare and so give a short varint.
 impl Pack for Word {
     fn pack(&self, to: &mut Writer) {
         let Self { known, up } = self.clamped();
@@ -238,42 +241,43 @@ impl Wire for LinkStates {
         text_keys: false,
     };
 
-    /// Each number was clamped when it was unpacked.
+    /// Unpacking has already clamped every value.
     fn check(&mut self) -> Result<(), Malformed> {
         Ok(())
     }
 }
 
-/// Whether it is time to tell the link states again.
+/// Decides when to report the link states.
 #[derive(Clone, Debug, Default)]
+// RENAME-PUB Telling ReportSchedule
 pub struct Telling {
-    told: Vec<LinkState>,
-    told_at: Option<Time>,
+    reported: Vec<LinkState>,
+    reported_at: Option<Time>,
 }
 
 impl Telling {
-    /// Whether `links` are to be told now; if so they count as told. Links come in the same order
-    /// each time.
+    /// Whether to report `links` now; if so, records them as reported. `links` must keep its order
+    /// between calls.
     pub fn is_due(&mut self, now: Time, links: &[LinkState]) -> bool {
-        let passed = self.told_at.map(|at| now.since(at));
+        let passed = self.reported_at.map(|at| now.since(at));
         let due = match passed {
             None => !links.is_empty(),
-            Some(passed) if passed < TELL_EVERY_MIN => false,
-            Some(passed) => passed >= TELL_EVERY_MAX || is_news(&self.told, links),
+            Some(passed) if passed < REPORT_INTERVAL_MIN => false,
+            Some(passed) => passed >= REPORT_INTERVAL_MAX || has_changed(&self.reported, links),
         };
         if due {
-            self.told = links.to_vec();
-            self.told_at = Some(now);
+            self.reported = links.to_vec();
+            self.reported_at = Some(now);
         }
         due
     }
 }
 
-/// Whether any link is new or gone, or moved by a tenth.
-fn is_news(told: &[LinkState], links: &[LinkState]) -> bool {
+/// Whether a link was added, was removed, or changed by 10 %.
+fn has_changed(reported: &[LinkState], links: &[LinkState]) -> bool {
     let differs =
-        |(then, now): (&LinkState, &LinkState)| then.to != now.to || now.is_news_after(then);
-    told.len() != links.len() || told.iter().zip(links).any(differs)
+        |(then, now): (&LinkState, &LinkState)| then.to != now.to || now.differs_from(then);
+    reported.len() != links.len() || reported.iter().zip(links).any(differs)
 }
 
 #[cfg(test)]
@@ -302,28 +306,31 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_tenth_is_news_and_each_second_is_enough() {
-        let mut telling = Telling::default();
-        let mut told = |ms, links: &[LinkState]| telling.is_due(Time::from_millis(ms), links);
-        assert!(!told(0, &[]), "nothing to tell of");
-        assert!(told(100, &[state(10_000, 0.01)]));
-        assert!(!told(1_000, &[state(20_000, 0.5)]), "within a second");
-        assert!(told(1_100, &[state(20_000, 0.5)]));
-        assert!(!told(2_900, &[state(21_000, 0.52)]), "less than a tenth");
-        assert!(told(3_000, &[state(21_000, 0.56)]));
-        assert!(!told(8_999, &[state(21_000, 0.56)]));
-        assert!(told(9_000, &[state(21_000, 0.56)]), "each six seconds");
-        assert!(told(10_000, &[]), "a link is gone");
+    fn reports_ten_percent_changes_at_most_once_per_second() {
+        let mut schedule = Telling::default();
+        let mut reported = |ms, links: &[LinkState]| schedule.is_due(Time::from_millis(ms), links);
+        assert!(!reported(0, &[]), "no links to report");
+        assert!(reported(100, &[state(10_000, 0.01)]));
+        assert!(!reported(1_000, &[state(20_000, 0.5)]), "within a second");
+        assert!(reported(1_100, &[state(20_000, 0.5)]));
+        assert!(
+            !reported(2_900, &[state(21_000, 0.52)]),
+            "less than a tenth"
+        );
+        assert!(reported(3_000, &[state(21_000, 0.56)]));
+        assert!(!reported(8_999, &[state(21_000, 0.56)]));
+        assert!(reported(9_000, &[state(21_000, 0.56)]), "every six seconds");
+        assert!(reported(10_000, &[]), "a link is gone");
     }
 
     #[test]
-    fn each_slot_is_told() {
-        let words = TELL_EVERY_MAX.as_millis() / crate::ring::SLOT.as_millis();
+    fn report_interval_leaves_no_gap_between_words() {
+        let words = REPORT_INTERVAL_MAX.as_millis() / crate::ring::SLOT.as_millis();
         assert!(words < u128::from(crate::ring::WORD));
     }
 
     #[test]
-    fn a_calm_link_takes_64_bytes() {
+    fn stable_link_encodes_in_64_bytes() {
         let calm = LinkState {
             slots: Word {
                 known: u64::MAX,
@@ -331,12 +338,12 @@ pub(crate) mod tests {
             },
             ..state(30_000, 0.002)
         };
-        let told = LinkStates {
+        let reported = LinkStates {
             slot: 17_000_000_000,
             hints: Few::default(),
             links: Few(vec![calm; 16]),
         };
-        let bytes = encode(&told).len();
+        let bytes = encode(&reported).len();
         assert!(bytes <= 16 * 64, "{bytes}");
     }
 
@@ -348,7 +355,7 @@ pub(crate) mod tests {
             p99_us,
         });
         let word = any::<(u64, u64)>().prop_map(|(known, up)| Word { known, up });
-        let told = |loss, outage| Told {
+        let reported = |loss, outage| Told {
             loss: Chance(loss),
             outage: Chance(outage),
         };
@@ -356,8 +363,8 @@ pub(crate) mod tests {
             move |(to, delay, [loss, outage, loss_mean, outage_mean], slots)| LinkState {
                 to: NodeId::from_index(to),
                 delay,
-                planned: told(loss, outage),
-                expected: told(loss_mean, outage_mean),
+                planned: reported(loss, outage),
+                expected: reported(loss_mean, outage_mean),
                 slots,
             },
         );
@@ -370,12 +377,12 @@ pub(crate) mod tests {
         })
     }
 
-    /// As they are after they were decoded.
-    pub(crate) fn lawful() -> impl Strategy<Value = LinkStates> {
+    /// Link states as they are after decoding.
+    pub(crate) fn valid_states() -> impl Strategy<Value = LinkStates> {
         states().prop_map(|states| decode_wire(&encode(&states)).unwrap())
     }
 
-    fn assert_lawful(states: &LinkStates) {
+    fn assert_valid(states: &LinkStates) {
         for link in &states.links.0 {
             assert_eq!(link.delay, link.delay.clamped());
             assert_eq!(link.slots, link.slots.clamped());
@@ -387,9 +394,9 @@ pub(crate) mod tests {
 
     proptest! {
         #[test]
-        fn whatever_is_sent_arrives_clamped_and_then_unchanged(sent in states()) {
+        fn decoding_clamps_and_is_idempotent(sent in states()) {
             let arrived: LinkStates = decode_wire(&encode(&sent)).unwrap();
-            assert_lawful(&arrived);
+            assert_valid(&arrived);
             prop_assert_eq!(arrived.links.0.len(), sent.links.0.len());
             prop_assert_eq!(decode_wire::<LinkStates>(&encode(&arrived)), Ok(arrived));
         }
@@ -397,15 +404,15 @@ pub(crate) mod tests {
         #[test]
         fn no_bytes_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             if let Ok(states) = pack::from_bytes::<LinkStates>(&bytes) {
-                assert_lawful(&states);
+                assert_valid(&states);
             }
         }
 
         #[test]
-        fn a_likelihood_stays_one_and_never_shrinks(likelihood: f64) {
-            let told = Chance::new(likelihood).get();
-            prop_assert!((0.0..=1.0).contains(&told));
-            prop_assert!(!(0.0..=1.0).contains(&likelihood) || told >= likelihood);
+        fn probability_stays_in_range_and_rounds_up(likelihood: f64) {
+            let reported = Chance::new(likelihood).get();
+            prop_assert!((0.0..=1.0).contains(&reported));
+            prop_assert!(!(0.0..=1.0).contains(&likelihood) || reported >= likelihood);
         }
     }
 }

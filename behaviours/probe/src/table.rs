@@ -1,4 +1,4 @@
-//! All paths that are remembered, by peer, up to a capacity.
+//! Bounded table of measured paths.
 
 use std::time::Duration;
 
@@ -6,15 +6,15 @@ use opus_core::{FlatMap, NodeId, Time};
 
 use crate::path::Path;
 
-/// At most `capacity` paths. Overflow: the one touched longest ago is forgotten.
+/// At most `capacity` paths. Overflow: the least recently used is dropped.
 #[derive(Clone, Debug)]
-pub(crate) struct Table {
+pub(crate) struct PathTable {
     capacity: usize,
     paths: FlatMap<NodeId, Path>,
 }
 
-impl Table {
-    /// An empty table of at most `capacity` paths; at least one.
+impl PathTable {
+    /// Creates an empty table. The capacity is at least one.
     pub(crate) fn new(capacity: usize) -> Self {
         Self {
             capacity: capacity.max(1),
@@ -22,7 +22,7 @@ impl Table {
         }
     }
 
-    /// The path to `peer`, made if absent, touched in both cases.
+    /// Returns the path to `peer`, creating it if necessary, and marks it as used.
     pub(crate) fn touch(&mut self, now: Time, peer: NodeId) -> &mut Path {
         if !self.paths.contains_key(&peer) && self.paths.len() >= self.capacity {
             self.forget_oldest();
@@ -32,36 +32,33 @@ impl Table {
         path
     }
 
-    /// The path to `peer`, if remembered.
     pub(crate) fn get(&self, peer: NodeId) -> Option<&Path> {
         self.paths.get(&peer)
     }
 
-    /// The path to `peer`, to change, if remembered; not touched.
+    /// Unlike [`Self::touch`], neither creates the path nor marks it as used.
     pub(crate) fn get_mut(&mut self, peer: NodeId) -> Option<&mut Path> {
         self.paths.get_mut(&peer)
     }
 
-    /// Forgets paths that nobody touched for `idle`, but for those that are `wanted`, and of the
-    /// deaf not before they are asked again.
+    /// Drops paths unused for `idle`, unless they are `wanted` or record a datagram suspension.
     pub(crate) fn sweep(&mut self, now: Time, idle: Duration, wanted: impl Fn(NodeId) -> bool) {
         let keeps = |peer: &NodeId, path: &Path| {
-            now.since(path.touched_at) < idle || path.deaf_until > now || wanted(*peer)
+            now.since(path.touched_at) < idle || path.no_datagrams_until > now || wanted(*peer)
         };
         self.paths.retain(|peer, path| keeps(peer, path));
     }
 
-    /// Whether no path is remembered.
     pub(crate) fn is_empty(&self) -> bool {
         self.paths.is_empty()
     }
 
-    /// All paths by rising peer.
+    /// All paths in ascending order of peer.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (NodeId, &Path)> {
         self.paths.iter().map(|(&peer, path)| (peer, path))
     }
 
-    /// One walk over the table: at a budget of a few new peers a second it does not show.
+    /// A linear scan is cheap enough, since only a few new peers are measured per second.
     fn forget_oldest(&mut self) {
         let oldest = self.paths.iter().min_by_key(|(_, path)| path.touched_at);
         if let Some((&peer, _)) = oldest {
@@ -75,9 +72,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_table_forgets_the_path_touched_longest_ago() {
+    fn full_table_drops_the_least_recently_used_path() {
         let [a, b, c] = [1, 2, 3].map(NodeId::from_index);
-        let mut table = Table::new(2);
+        let mut table = PathTable::new(2);
         table.touch(Time(1), a);
         table.touch(Time(2), b);
         table.touch(Time(3), a);

@@ -1,4 +1,4 @@
-//! Watched peers: edges whose round trip is followed.
+//! Watched peers, whose round-trip time is tracked continuously.
 
 use std::collections::BTreeMap;
 
@@ -6,59 +6,59 @@ use opus_core::NodeId;
 
 use crate::measure::Flight;
 
-/// A change of the smoothed round trip by more than this share is told: 5 %.
+/// Change of the smoothed round-trip time that triggers an event, in per cent.
 const CHANGE_PERCENT: u64 = 5;
 
-/// What is remembered of a watched peer.
+/// State of one watched peer.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Watch {
-    /// The newest ping, until it is answered or lost.
+pub(crate) struct WatchedPeer {
+    /// The outstanding ping.
     pub(crate) flight: Option<Flight>,
-    /// Intervals in a row without an answer; stops at the configured number.
+    /// Consecutive intervals without a reply, capped at the configured limit.
     pub(crate) silent: u8,
-    /// The smoothed round trip that was told last, microseconds; `None` before and after silence.
-    pub(crate) told_us: Option<u32>,
+    /// Smoothed round-trip time last reported, in microseconds; `None` at first and after silence.
+    pub(crate) reported_us: Option<u32>,
 }
 
-impl Watch {
-    /// Counts one more interval without an answer; tells whether it is the one that makes the peer
-    /// silent. The next answer is news then.
-    pub(crate) fn is_silent_at_last(&mut self, silent_max: u8) -> bool {
+impl WatchedPeer {
+    /// Counts an interval without a reply, and returns whether it reached the limit. The next reply
+    /// is then reported again.
+    pub(crate) fn count_silence(&mut self, silent_max: u8) -> bool {
         let before = self.silent;
         self.silent = before.saturating_add(1).min(silent_max);
-        let at_last = before < silent_max && self.silent == silent_max;
-        if at_last {
-            self.told_us = None;
+        let reached = before < silent_max && self.silent == silent_max;
+        if reached {
+            self.reported_us = None;
         }
-        at_last
+        reached
     }
 
-    /// Whether a smoothed round trip of `smoothed_us` is news; if so, it counts as told.
-    pub(crate) fn is_news(&mut self, smoothed_us: u32) -> bool {
-        let news = self.told_us.is_none_or(|told| {
-            u64::from(told.abs_diff(smoothed_us)) * 100 > u64::from(told) * CHANGE_PERCENT
+    /// Whether `smoothed_us` differs enough to be reported. If so, records it as reported.
+    pub(crate) fn should_report(&mut self, smoothed_us: u32) -> bool {
+        let changed = self.reported_us.is_none_or(|reported| {
+            u64::from(reported.abs_diff(smoothed_us)) * 100 > u64::from(reported) * CHANGE_PERCENT
         });
-        if news {
-            self.told_us = Some(smoothed_us);
+        if changed {
+            self.reported_us = Some(smoothed_us);
         }
-        news
+        changed
     }
 }
 
-/// All watched peers, by peer; at most `Config::watched_max`. Overflow: the command is refused.
-pub(crate) type Watched = BTreeMap<NodeId, Watch>;
+/// All watched peers, at most `WatchConfig::peers_max`. Overflow: the command is refused.
+pub(crate) type Watched = BTreeMap<NodeId, WatchedPeer>;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn only_a_change_of_more_than_a_twentieth_is_news() {
-        let mut watch = Watch::default();
-        assert!(watch.is_news(1_000));
-        assert!(!watch.is_news(1_050));
-        assert!(!watch.is_news(950));
-        assert!(watch.is_news(1_051));
-        assert_eq!(watch.told_us, Some(1_051));
+    fn reports_only_changes_above_five_percent() {
+        let mut watch = WatchedPeer::default();
+        assert!(watch.should_report(1_000));
+        assert!(!watch.should_report(1_050));
+        assert!(!watch.should_report(950));
+        assert!(watch.should_report(1_051));
+        assert_eq!(watch.reported_us, Some(1_051));
     }
 }

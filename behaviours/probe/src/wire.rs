@@ -1,87 +1,89 @@
-//! What two probes say to each other. All numbers are whole and clamped when decoded.
+//! Messages between probes. All numbers are integers, and are clamped when decoded.
 
 use opus_core::{Limits, Malformed, Wire};
 use opus_model::Position;
 use serde::{Deserialize, Serialize};
 
-/// A question and its answer. Both carry the sender's coordinate: the one who measures learns
-/// where the other stands, and the one who is measured may.
+/// Requests and their replies. Pings and pongs carry the sender's coordinate, so both nodes learn
+/// each other's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Message {
-    /// Answered at once by a [`Message::Pong`] with the same nonce.
+    /// Answered immediately by a [`Message::Pong`] with the same nonce.
     Ping {
-        /// Drawn at random: a pong cannot be sent ahead of its ping.
+        /// Random, so that a pong cannot be sent ahead of its ping.
         nonce: u64,
-        /// The sender's.
+        /// The sender's coordinate.
         coordinate: Position,
-        /// The round trip that the sender's last pings took, microseconds; 0 if it does not know
-        /// yet. So the one who is asked learns as much as the one who asks.
+        /// The sender's latest round-trip time to the receiver in microseconds, or 0 if unknown. It
+        /// lets the receiver update its coordinate too.
         rtt_us: u32,
     },
-    /// The answer.
+    /// Reply to a [`Message::Ping`].
     Pong {
-        /// That of the ping.
+        /// Nonce of the ping.
         nonce: u64,
-        /// The sender's.
+        /// The sender's coordinate.
         coordinate: Position,
     },
-    /// A ping by datagram, between nodes that need not be connected; names are short, since a
-    /// datagram has room for [`opus_core::datagram::BODY_BYTES`]. Answered at once by a
-    /// [`Message::Told`].
+    /// A ping that needs no connection, answered immediately by a [`Message::Told`]. The wire names
+    /// are short because a datagram holds only [`opus_core::datagram::BODY_BYTES`].
     #[serde(rename = "a")]
+    // RENAME-PUB Ask DatagramPing
     Ask {
-        /// Drawn at random.
+        /// Random, as in [`Message::Ping`].
         #[serde(rename = "n")]
         nonce: u64,
-        /// The sender's.
+        /// The sender's coordinate.
         #[serde(rename = "c")]
         coordinate: Position,
-        /// As of a ping.
+        /// As in [`Message::Ping`].
         #[serde(rename = "r")]
         rtt_us: u32,
     },
-    /// The answer by datagram.
+    /// Reply to a [`Message::Ask`].
     #[serde(rename = "t")]
+    // RENAME-PUB Told DatagramPong
     Told {
-        /// That of the question.
+        /// Nonce of the ping.
         #[serde(rename = "n")]
         nonce: u64,
-        /// The sender's.
+        /// The sender's coordinate.
         #[serde(rename = "c")]
         coordinate: Position,
     },
-    /// Half of a pair of probes, over a link that frames take. Answered at once by a
-    /// [`Message::Tried`].
+    /// One probe of a pair on a monitored link, answered immediately by a [`Message::Tried`].
     #[serde(rename = "p")]
+    // RENAME-PUB Try LinkProbe
     Try {
-        /// Counts up by one; wraps.
+        /// Increments by one; wraps.
         #[serde(rename = "n")]
         number: u32,
-        /// When it left, by the sender's clock, in microseconds; wraps.
+        /// Send time on the sender's clock in microseconds; wraps.
         #[serde(rename = "t")]
         sent_us: u32,
-        /// So much longer than the fastest of late it may take to be in time, in microseconds.
-        /// At most 5 s.
+        /// Permitted transit time above the recent minimum, in microseconds. At most 5 s.
         #[serde(rename = "s")]
         slack_us: u32,
     },
-    /// What came of such.
+    /// Reply to a [`Message::Try`].
     #[serde(rename = "q")]
+    // RENAME-PUB Tried LinkProbeReply
     Tried {
-        /// The newest number that came.
+        /// Newest probe number received.
         #[serde(rename = "n")]
         newest: u32,
-        /// Bit `i`: whether the one `i` before the newest came in time.
+        /// Bit `i` is set if probe `newest - i` arrived in time.
         #[serde(rename = "b")]
         in_time: u64,
-        /// When this left, by the answerer's clock, in microseconds; wraps.
+        /// Send time on the replying node's clock in microseconds; wraps.
         #[serde(rename = "t")]
         sent_us: u32,
     },
 }
 
 impl Message {
-    /// Whether it asks for a delay: what probing costs is counted by these.
+    /// Whether this is a request. The cost of probing is counted in requests.
+    // RENAME-PUB is_question is_request
     pub const fn is_question(&self) -> bool {
         matches!(
             self,
@@ -89,7 +91,7 @@ impl Message {
         )
     }
 
-    /// Whether it comes without a connection: anybody may repeat one.
+    /// Whether this travels as a datagram, which anyone can replay.
     pub(crate) const fn is_datagram(&self) -> bool {
         matches!(self, Self::Ask { .. } | Self::Told { .. })
     }
@@ -105,7 +107,7 @@ impl Message {
     }
 }
 
-/// No round trip is believed to be longer: 5 s.
+/// Maximum round-trip time accepted from a peer: 5 s.
 const RTT_US_MAX: u32 = 5_000_000;
 
 impl Wire for Message {
@@ -177,7 +179,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_is_sent_arrives_within_the_limits(sent in message()) {
+        fn decoded_messages_are_within_the_limits(sent in message()) {
             let bytes = encode(&sent);
             prop_assert!(bytes.len() <= 80, "{} bytes", bytes.len());
             let mut arrived: Message = decode_wire(&bytes).unwrap();
@@ -189,12 +191,12 @@ mod tests {
         }
 
         #[test]
-        fn a_lawful_message_arrives_unchanged(sent in message()) {
-            let mut lawful = sent;
-            lawful.check().unwrap();
-            prop_assert_eq!(decode_wire::<Message>(&encode(&lawful)), Ok(lawful));
-            let by_datagram = matches!(lawful, Message::Ask { .. } | Message::Told { .. });
-            prop_assert!(!by_datagram || encode(&lawful).len() <= datagram::BODY_BYTES);
+        fn valid_message_round_trips(sent in message()) {
+            let mut valid = sent;
+            valid.check().unwrap();
+            prop_assert_eq!(decode_wire::<Message>(&encode(&valid)), Ok(valid));
+            let by_datagram = matches!(valid, Message::Ask { .. } | Message::Told { .. });
+            prop_assert!(!by_datagram || encode(&valid).len() <= datagram::BODY_BYTES);
         }
 
         #[test]
@@ -215,14 +217,14 @@ mod tests {
         };
         hostile.check().unwrap();
         let Message::Pong { coordinate, .. } = hostile else {
-            panic!("a pong stays one");
+            panic!("checking keeps the variant");
         };
         let clamped = Position([-20_000_000, 20_000_000, 0], 20_000_000, 10);
         assert_eq!(coordinate, clamped);
     }
 
     #[test]
-    fn more_bytes_than_the_limit_are_refused() {
+    fn rejects_oversized_message() {
         let long = vec![0; 129];
         let refused = decode_wire::<Message>(&long).unwrap_err();
         assert!(matches!(refused, Malformed::TooLarge { bytes: 129, .. }));

@@ -1,30 +1,30 @@
-//! Losses that links have in common, of all pairs at once.
+//! Counts the joint losses of all pairs of links at once.
 //!
-//! Most links lose little, so each word of 64 slots lists the links that lost in it: a link meets
-//! the others there alone. Of how many slots both links of a pair are known is first learnt from
-//! 1,024 drawn slots, which shows for nearly all pairs that chance does as much.
+//! Most links rarely lose, so each word of 64 slots lists only the links with a loss in it, and
+//! only these are compared. The number of slots known for both links is first estimated from 1,024
+//! sampled slots. That estimate already rules out nearly all pairs.
 
 use opus_model::significance::surprise;
 
-use super::row::{Row, starts};
+use super::row::{LossHistory, starts};
 
-/// Drawn slots, in words.
-const DRAWN: usize = 16;
+/// Number of sampled slots, in words.
+const SAMPLE_WORDS: usize = 16;
 
-/// What two links have in common, in weighed slots.
+/// Joint losses of two links, in weighted slots.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Common {
-    /// With a loss of both.
+pub(super) struct JointLosses {
+    /// Slots in which both lost.
     pub(super) lost: f64,
-    /// In which both began to lose.
+    /// Slots in which a joint loss episode began.
     pub(super) episodes: f64,
-    /// The newest word with a loss of both: its number, and which.
+    /// Index and bits of the newest word with a joint loss.
     newest: (usize, u64),
 }
 
-/// For each word the links with a loss in it.
+/// For each word, the links with a loss in it.
 ///
-/// Takes less than the rows do: 12 bytes for a word that has 16 there.
+/// Smaller than the rows: 12 bytes per entry, against 16 per word there.
 #[derive(Debug)]
 pub(super) struct Columns {
     columns: Vec<Column>,
@@ -32,16 +32,16 @@ pub(super) struct Columns {
 
 #[derive(Clone, Debug, Default)]
 struct Column {
-    /// Positions of the links, rising.
+    /// Row indices of the links, ascending.
     rows: Vec<u32>,
-    /// Which slots each lost.
+    /// Lost slots of each link.
     lost: Vec<u64>,
-    /// Links that met all others.
+    /// Number of links already compared with all others.
     done: usize,
 }
 
 impl Columns {
-    pub(super) fn new(rows: &[Row]) -> Self {
+    pub(super) fn new(rows: &[LossHistory]) -> Self {
         let words = rows.first().map_or(0, |row| row.lost.len());
         let mut columns = vec![Column::default(); words];
         for (row, position) in rows.iter().zip(0..) {
@@ -54,8 +54,13 @@ impl Columns {
         Self { columns }
     }
 
-    /// Counts what the next row has in common with each after it, into `common` by position.
-    pub(super) fn meet_next(&mut self, row: &Row, weights: &[f64], common: &mut [Common]) {
+    /// Adds the joint losses of the next row with each later row to `common`, by row index.
+    pub(super) fn compare_next(
+        &mut self,
+        row: &LossHistory,
+        weights: &[f64],
+        common: &mut [JointLosses],
+    ) {
         let words = row.lost.iter().zip(&mut self.columns).zip(weights);
         for (number, ((&lost, column), weight)) in words.enumerate() {
             if lost == 0 {
@@ -72,7 +77,7 @@ impl Columns {
     }
 }
 
-impl Common {
+impl JointLosses {
     fn add(&mut self, number: usize, lost: u64, weight: f64) {
         let (newest, before) = self.newest;
         let before = if newest + 1 == number { before } else { 0 };
@@ -82,17 +87,17 @@ impl Common {
     }
 }
 
-/// Slots that are known of two links, weighed.
+/// Weighted number of slots known for both links.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Known {
+pub(super) struct JointSlots {
     slots: f64,
     /// Their mean weight.
     weight: f64,
 }
 
-impl Known {
-    /// Counts them all.
-    pub(super) fn new(a: &Row, b: &Row, weights: &[f64]) -> Self {
+impl JointSlots {
+    /// Counts the slots exactly.
+    pub(super) fn new(a: &LossHistory, b: &LossHistory, weights: &[f64]) -> Self {
         let (mut slots, mut squares) = (0.0, 0.0);
         for ((a, b), weight) in a.known.iter().zip(&b.known).zip(weights) {
             let both = f64::from((a & b).count_ones()) * weight;
@@ -105,17 +110,17 @@ impl Known {
         }
     }
 
-    /// How likely chance alone has two links begin to lose together so often.
-    pub(super) fn chance(&self, a: &Row, b: &Row, episodes: f64) -> f64 {
-        let expected = self.slots * a.share * b.share / a.episode_length(b);
-        // So scaled, weighted counts vary as much as whole ones.
+    /// Probability that two independent links have at least `episodes` joint episodes.
+    pub(super) fn p_value(&self, a: &LossHistory, b: &LossHistory, episodes: f64) -> f64 {
+        let expected = self.slots * a.loss_rate * b.loss_rate / a.episode_length(b);
+        // This scaling gives weighted counts the variance of plain counts.
         surprise(episodes / self.weight, expected / self.weight)
     }
 
-    /// The correlation coefficient of both, -1..=1.
-    pub(super) fn phi(&self, a: &Row, b: &Row, lost: f64) -> f64 {
-        let by_chance = a.share * b.share;
-        let spread = by_chance * (1.0 - a.share) * (1.0 - b.share);
+    /// Correlation coefficient of the two links, -1..=1.
+    pub(super) fn phi(&self, a: &LossHistory, b: &LossHistory, lost: f64) -> f64 {
+        let by_chance = a.loss_rate * b.loss_rate;
+        let spread = by_chance * (1.0 - a.loss_rate) * (1.0 - b.loss_rate);
         if self.slots > 0.0 && spread > 0.0 {
             ((lost / self.slots - by_chance) / spread.sqrt()).clamp(-1.0, 1.0)
         } else {
@@ -124,26 +129,26 @@ impl Known {
     }
 }
 
-/// Slots drawn by their weights, and which of them are known of each row.
+/// A weighted sample of slots, and which of them are known for each row.
 #[derive(Debug)]
-pub(super) struct Draws {
-    rows: Vec<[u64; DRAWN]>,
-    /// The mean weight in each word of drawn slots.
-    weights: [f64; DRAWN],
-    /// All slots, weighed.
+pub(super) struct SlotSample {
+    rows: Vec<[u64; SAMPLE_WORDS]>,
+    /// Mean weight in each word of sampled slots.
+    weights: [f64; SAMPLE_WORDS],
+    /// Total weight of all slots.
     slots: f64,
 }
 
-impl Draws {
-    pub(super) fn new(rows: &[Row], weights: &[f64]) -> Self {
+impl SlotSample {
+    pub(super) fn new(rows: &[LossHistory], weights: &[f64]) -> Self {
         let slots = 64.0 * weights.iter().sum::<f64>();
         let drawn = draw(weights, slots);
-        let mut means = [0.0; DRAWN];
+        let mut means = [0.0; SAMPLE_WORDS];
         for (at, &(word, _)) in drawn.iter().enumerate() {
             means[at / 64] += weights[word] / 64.0;
         }
-        let known = |row: &Row| {
-            let mut known = [0; DRAWN];
+        let known = |row: &LossHistory| {
+            let mut known = [0; SAMPLE_WORDS];
             for (at, &(word, bit)) in drawn.iter().enumerate() {
                 known[at / 64] |= (row.known[word] >> bit & 1) << (at % 64);
             }
@@ -156,9 +161,9 @@ impl Draws {
         }
     }
 
-    /// The fewest slots that may be known of both rows: what the draws say, less three standard
+    /// Lower bound on the slots known for both rows: the sample's estimate minus three standard
     /// deviations.
-    pub(super) fn least_known(&self, one: usize, other: usize) -> Known {
+    pub(super) fn known_min(&self, one: usize, other: usize) -> JointSlots {
         let (mut known, mut weight) = (0.0, 0.0);
         let words = self.rows[one].iter().zip(&self.rows[other]);
         for ((a, b), mean) in words.zip(&self.weights) {
@@ -166,22 +171,22 @@ impl Draws {
             known += both;
             weight += both * mean;
         }
-        let least = (known - 3.0 * known.sqrt()).max(0.0);
-        Known {
-            slots: least / (64 * DRAWN) as f64 * self.slots,
+        let known_min = (known - 3.0 * known.sqrt()).max(0.0);
+        JointSlots {
+            slots: known_min / (64 * SAMPLE_WORDS) as f64 * self.slots,
             weight: if known > 0.0 { weight / known } else { 1.0 },
         }
     }
 }
 
-/// Words and bits of slots, one of each equal share of all weights; where in its share follows the
-/// golden ratio, so that no rhythm of probes is met.
+/// Samples one slot from each equal stratum of the total weight, as word and bit. Offsets follow
+/// the golden ratio, so that the sample cannot align with the probing rhythm.
 fn draw(weights: &[f64], slots: f64) -> Vec<(usize, usize)> {
     const GOLDEN: f64 = 0.618_033_988_749_894_9;
     let (mut word, mut before) = (0, 0.0);
-    let draws = (0..64 * DRAWN).map(|at| {
+    let draws = (0..64 * SAMPLE_WORDS).map(|at| {
         let jitter = (at as f64 * GOLDEN).fract();
-        let place = (at as f64 + jitter) / (64 * DRAWN) as f64 * slots;
+        let place = (at as f64 + jitter) / (64 * SAMPLE_WORDS) as f64 * slots;
         while word + 1 < weights.len() && before + 64.0 * weights[word] <= place {
             before += 64.0 * weights[word];
             word += 1;

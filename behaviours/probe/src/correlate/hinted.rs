@@ -1,23 +1,23 @@
-//! Pairs of links that a hint speaks of: they are believed sooner.
+//! Prior weights that make pairs with a common hint easier to detect.
 
-use super::{Hinted, row::Row};
+use super::{Hinted, row::LossHistory};
 
-/// Which pairs share a hint, by positions of their rows.
+/// Pairs that share a hint, by row index.
 #[derive(Debug)]
 pub(super) struct HintedPairs {
-    /// The rows of each hint, rising.
+    /// Rows of each hint, ascending.
     members: Vec<Vec<usize>>,
-    /// The hints of each row.
+    /// Hints of each row.
     hints: Vec<Vec<usize>>,
-    /// The last row that each was found to share a hint with.
+    /// For each row, the last marked row that shares a hint with it.
     marks: Vec<usize>,
-    /// What a test of a pair with a hint weighs, and one without; 1 on average.
+    /// Weights of a pair with and without a common hint; the mean over all pairs is 1.
     weights: [f64; 2],
 }
 
 impl HintedPairs {
-    /// `pairs`: how many there are of all `rows`, which rise by link.
-    pub(super) fn new(rows: &[Row], hinted: &Hinted, pairs: usize) -> Self {
+    /// `rows` must be sorted by link, and `pairs` is the number of pairs among them.
+    pub(super) fn new(rows: &[LossHistory], hinted: &Hinted, pairs: usize) -> Self {
         let mut hints = vec![Vec::new(); rows.len()];
         let mut members = Vec::with_capacity(hinted.len());
         for links in hinted.values() {
@@ -34,7 +34,7 @@ impl HintedPairs {
             weights: [1.0; 2],
         };
         let with: usize = (0..rows.len()).map(|row| this.mark(row)).sum();
-        // Pairs with a hint get half of the tests' weight, however few they are.
+        // Pairs with a hint get half of the total weight, however few they are.
         let (half, without) = (pairs as f64 / 2.0, (pairs - with) as f64);
         if with > 0 {
             this.weights = [
@@ -45,7 +45,7 @@ impl HintedPairs {
         this
     }
 
-    /// Marks the rows after `row` that share a hint with it; gives how many.
+    /// Marks the later rows that share a hint with `row`, and returns their number.
     pub(super) fn mark(&mut self, row: usize) -> usize {
         let mut count = 0;
         for members in self.hints[row].iter().map(|&hint| &self.members[hint]) {
@@ -58,7 +58,7 @@ impl HintedPairs {
         count
     }
 
-    /// What a test of `row`, which was marked last, with `other` weighs.
+    /// Weight of the pair of `other` and `row`, which must be the last row marked.
     pub(super) fn weight(&self, row: usize, other: usize) -> f64 {
         let [with, without] = self.weights;
         if self.marks[other] == row {

@@ -1,40 +1,40 @@
-//! What one link did, ready to be compared: its share of losses, and how soon they follow upon each
-//! other.
+//! The loss history of one link, with its loss rate and burstiness.
 
 use crate::ring::Link;
 
-/// Slots without a common loss that end an episode: 1.6 s, six probes of an idle link.
+/// Slots without a joint loss that end an episode: 1.6 s, or six probes of an idle link.
 const GAP: usize = 16;
 
-/// How many slots are known so long before others is counted in each eighth word alone: that is a
-/// habit of the link's traffic, and hundreds of thousands of slots tell of it.
-const ROUGH: usize = 8;
+/// Only every eighth word is used to estimate the spacing of known slots. The spacing is a stable
+/// property of the link's traffic, so a sample suffices.
+const WORD_STRIDE: usize = 8;
 
-/// A link's slots by rising number, 64 a word.
+/// A link's slots in ascending order, 64 per word.
 #[derive(Debug)]
-pub(super) struct Row {
+pub(super) struct LossHistory {
     pub(super) link: Link,
-    /// Whether anything was tried.
+    /// Slots with a known outcome.
     pub(super) known: Vec<u64>,
-    /// Whether it was lost.
+    /// Slots with a loss.
     pub(super) lost: Vec<u64>,
-    /// The share of known slots with a loss.
-    pub(super) share: f64,
-    /// By distance, from one slot on.
-    before: [Before; GAP],
+    /// Fraction of known slots with a loss.
+    pub(super) loss_rate: f64,
+    /// Autocorrelation for lags from one slot upwards.
+    lags: [Lag; GAP],
 }
 
-/// What was so many slots before.
+/// Statistics of the slot at one lag.
 #[derive(Clone, Copy, Debug, Default)]
-struct Before {
-    /// How likely a slot is known so long before one that is.
+struct Lag {
+    /// Probability that the earlier slot is known, given that the later one is.
     known: f64,
-    /// How likely it has a loss too, if it is known, so long before one that has.
+    /// Probability that the earlier slot has a loss, given that it is known and the later one has
+    /// one.
     lost: f64,
 }
 
-impl Row {
-    /// What `link` did, known and up; `weights`: what a slot of each word counts.
+impl LossHistory {
+    /// `slots` holds the `known` and `up` bits of each word, and `weights` the weight of its slots.
     pub(super) fn new(link: Link, slots: Vec<(u64, u64)>, weights: &[f64]) -> Self {
         let slots = slots.into_iter().map(|(known, up)| (known, known & !up));
         let (known, lost) = slots.unzip();
@@ -42,35 +42,35 @@ impl Row {
             link,
             known,
             lost,
-            share: 0.0,
-            before: [Before::default(); GAP],
+            loss_rate: 0.0,
+            lags: [Lag::default(); GAP],
         };
         row.measure(weights);
         row
     }
 
     fn measure(&mut self, weights: &[f64]) {
-        let known = weighed(self.known.iter().copied(), weights);
-        let lost = weighed(self.lost.iter().copied(), weights);
+        let known = weighted_count(self.known.iter().copied(), weights);
+        let lost = weighted_count(self.lost.iter().copied(), weights);
         if lost <= 0.0 {
             return;
         }
-        self.share = lost / known;
+        self.loss_rate = lost / known;
         let known_before = self.known_before(weights);
         let lost_before = self.lost_before(weights);
-        for (at, before) in self.before.iter_mut().enumerate() {
+        for (at, before) in self.lags.iter_mut().enumerate() {
             let both_known = known_before[at] * known;
-            *before = Before {
+            *before = Lag {
                 known: known_before[at],
-                lost: lost_before[at] / both_known.max(1e-9) / self.share,
+                lost: lost_before[at] / both_known.max(1e-9) / self.loss_rate,
             };
         }
     }
 
-    /// By distance, the share of known slots before which one is known.
+    /// For each lag, the fraction of known slots whose earlier slot is known too.
     fn known_before(&self, weights: &[f64]) -> [f64; GAP] {
         let (mut known, mut pairs) = (0.0, [0.0; GAP]);
-        for at in (1..self.known.len()).step_by(ROUGH) {
+        for at in (1..self.known.len()).step_by(WORD_STRIDE) {
             let (word, before) = (self.known[at], self.known[at - 1]);
             if word == 0 {
                 continue;
@@ -84,7 +84,7 @@ impl Row {
         pairs.map(|pair| pair / f64::max(known, 1e-9))
     }
 
-    /// By distance, how many losses have one before them.
+    /// For each lag, the weighted number of losses whose earlier slot has a loss too.
     fn lost_before(&self, weights: &[f64]) -> [f64; GAP] {
         let (mut pairs, mut before) = ([0.0; GAP], 0);
         for (&word, weight) in self.lost.iter().zip(weights) {
@@ -99,39 +99,39 @@ impl Row {
         pairs
     }
 
-    /// How many common losses an episode has, if two links fail independently, each as it does:
-    /// one, and those that follow within the gap.
+    /// Expected joint losses per episode for two independent links: the first, plus those that
+    /// follow within [`GAP`] slots.
     pub(super) fn episode_length(&self, other: &Self) -> f64 {
-        let followers = self.before.iter().zip(&other.before);
+        let followers = self.lags.iter().zip(&other.lags);
         let followers = followers.map(|(a, b)| a.known.min(b.known) * a.lost * b.lost);
         1.0 + followers.sum::<f64>()
     }
 }
 
-/// The slots `distance` before those of a word, 1 to 63; `before` is the word before it.
+/// Shifts `word` by `distance` slots, 1 to 63, filling in from the preceding word `before`.
 const fn earlier(before: u64, word: u64, distance: u32) -> u64 {
     word << distance | before >> (64 - distance)
 }
 
-/// The slots that have one of these among the [`GAP`] before.
+/// The slots that have a set bit among the [`GAP`] preceding slots.
 fn near(before: u64, word: u64) -> u64 {
     let line = u128::from(word) << 64 | u128::from(before);
-    // Each step doubles how far back it looks: 1, 2, 4, 8, 16.
+    // Each step doubles the reach: 1, 2, 4, 8, 16.
     let near = line << 1;
     let near = near | near << 1;
     let near = near | near << 2;
     let near = near | near << 4;
     let near = near | near << 8;
-    u64::try_from(near >> 64).expect("half of it")
+    u64::try_from(near >> 64).expect("the high half fits in u64")
 }
 
-/// The slots of `lost` in which an episode begins: none of the [`GAP`] before has a loss.
+/// The slots of `lost` that start an episode: the [`GAP`] preceding slots have no loss.
 pub(super) fn starts(before: u64, lost: u64) -> u64 {
     lost & !near(before, lost)
 }
 
-/// How many slots these are, each by its weight.
-pub(super) fn weighed(words: impl IntoIterator<Item = u64>, weights: &[f64]) -> f64 {
+/// Weighted count of the set bits.
+pub(super) fn weighted_count(words: impl IntoIterator<Item = u64>, weights: &[f64]) -> f64 {
     let words = words
         .into_iter()
         .zip(weights)
@@ -149,7 +149,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_episode_begins_after_a_gap(before: u64, one: u64, two: u64) {
+        fn episode_begins_after_a_gap(before: u64, one: u64, two: u64) {
             let word = one & two;
             let has = |slot: i32| {
                 let (bits, at) = if slot < 0 { (before, slot + 64) } else { (word, slot) };

@@ -1,4 +1,4 @@
-//! Planted shared outages, and links that only look alike.
+//! Detection of planted shared outages, and rejection of independent links.
 
 use opus_core::{NodeId, Rng, Seed, testing::test_seed};
 use rand::RngExt;
@@ -13,7 +13,7 @@ fn link(index: u32) -> Link {
     }
 }
 
-/// An outage, or a loss, that begins with some likelihood and lasts for some slots on average.
+/// An on-off process with a given fraction of on-time and mean duration in slots.
 struct Process {
     share: f64,
     slots: f64,
@@ -38,21 +38,21 @@ impl Process {
     }
 }
 
-/// What a test plants: `links` links, of which the first `sharing` share an outage.
+/// A test setup: `links` links, of which the first `sharing` share an outage.
 #[derive(Clone, Copy)]
 struct Plant {
     links: u32,
     sharing: u32,
-    /// Of the shared outage: share of the time, mean length in slots.
+    /// The shared outage: fraction of time, and mean length in slots.
     shared: (f64, f64),
-    /// Of each link's own.
+    /// Each link's own outage, in the same form.
     own: (f64, f64),
-    /// The share that a link loses during its own.
+    /// Loss rate during a link's own outage.
     loses: f64,
     probed: u64,
 }
 
-/// A ring after so many slots with a probe: four of ten, as idle links have.
+/// Simulates `plant.probed` probed slots. As on idle links, four slots in ten are probed.
 fn ring(plant: Plant, seed: u64) -> (Ring, u64) {
     let mut draws = Seed::new(test_seed(3)).derive("ring", seed).rng();
     let mut shared = Process::new(plant.shared.0, plant.shared.1);
@@ -80,7 +80,7 @@ fn ring(plant: Plant, seed: u64) -> (Ring, u64) {
     (ring, slots - 1)
 }
 
-/// In how many of `seeds` the planted pair is found, and how many false pairs in all.
+/// Returns the number of runs that find the planted pair, and the total of false findings.
 fn count(plant: Plant, seeds: u64) -> (u64, usize) {
     let (mut right, mut wrong) = (0, 0);
     for seed in 0..seeds {
@@ -103,11 +103,11 @@ const PLANT: Plant = Plant {
     probed: 2_000,
 };
 
-/// After so many probed slots the links are looked at.
+/// Numbers of probed slots after which detection is checked.
 const AFTER: [u64; 4] = [500, 1_000, 2_000, 4_000];
 
-/// The table of docs/probe.md, three standard deviations lower: links, their own outage, and in how
-/// many of 100 runs the shared one is found at least.
+/// Minimum detections in 100 runs, by number of links and own outage. The bounds lie three standard
+/// deviations below the measured rates.
 const FOUND: [(u32, f64, [u64; 4]); 5] = [
     (10, 0.002, [85, 95, 95, 97]),
     (30, 0.002, [76, 95, 95, 97]),
@@ -116,11 +116,10 @@ const FOUND: [(u32, f64, [u64; 4]); 5] = [
     (100, 0.01, [40, 90, 95, 97]),
 ];
 
-/// Of what is believed one in twenty is chance, so 5 of 100 runs have a false finding, or some
-/// more.
+/// At a false discovery rate of 5 %, about 5 of 100 runs have a false finding. This adds a margin.
 const FALSE_MAX: usize = 12;
 
-/// Plants the shared outage in 100 runs of a row of the table, and looks after [`AFTER`]`[at]`.
+/// Runs one row of [`FOUND`] 100 times, with `AFTER[at]` probed slots.
 fn assert_found((links, own, found): (u32, f64, [u64; 4]), at: usize) {
     let plant = Plant {
         links,
@@ -138,12 +137,12 @@ fn assert_found((links, own, found): (u32, f64, [u64; 4]), at: usize) {
 }
 
 #[test]
-fn a_shared_outage_of_one_in_a_hundred_is_found_within_2000_probed_slots() {
+fn finds_one_percent_shared_outage_within_2000_probed_slots() {
     assert_found(FOUND[0], 2);
 }
 
 #[test]
-#[ignore = "draws 2,500 rings for the table in docs/probe.md"]
+#[ignore = "slow: simulates 2,500 rings to print the detection rates"]
 fn figures() {
     println!("links, own outage, probed slots: found of 100, false findings in all");
     for row in FOUND {
@@ -169,7 +168,7 @@ fn figures() {
     }
 }
 
-/// What [`Rows::findings`] gives without hints, pair by pair and slot by slot.
+/// Reference for [`Rows::findings`] without hints, computed pair by pair and slot by slot.
 fn findings_by_pairs(rows: &Rows) -> Vec<Finding> {
     let mut all = Vec::new();
     for (one, a) in rows.rows.iter().enumerate() {
@@ -184,11 +183,11 @@ fn findings_by_pairs(rows: &Rows) -> Vec<Finding> {
                     before = Some(slot);
                 }
             }
-            let known = Known::new(a, b, &rows.weights);
+            let known = JointSlots::new(a, b, &rows.weights);
             all.push(Finding {
                 links: [a.link, b.link],
                 phi: known.phi(a, b, lost),
-                chance: known.chance(a, b, episodes),
+                chance: known.p_value(a, b, episodes),
             });
         }
     }
@@ -201,7 +200,7 @@ fn findings_by_pairs(rows: &Rows) -> Vec<Finding> {
 }
 
 #[test]
-fn all_pairs_at_once_give_what_each_pair_gives() {
+fn batched_comparison_matches_the_pairwise_reference() {
     let mut found = 0;
     for (seed, own) in (0..).zip([(0.002, 1.0), (0.02, 4.0), (0.1, 20.0), (0.4, 300.0)]) {
         for sharing in [0, 2, 5] {
@@ -229,7 +228,7 @@ fn all_pairs_at_once_give_what_each_pair_gives() {
 }
 
 #[test]
-fn links_that_fail_for_seconds_each_by_itself_are_not_taken_for_a_group() {
+fn independent_long_outages_form_no_group() {
     for own in [
         (0.01, 10.0),
         (0.03, 30.0),
@@ -248,7 +247,7 @@ fn links_that_fail_for_seconds_each_by_itself_are_not_taken_for_a_group() {
 }
 
 #[test]
-fn links_that_are_bad_for_seconds_each_by_itself_are_not_taken_for_a_group() {
+fn independent_loss_bursts_form_no_group() {
     for own in [(0.05, 20.0), (0.2, 50.0)] {
         let bad = Plant {
             sharing: 0,
@@ -262,7 +261,7 @@ fn links_that_are_bad_for_seconds_each_by_itself_are_not_taken_for_a_group() {
 }
 
 #[test]
-fn a_shared_outage_that_lasts_is_found_after_a_few_times() {
+fn finds_long_shared_outage_after_a_few_occurrences() {
     let lasting = Plant {
         shared: (0.01, 5.0),
         probed: 8_000,
@@ -273,7 +272,7 @@ fn a_shared_outage_that_lasts_is_found_after_a_few_times() {
 }
 
 #[test]
-fn links_that_share_an_outage_are_one_group_with_that_outage() {
+fn links_with_a_shared_outage_form_one_group() {
     let three = Plant {
         sharing: 3,
         shared: (0.02, 1.0),
@@ -297,11 +296,14 @@ fn links_that_share_an_outage_are_one_group_with_that_outage() {
         "{findings:?}"
     );
     let limited = rows.groups(&findings, &BTreeMap::new(), |_| 0.005);
-    assert!(limited[0].outage <= 0.005, "no more than its best link has");
+    assert!(
+        limited[0].outage <= 0.005,
+        "capped at the outage of the best link"
+    );
 }
 
-/// Two links with a hint, and the mean outage of their group over 40 seeds; and how often they were
-/// found without it.
+/// Runs two hinted links with 40 seeds. Returns the mean outage of their group, and the number of
+/// runs that find them without the hint.
 fn hinted(shared: f64, probed: u64) -> (f64, usize) {
     const SEEDS: u64 = 40;
     let plant = Plant {
@@ -330,16 +332,16 @@ fn hinted(shared: f64, probed: u64) -> (f64, usize) {
 }
 
 #[test]
-fn hints_carry_rare_outages_and_fade_where_nothing_is_shared() {
+fn hints_cover_rare_outages_and_fade_without_evidence() {
     let (mean, found) = hinted(0.001, 500);
-    assert!(found <= 4, "{found} of 40 show by themselves");
+    assert!(found <= 4, "{found} of 40 are found without the hint");
     assert!((0.0004..0.0012).contains(&mean), "{mean}");
     let (apart, _) = hinted(0.0, 20_000);
     assert!(apart < 0.0003, "{apart}");
 }
 
 #[test]
-fn a_hint_makes_a_pair_easier_to_believe() {
+fn hint_makes_a_pair_easier_to_detect() {
     let faint = Plant {
         shared: (0.002, 1.0),
         own: (0.005, 1.0),

@@ -1,4 +1,4 @@
-//! Links whose loss and outage are known, and what is believed of them.
+//! Estimates for simulated links with known loss and outage.
 
 use opus_core::{Rng, Seed, testing::test_seed};
 use proptest::prelude::*;
@@ -6,7 +6,7 @@ use rand::RngExt;
 
 use super::*;
 
-/// Pairs a second of an idle link.
+/// Pairs per second on an idle link.
 const PAIRS_PER_S: u64 = 4;
 
 /// A link with outages that last for `pairs` pairs on average.
@@ -31,7 +31,7 @@ impl Link {
         }
     }
 
-    /// What got through of the next pair.
+    /// Which probes of the next pair arrive.
     fn pair(&mut self) -> (bool, bool) {
         let ends = 1.0 / self.pairs;
         let begins = self.outage / (1.0 - self.outage) * ends;
@@ -57,9 +57,9 @@ impl Link {
     }
 }
 
-/// Runs 200 links of a kind for `lasts`; the means of what is expected, and how many plan with
-/// less than the truth of each.
-fn believe(loss: f64, outage: f64, pairs: f64, lasts: Duration) -> (Chances, [usize; 2]) {
+/// Simulates 200 equal links for `lasts`. Returns the mean expected values, and the number of links
+/// whose planning value underestimates loss and outage.
+fn simulate(loss: f64, outage: f64, pairs: f64, lasts: Duration) -> (Chances, [usize; 2]) {
     const LINKS: u64 = 200;
     let prior = Prior::default();
     let mut mean = Chances {
@@ -80,10 +80,10 @@ fn believe(loss: f64, outage: f64, pairs: f64, lasts: Duration) -> (Chances, [us
 }
 
 #[test]
-fn estimate_and_truth_agree_and_nine_of_ten_bounds_hold() {
+fn estimates_are_unbiased_and_bounds_hold() {
     let long = Duration::from_secs(1_200);
-    // Of 200 links 20 may exceed their bounds, and what chance adds. Of outages of five seconds the
-    // memory holds six; the last link is so far from the overlay's median that the prior shows.
+    // About 20 of 200 links may exceed their bounds, plus noise. Two cases need more margin: the
+    // window holds only six five-second outages, and the last link is far from the prior.
     for (loss, outage, pairs, above_max) in [
         (0.01, 0.01, 1.0, 34),
         (0.10, 0.02, 1.0, 34),
@@ -92,7 +92,7 @@ fn estimate_and_truth_agree_and_nine_of_ten_bounds_hold() {
         (0.05, 0.05, 20.0, 50),
         (0.30, 0.05, 1.0, 60),
     ] {
-        let (mean, below) = believe(loss, outage, pairs, long);
+        let (mean, below) = simulate(loss, outage, pairs, long);
         let what = format!("loss {loss}, outage {outage} of {pairs} pairs: {mean:?} {below:?}");
         assert!((mean.loss / loss - 1.0).abs() < 0.06, "{what}");
         assert!((mean.outage / outage - 1.0).abs() < 0.12, "{what}");
@@ -101,10 +101,10 @@ fn estimate_and_truth_agree_and_nine_of_ten_bounds_hold() {
 }
 
 #[test]
-fn a_link_that_goes_down_is_planned_with_as_bad_within_seconds() {
+fn planning_values_react_to_an_outage_within_seconds() {
     let prior = Prior::default();
     let mut losses = Losses::default();
-    let mut now = Link::new(1e-3, 1e-9, 1.0, 1).run(&mut losses, Time::ZERO, MEMORIES[0]);
+    let mut now = Link::new(1e-3, 1e-9, 1.0, 1).run(&mut losses, Time::ZERO, LIFETIMES[0]);
     let before = losses.planned(prior);
     assert!(before.outage < 2e-3 && before.loss < 4e-3, "{before:?}");
     let mut after = Vec::new();
@@ -117,8 +117,8 @@ fn a_link_that_goes_down_is_planned_with_as_bad_within_seconds() {
     assert!(after[19] > 0.1, "after five seconds {}", after[19]);
 }
 
-/// Where `cumulated` reaches `share`, by halving alone.
-fn halved(cumulated: impl Fn(f64) -> f64, share: f64) -> f64 {
+/// Solves `cumulated(x) = share` by bisection.
+fn bisect(cumulated: impl Fn(f64) -> f64, share: f64) -> f64 {
     let (mut low, mut high) = (0.0, 1.0);
     for _ in 0..80 {
         let middle = f64::midpoint(low, high);
@@ -131,26 +131,26 @@ fn halved(cumulated: impl Fn(f64) -> f64, share: f64) -> f64 {
     high
 }
 
-/// [`Losses::planned`] as it is defined: by the quantiles of each memory.
+/// Reference for [`Losses::planned`], computed from the quantiles of each window.
 fn planned_by_quantiles(losses: &Losses, prior: Prior) -> Chances {
-    let mut memories = losses.memories;
+    let mut memories = losses.windows;
     for memory in &mut memories {
         memory.add(&losses.fresh);
     }
-    let loss = |at: usize, share| halved(|x| memories[at].loss(prior).cumulated(x), share);
+    let loss = |at: usize, share| bisect(|x| memories[at].loss(prior).cumulated(x), share);
     let outage = |at: usize, share| {
         let belief = memories[at].outage(prior, at == 0);
-        halved(|x| belief.cumulated(x), share)
+        bisect(|x| belief.cumulated(x), share)
     };
     let mut chances = Chances {
         loss: loss(0, PLANNED),
         outage: outage(0, PLANNED),
     };
-    for at in 1..MEMORIES.len() {
-        if loss(at, DOUBT) > chances.loss {
+    for at in 1..LIFETIMES.len() {
+        if loss(at, SIGNIFICANCE) > chances.loss {
             chances.loss = loss(at, PLANNED);
         }
-        if outage(at, DOUBT) > chances.outage {
+        if outage(at, SIGNIFICANCE) > chances.outage {
             chances.outage = outage(at, PLANNED);
         }
     }
@@ -158,7 +158,7 @@ fn planned_by_quantiles(losses: &Losses, prior: Prior) -> Chances {
 }
 
 #[test]
-fn what_is_planned_with_is_what_the_quantiles_say() {
+fn planning_values_match_the_quantile_reference() {
     let same = |got: f64, right: f64| (got - right).abs() <= 1e-6 * right + 1e-12;
     let prior = Prior::default();
     let mut replaced = 0;
@@ -175,15 +175,15 @@ fn what_is_planned_with_is_what_the_quantiles_say() {
             let (got, right) = (losses.planned(prior), planned_by_quantiles(&losses, prior));
             let agree = same(got.loss, right.loss) && same(got.outage, right.outage);
             assert!(agree, "{got:?}, {right:?}");
-            let long = losses.memories[0].outage(prior, true).quantile(PLANNED);
+            let long = losses.windows[0].outage(prior, true).quantile(PLANNED);
             replaced += usize::from(got.outage > 1.01 * long);
         }
     }
-    assert!(replaced > 20, "a shorter memory spoke {replaced} times");
+    assert!(replaced > 20, "a shorter window overrode {replaced} times");
 }
 
 #[test]
-fn frames_tell_what_probes_tell() {
+fn frame_acknowledgements_give_accurate_estimates() {
     let prior = Prior::default();
     let mut rng = Seed::new(test_seed(6)).rng();
     let mut losses = Losses::default();
@@ -196,7 +196,7 @@ fn frames_tell_what_probes_tell() {
             let first = fails();
             acks.sent += 1;
             acks.lost += u32::from(first);
-            // Every other lost frame has the time to be sent again.
+            // Every other lost frame has time for a retransmission.
             if first && acks.lost % 2 == 0 {
                 acks.again += 1;
                 acks.lost_again += u32::from(fails());
@@ -211,7 +211,7 @@ fn frames_tell_what_probes_tell() {
 
 proptest! {
     #[test]
-    fn every_number_stays_in_its_range_whatever_comes_in(
+    fn estimates_stay_in_range_for_any_input(
         steps in proptest::collection::vec(any::<(u64, bool, bool, [u32; 4])>(), 0..60),
         loss: f64,
         outage: f64,

@@ -1,4 +1,4 @@
-//! Followed links: pairs of probes, acks, the pulse, and the link states that are told.
+//! Drives monitored links: probe pairs, frame outcomes, liveness and link state reports.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,30 +9,30 @@ use super::{Probe, Timer};
 use crate::{
     Event, Message, Refusal,
     command::{Estimate, Frames},
-    follow::{Answer, Common, Followed, SPREAD},
+    follow::{MonitoredLink, ProbeReply, SPREAD, SharedClock},
     pairs::{Arrivals, clock_us},
     state::{LINKS_MAX, LinkState, LinkStates},
 };
 
-/// Link states are looked at this often, while there are any.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Interval between checks of the link states, while any link is monitored.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a peer that follows the link to us sent over it.
+/// Receiver state for a peer that monitors the link to this node.
 #[derive(Clone, Debug)]
-pub(super) struct Tries {
+pub(super) struct ProbeReceiver {
     admitted: Bucket,
     arrivals: Arrivals,
 }
 
 impl Probe {
-    /// What is known of the link to `peer`, which is followed, after its first answer.
+    /// Estimates for the monitored link to `peer`; `None` before its first reply.
     pub fn estimate(&self, peer: NodeId) -> Option<Estimate> {
         self.followed.get(&peer)?.estimate(self.prior)
     }
 
-    /// What this node may tell of its followed links, by rising peer.
+    /// Current states of all monitored links, in ascending order of peer.
     pub fn link_states(&self, now: Time) -> LinkStates {
-        let slot = self.common().settled_slot(now);
+        let slot = self.shared_clock().settled_slot(now);
         let states = self.followed.iter().filter_map(|(&to, link)| {
             let estimate = link.estimate(self.prior)?;
             Some(LinkState {
@@ -50,7 +50,7 @@ impl Probe {
         }
     }
 
-    pub(super) fn on_follow(&mut self, now: Time, peer: NodeId) {
+    pub(super) fn on_monitor(&mut self, now: Time, peer: NodeId) {
         if self.followed.contains_key(&peer) {
             return;
         }
@@ -58,44 +58,45 @@ impl Probe {
             self.refuse(0, Refusal::Busy);
             return;
         }
-        let link = Followed::new(now, self.common(), self.spread());
+        let link = MonitoredLink::new(now, self.shared_clock(), self.spread());
         self.followed.insert(peer, Box::new(link));
-        self.timers.set_earliest(Timer::Tell, now + LOOK_EVERY);
-        self.attend(now, peer);
+        self.timers
+            .set_earliest(Timer::Report, now + CHECK_INTERVAL);
+        self.drive_link(now, peer);
     }
 
-    pub(super) fn on_unfollow(&mut self, peer: NodeId) {
+    pub(super) fn on_unmonitor(&mut self, peer: NodeId) {
         self.followed.remove(&peer);
-        self.timers.clear(Timer::Follow(peer));
+        self.timers.clear(Timer::Monitor(peer));
         if self.followed.is_empty() {
-            self.timers.clear(Timer::Tell);
+            self.timers.clear(Timer::Report);
         }
     }
 
     /// Numbers slots by the corrected clock from now on.
     pub(super) fn on_clock(&mut self, now: Time, epoch: Duration) {
         Arc::make_mut(&mut self.config).epoch = epoch;
-        let common = self.common();
+        let common = self.shared_clock();
         let peers: Vec<NodeId> = self.followed.keys().copied().collect();
         for peer in peers {
             let spread = self.spread();
             if let Some(link) = self.followed.get_mut(&peer) {
                 link.renumber(now, common, spread);
             }
-            self.attend(now, peer);
+            self.drive_link(now, peer);
         }
     }
 
     pub(super) fn on_frames(&mut self, now: Time, peer: NodeId, frames: Frames) {
-        let (common, prior) = (self.common(), self.prior);
+        let (common, prior) = (self.shared_clock(), self.prior);
         if let Some(link) = self.followed.get_mut(&peer) {
-            link.acked(now, common, frames, prior);
-            self.attend(now, peer);
+            link.on_frames(now, common, frames, prior);
+            self.drive_link(now, peer);
         }
     }
 
-    /// Somebody follows the link to us.
-    pub(super) fn on_try(
+    /// Answers a link probe.
+    pub(super) fn on_link_probe(
         &mut self,
         now: Time,
         from: NodeId,
@@ -103,10 +104,10 @@ impl Probe {
         sent_us: u32,
         slack_us: u32,
     ) {
-        let Some(tries) = self.admit_try(now, from) else {
+        let Some(tries) = self.admit_link_probe(now, from) else {
             return;
         };
-        let (newest, in_time) = tries.arrivals.take(now, number, sent_us, slack_us);
+        let (newest, in_time) = tries.arrivals.record(now, number, sent_us, slack_us);
         let message = Message::Tried {
             newest,
             in_time,
@@ -115,27 +116,31 @@ impl Probe {
         self.send(from, message);
     }
 
-    pub(super) fn on_tried(&mut self, now: Time, from: NodeId, answer: Answer) {
+    pub(super) fn on_link_probe_reply(&mut self, now: Time, from: NodeId, reply: ProbeReply) {
         let warm = self.warm(from);
-        let common = self.common();
+        let common = self.shared_clock();
         let link = self.followed.get_mut(&from);
-        if link.is_some_and(|link| link.answered(now, common, answer, warm)) {
-            self.attend(now, from);
+        if link.is_some_and(|link| link.on_reply(now, common, reply, warm)) {
+            self.drive_link(now, from);
         } else {
-            // Late, or never asked for.
-            self.admit_try(now, from);
+            // A late or unsolicited reply.
+            self.admit_link_probe(now, from);
         }
     }
 
-    /// Takes a token of the probes and late answers of `from`; penalises it if there is none.
-    fn admit_try(&mut self, now: Time, from: NodeId) -> Option<&mut Tries> {
+    /// Takes a token for a probe or late reply of `from`, and penalises the peer if there is none.
+    fn admit_link_probe(&mut self, now: Time, from: NodeId) -> Option<&mut ProbeReceiver> {
         let config = &self.config;
-        let tries = self.links.get_mut(&from)?.tries.get_or_insert_with(|| {
-            Box::new(Tries {
-                admitted: Bucket::new(config.tries_per_s, config.tries_burst),
-                arrivals: Arrivals::default(),
-            })
-        });
+        let tries = self
+            .connections
+            .get_mut(&from)?
+            .tries
+            .get_or_insert_with(|| {
+                Box::new(ProbeReceiver {
+                    admitted: Bucket::new(config.tries_per_s, config.tries_burst),
+                    arrivals: Arrivals::default(),
+                })
+            });
         if !tries.admitted.take(now) {
             let flood = Output::Penalise(from, Offence::Flood);
             self.outputs.push_back(flood);
@@ -144,21 +149,21 @@ impl Probe {
         Some(tries)
     }
 
-    /// A byte came from `peer`.
-    pub(super) fn on_heard(&mut self, now: Time, peer: NodeId) {
+    /// Records any traffic from `peer`.
+    pub(super) fn on_traffic(&mut self, now: Time, peer: NodeId) {
         if let Some(link) = self.followed.get_mut(&peer) {
-            link.heard(now);
-            self.attend(now, peer);
+            link.on_receive(now);
+            self.drive_link(now, peer);
         }
     }
 
-    /// Does what is due on a followed link, and sets its timer.
-    pub(super) fn attend(&mut self, now: Time, peer: NodeId) {
+    /// Runs the due work of a monitored link and sets its timer.
+    pub(super) fn drive_link(&mut self, now: Time, peer: NodeId) {
         if !self.followed.contains_key(&peer) {
             return;
         }
-        let (common, spread) = (self.common(), self.spread());
-        let connected = self.links.contains_key(&peer);
+        let (common, spread) = (self.shared_clock(), self.spread());
+        let connected = self.connections.contains_key(&peer);
         let Some(link) = self.followed.get_mut(&peer) else {
             return;
         };
@@ -167,10 +172,10 @@ impl Probe {
         let probes: Vec<u32> =
             std::iter::from_fn(|| link.next_probe(now, common, spread)).collect();
         let slack_us = u32::try_from(link.slack().as_micros()).unwrap_or(u32::MAX);
-        let news = link.news(now);
-        // Whatever is due by now is done, so the next is later.
+        let news = link.liveness_change(now);
+        // All due work is done, so the next deadline must lie in the future.
         let next = link.next(now).max(now + Duration::from_micros(1));
-        self.timers.set(Timer::Follow(peer), next);
+        self.timers.set(Timer::Monitor(peer), next);
         if let Some(pulse) = news {
             let event = Event::Pulse { peer, pulse };
             self.outputs.push_back(Output::Event(event));
@@ -185,20 +190,20 @@ impl Probe {
         }
     }
 
-    /// Tells the link states if it is time.
-    pub(super) fn on_tell_due(&mut self, now: Time) {
+    /// Emits the link states if a report is due.
+    pub(super) fn on_report_due(&mut self, now: Time) {
         let states = self.link_states(now);
         if self.telling.is_due(now, &states.links.0) {
             let event = Event::LinkStates(states);
             self.outputs.push_back(Output::Event(event));
         }
         if !self.followed.is_empty() {
-            self.timers.set(Timer::Tell, now + LOOK_EVERY);
+            self.timers.set(Timer::Report, now + CHECK_INTERVAL);
         }
     }
 
-    fn common(&self) -> Common {
-        Common {
+    fn shared_clock(&self) -> SharedClock {
+        SharedClock {
             epoch: self.config.epoch,
         }
     }

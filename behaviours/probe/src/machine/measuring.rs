@@ -1,4 +1,4 @@
-//! Measurements on demand: from the question to the answer.
+//! Drives on-demand measurements from request to result.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -16,19 +16,19 @@ impl Probe {
         let targets: BTreeSet<NodeId> = targets.iter().copied().collect();
         let (known, unknown): (BTreeSet<NodeId>, BTreeSet<NodeId>) = targets
             .into_iter()
-            .partition(|&peer| self.is_known(now, peer, age_max));
-        if let Err(refusal) = self.jobs.ask(&self.config, id, &unknown) {
+            .partition(|&peer| self.is_cached(now, peer, age_max));
+        if let Err(refusal) = self.jobs.request(&self.config, id, &unknown) {
             self.refuse(id, refusal);
             return;
         }
         for peer in known {
-            self.tell(now, id, peer);
+            self.report(now, id, peer);
         }
         self.start_queued(now);
     }
 
-    /// Whether a question for `peer` can be answered from memory.
-    pub(super) fn is_known(&self, now: Time, peer: NodeId, age_max: Duration) -> bool {
+    /// Whether the cache can answer a request for `peer`.
+    pub(super) fn is_cached(&self, now: Time, peer: NodeId, age_max: Duration) -> bool {
         let Some(path) = self.paths.get(peer) else {
             return false;
         };
@@ -47,11 +47,11 @@ impl Probe {
         }
     }
 
-    /// The connection of a measurement is gone.
+    /// The connection of a measurement closed.
     pub(super) fn on_job_disconnected(&mut self, now: Time, peer: NodeId) {
         let job = self.jobs.get_mut(peer);
         if job.is_some_and(|job| matches!(job.phase, Phase::Pinging(_))) {
-            self.on_mishap(now, peer);
+            self.on_job_failure(now, peer);
         }
     }
 
@@ -71,24 +71,24 @@ impl Probe {
         }
         if job.pings_left == 0 {
             self.end(now, peer);
-        } else if matches!(job.phase, Phase::Asking(_)) {
-            self.ask(now, peer);
+        } else if matches!(job.phase, Phase::Datagram(_)) {
+            self.ping_by_datagram(now, peer);
         } else {
             self.ping(now, peer);
         }
     }
 
-    /// A ping, a dial or a connection of the measurement of `peer` was lost: again, or the end.
-    pub(super) fn on_mishap(&mut self, now: Time, peer: NodeId) {
+    /// Retries or ends the measurement of `peer` after a failed ping, dial or connection.
+    pub(super) fn on_job_failure(&mut self, now: Time, peer: NodeId) {
         let Some(job) = self.jobs.get_mut(peer) else {
             return;
         };
-        if matches!(job.phase, Phase::Asking(_)) {
-            self.on_unanswered(now, peer);
+        if matches!(job.phase, Phase::Datagram(_)) {
+            self.on_datagram_timeout(now, peer);
             return;
         }
         let pinging = matches!(job.phase, Phase::Pinging(_));
-        // A second dial would be as long as the first, and no more likely to succeed.
+        // A second dial would take as long as the first and is no more likely to succeed.
         let again = job.retries_left > 0 && job.phase != Phase::Dialling;
         job.retries_left = job.retries_left.saturating_sub(1);
         if pinging {
@@ -96,7 +96,7 @@ impl Probe {
         }
         if !again {
             self.end(now, peer);
-        } else if self.links.contains_key(&peer) {
+        } else if self.connections.contains_key(&peer) {
             self.ping(now, peer);
         } else {
             self.dial(now, peer);
@@ -105,10 +105,10 @@ impl Probe {
 
     pub(super) fn start_queued(&mut self, now: Time) {
         while let Some(peer) = self.jobs.start_next(now) {
-            if self.may_ask(now, peer) {
-                self.ask(now, peer);
+            if self.may_use_datagrams(now, peer) {
+                self.ping_by_datagram(now, peer);
             } else {
-                self.meet(now, peer);
+                self.connect_and_ping(now, peer);
             }
         }
         match self.jobs.next_start(now) {
@@ -117,12 +117,12 @@ impl Probe {
         }
     }
 
-    /// Takes an interest in the connection to `peer`, and pings over it as soon as it is there.
-    pub(super) fn meet(&mut self, now: Time, peer: NodeId) {
+    /// Requests a connection to `peer`, and pings over it once it is open.
+    pub(super) fn connect_and_ping(&mut self, now: Time, peer: NodeId) {
         if !self.watched.contains_key(&peer) {
             self.outputs.push_back(Output::Dial(peer));
         }
-        if self.links.contains_key(&peer) {
+        if self.connections.contains_key(&peer) {
             self.ping(now, peer);
         } else {
             self.wait_for_dial(now, peer);
@@ -152,10 +152,10 @@ impl Probe {
         }
     }
 
-    /// Ends the measurement of `peer` and answers everybody who waits for it.
+    /// Ends the measurement of `peer` and reports the result to all waiting commands.
     pub(super) fn end(&mut self, now: Time, peer: NodeId) {
         self.timers.clear(Timer::Job(peer));
-        let held = self.jobs.holds(peer);
+        let held = self.jobs.needs_connection(peer);
         let Some(job) = self.jobs.finish(peer) else {
             return;
         };
@@ -166,7 +166,7 @@ impl Probe {
             self.outputs.push_back(Output::Release(peer));
         }
         for id in job.waiters {
-            self.tell(now, id, peer);
+            self.report(now, id, peer);
         }
     }
 }

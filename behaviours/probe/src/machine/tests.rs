@@ -1,4 +1,4 @@
-//! The probe among others, in virtual time.
+//! Tests of several probes in a network with virtual time.
 
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
@@ -26,7 +26,7 @@ fn probe(index: u64, config: Config) -> Probe {
     Probe::new(config, seed.rng())
 }
 
-/// Of nodes that measure over connections alone.
+/// A network whose nodes measure only over connections.
 fn net(nodes: u32) -> Net<Probe> {
     net_of(nodes, &dialling())
 }
@@ -52,7 +52,7 @@ fn measure(net: &mut Net<Probe>, at: u32, id_: u64, targets: &[u32], age_max: Du
     net.command(id(at), command);
 }
 
-/// Answers to `at` as (id, peer, smallest round trip), in order.
+/// Results at node `at` as (id, peer, minimum round-trip time), in order.
 fn answers(net: &Net<Probe>, at: u32) -> Vec<(u64, u32, Option<u32>)> {
     let answer = |event: &Event| {
         let Event::Measured { id, peer, path, .. } = event else {
@@ -73,14 +73,14 @@ fn refusals(net: &Net<Probe>, at: u32) -> Vec<(u64, Refusal)> {
     events(net, at).filter_map(refusal).collect()
 }
 
-/// What the probe at `at` told its node, in order.
+/// Events at node `at`, in order.
 fn events(net: &Net<Probe>, at: u32) -> impl Iterator<Item = &Event> {
     let own = net.events.iter().filter(move |event| event.1 == id(at));
     own.map(|(_, _, event)| event)
 }
 
 #[test]
-fn requests_for_a_pair_under_way_are_measured_once() {
+fn concurrent_requests_share_one_measurement() {
     let mut net = net(2);
     for request in 1..=5 {
         measure(&mut net, 0, request, &[1, 1], LONG);
@@ -88,12 +88,12 @@ fn requests_for_a_pair_under_way_are_measured_once() {
     net.run_for(Duration::from_secs(2));
     let expected: Vec<_> = (1..=5).map(|request| (request, 1, Some(20_000))).collect();
     assert_eq!(answers(&net, 0), expected);
-    // One round trip with set-up in it, three counted ones.
+    // One setup round trip and three counted ones.
     assert_eq!(net.sent, 8);
 }
 
 #[test]
-fn a_fresh_answer_is_given_at_once_and_an_old_one_measured_again() {
+fn serves_fresh_results_and_remeasures_old_ones() {
     let mut net = net(2);
     measure(&mut net, 0, 1, &[1], LONG);
     net.run_for(Duration::from_secs(9));
@@ -105,7 +105,7 @@ fn a_fresh_answer_is_given_at_once_and_an_old_one_measured_again() {
     assert_eq!(answers(&net, 0).len(), 2);
     net.run_for(Duration::from_secs(1));
     assert_eq!(answers(&net, 0).last(), Some(&(3, 1, Some(20_000))));
-    // The connection is warm: no set-up again.
+    // The connection is warm, so there is no setup round trip.
     assert_eq!(net.sent, sent + 6);
 }
 
@@ -133,12 +133,12 @@ fn measurements_start_within_the_budget() {
     let all = starts[59].since(starts[0]);
     assert!(
         all >= Duration::from_secs(10),
-        "60 at 4 a second took {all:?}"
+        "60 measurements at 4 per second took {all:?}"
     );
 }
 
 #[test]
-fn figures_are_those_of_the_path() {
+fn statistics_reflect_delay_and_loss_of_the_path() {
     let mut net =
         net(2).with_delay(|from, _| Duration::from_millis(if from == id(0) { 7 } else { 33 }));
     let lost = Rc::new(RefCell::new(0));
@@ -164,7 +164,7 @@ fn figures_are_those_of_the_path() {
 }
 
 #[test]
-fn a_peer_that_cannot_be_dialled_is_told_and_not_dialled_again_soon() {
+fn reports_and_caches_a_failed_dial() {
     let mut net = net(1);
     measure(&mut net, 0, 1, &[9], LONG);
     net.run_for(Duration::from_secs(1));
@@ -181,7 +181,7 @@ fn a_peer_that_cannot_be_dialled_is_told_and_not_dialled_again_soon() {
 }
 
 #[test]
-fn a_peer_that_never_answers_is_told_after_one_retry() {
+fn reports_silent_peer_after_one_retry() {
     let mut net = net(2);
     net.set_fault(|_, from, _, _| {
         if from == id(1) {
@@ -199,7 +199,7 @@ fn a_peer_that_never_answers_is_told_after_one_retry() {
 }
 
 #[test]
-fn a_connection_lost_on_the_way_is_dialled_again() {
+fn redials_connection_lost_during_a_measurement() {
     let mut net = net(2);
     measure(&mut net, 0, 1, &[1], LONG);
     net.run_for(Duration::from_millis(45));
@@ -209,7 +209,7 @@ fn a_connection_lost_on_the_way_is_dialled_again() {
 }
 
 #[test]
-fn commands_beyond_the_limits_are_refused_whole() {
+fn refuses_whole_commands_beyond_the_limits() {
     let config = Config {
         jobs_max: 2,
         waiters_max: 1,
@@ -238,7 +238,7 @@ fn commands_beyond_the_limits_are_refused_whole() {
 }
 
 #[test]
-fn a_flood_is_not_answered_and_has_its_price() {
+fn ping_flood_is_limited_and_penalised() {
     let mut net = net(2);
     net.connect(id(0), id(1));
     for nonce in 0..100 {
@@ -266,7 +266,7 @@ fn a_flood_is_not_answered_and_has_its_price() {
 }
 
 #[test]
-fn an_answer_to_no_question_teaches_nothing() {
+fn ignores_unsolicited_pongs() {
     let mut net = net(2);
     net.connect(id(0), id(1));
     let before = net.machine(id(0)).coordinate();
@@ -287,7 +287,7 @@ fn an_answer_to_no_question_teaches_nothing() {
 }
 
 #[test]
-fn a_watched_peer_is_told_when_it_moves_falls_silent_and_returns() {
+fn watch_reports_delay_change_silence_and_recovery() {
     let late = Rc::new(RefCell::new(LinkFault::Deliver));
     let fault = Rc::clone(&late);
     let mut net = net(2);
@@ -303,12 +303,12 @@ fn a_watched_peer_is_told_when_it_moves_falls_silent_and_returns() {
     assert_eq!(
         answers(&net, 0),
         [(0, 1, Some(20_000))],
-        "nothing new, nothing told"
+        "an unchanged path is reported once"
     );
     *late.borrow_mut() = LinkFault::Late(Duration::from_millis(30));
     net.run_for(Duration::from_secs(60));
     let moved = answers(&net, 0).len();
-    assert!(moved > 2, "the smoothed value climbs by steps over 5 %");
+    assert!(moved > 2, "the smoothed value rises in steps of over 5 %");
     *late.borrow_mut() = LinkFault::Lose;
     net.run_for(Duration::from_secs(60));
     assert_eq!(answers(&net, 0)[moved..], [(0, 1, None)]);
@@ -322,7 +322,7 @@ fn a_watched_peer_is_told_when_it_moves_falls_silent_and_returns() {
 }
 
 #[test]
-fn a_watched_peer_that_crashed_is_told_once() {
+fn watch_reports_a_crash_once() {
     let mut net = net(2);
     net.command(id(0), Command::Watch(id(1)));
     net.run_for(Duration::from_secs(12));
@@ -332,7 +332,7 @@ fn a_watched_peer_that_crashed_is_told_once() {
 }
 
 #[test]
-fn an_interest_is_lost_with_the_last_user() {
+fn releases_connection_after_its_last_user() {
     let mut probe = probe(0, dialling());
     let command = |probe: &mut Probe, ms, command| {
         probe.handle(Time::from_millis(ms), Input::Command(command));
@@ -359,7 +359,7 @@ fn an_interest_is_lost_with_the_last_user() {
 }
 
 #[test]
-fn coordinates_estimate_what_was_never_measured() {
+fn coordinates_predict_unmeasured_paths() {
     // Nodes on a line, 8 ms one way between neighbours.
     let delay =
         |a: NodeId, b: NodeId| Duration::from_millis(u64::from(a.index().abs_diff(b.index())) * 8);
@@ -402,7 +402,7 @@ fn frames() -> impl Strategy<Value = Frames> {
     })
 }
 
-/// What a driver and hostile peers may do, at any time.
+/// Arbitrary timed inputs from a driver and from hostile peers.
 fn inputs() -> impl Strategy<Value = Vec<contract::Timed<Probe>>> {
     let peer = (1_u32..6).prop_map(id);
     let targets = proptest::collection::vec(peer.clone(), 0..5);
@@ -470,7 +470,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
-    fn the_contract_holds_and_every_question_is_answered_once(
+    fn contract_holds_and_each_request_gets_one_result(
         mut inputs in inputs(),
         datagrams in any::<bool>(),
     ) {
@@ -493,11 +493,11 @@ proptest! {
             };
             let distinct: std::collections::BTreeSet<_> = targets.iter().collect();
             let mark = format!("Measured {{ id: {id},");
-            let told = log.iter().filter(|line| line.contains(&mark)).count();
+            let reported = log.iter().filter(|line| line.contains(&mark)).count();
             let mark = format!("Refused {{ id: {id},");
             let refused = log.iter().filter(|line| line.contains(&mark)).count();
-            let right = (told == distinct.len() && refused == 0) || (told == 0 && refused == 1);
-            prop_assert!(right, "{id}: {told} of {} told, {refused} refused", distinct.len());
+            let right = (reported == distinct.len() && refused == 0) || (reported == 0 && refused == 1);
+            prop_assert!(right, "{id}: {reported} of {} reported, {refused} refused", distinct.len());
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Watched peers: a ping each interval, news and silence.
+//! Drives watched peers: periodic pings, and reports of changes and silence.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use opus_core::{NodeId, Output, Time};
 use rand::RngExt;
 
 use super::{Probe, Timer};
-use crate::{Refusal, path::Sample, watch::Watch};
+use crate::{Refusal, path::Sample, watch::WatchedPeer};
 
 impl Probe {
     pub(super) fn on_watch(&mut self, now: Time, peer: NodeId) {
@@ -17,12 +17,12 @@ impl Probe {
             self.refuse(0, Refusal::Busy);
             return;
         }
-        let interested = self.jobs.holds(peer);
-        self.watched.insert(peer, Watch::default());
+        let interested = self.jobs.needs_connection(peer);
+        self.watched.insert(peer, WatchedPeer::default());
         if !interested {
             self.outputs.push_back(Output::Dial(peer));
         }
-        if self.links.contains_key(&peer) {
+        if self.connections.contains_key(&peer) {
             self.ping_watched(now, peer);
         }
         self.set_watch_timer(now, peer);
@@ -31,7 +31,7 @@ impl Probe {
     pub(super) fn on_unwatch(&mut self, peer: NodeId) {
         if self.watched.remove(&peer).is_some() {
             self.timers.clear(Timer::Watch(peer));
-            if !self.jobs.holds(peer) {
+            if !self.jobs.needs_connection(peer) {
                 self.outputs.push_back(Output::Release(peer));
             }
         }
@@ -44,16 +44,16 @@ impl Probe {
         watch.silent = 0;
         if path
             .stats(now)
-            .is_some_and(|stats| watch.is_news(stats.rtt_smoothed_us))
+            .is_some_and(|stats| watch.should_report(stats.rtt_smoothed_us))
         {
-            self.tell(now, 0, peer);
+            self.report(now, 0, peer);
         }
     }
 
-    /// An interval of a watched peer is over.
+    /// Ends a watched peer's interval and starts the next.
     pub(super) fn on_watch_due(&mut self, now: Time, peer: NodeId) {
         let silent_max = self.config.watch_silent_max.max(1);
-        let connected = self.links.contains_key(&peer);
+        let connected = self.connections.contains_key(&peer);
         let Some(watch) = self.watched.get_mut(&peer) else {
             return;
         };
@@ -61,8 +61,8 @@ impl Probe {
         if unanswered {
             self.paths.touch(now, peer).record(now, Sample::Lost);
         }
-        if (unanswered || !connected) && watch.is_silent_at_last(silent_max) {
-            self.tell_unreachable(0, peer);
+        if (unanswered || !connected) && watch.count_silence(silent_max) {
+            self.report_unreachable(0, peer);
         }
         if connected {
             self.ping_watched(now, peer);

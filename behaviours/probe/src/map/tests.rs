@@ -1,4 +1,4 @@
-//! Link states of a few nodes, and the overlay that they make.
+//! Network models built from the link states of a few nodes.
 
 use opus_core::{Rng, Seed, testing::test_seed};
 use proptest::prelude::*;
@@ -9,7 +9,7 @@ use crate::{
     delay::Quantiles,
     loss::Chances,
     ring::{SLOT, Word},
-    state::{Told, tests::lawful},
+    state::{Told, tests::valid_states},
 };
 
 fn id(index: u32) -> NodeId {
@@ -24,7 +24,7 @@ fn link(from: u32, to: u32) -> Link {
 }
 
 fn state(to: u32, outage: f64, slots: Word) -> LinkState {
-    let told = Told::from(Chances { loss: 0.01, outage });
+    let reported = Told::from(Chances { loss: 0.01, outage });
     LinkState {
         to: id(to),
         delay: Quantiles {
@@ -33,8 +33,8 @@ fn state(to: u32, outage: f64, slots: Word) -> LinkState {
             p95_us: 12_000,
             p99_us: 14_000,
         },
-        planned: told,
-        expected: told,
+        planned: reported,
+        expected: reported,
         slots,
     }
 }
@@ -51,8 +51,8 @@ fn at(slot: u64) -> Time {
     Time::ZERO + SLOT * u32::try_from(slot).unwrap()
 }
 
-/// Takes what node `from` tells at `slot` of calm links to `to`.
-fn calm(map: &mut LinkMap, slot: u64, from: u32, hints: &[Hint], to: &[u32]) -> bool {
+/// Merges a report of node `from` at `slot`, with lossless links to `to`.
+fn report_lossless(map: &mut LinkMap, slot: u64, from: u32, hints: &[Hint], to: &[u32]) -> bool {
     let up = Word {
         known: u64::MAX,
         up: u64::MAX,
@@ -62,47 +62,53 @@ fn calm(map: &mut LinkMap, slot: u64, from: u32, hints: &[Hint], to: &[u32]) -> 
 }
 
 #[test]
-fn the_newest_word_of_each_node_counts_and_silent_nodes_are_forgotten() {
+fn keeps_newest_report_and_removes_silent_nodes() {
     let mut map = LinkMap::new(4_096, 10);
-    assert!(calm(&mut map, 100, 1, &[], &[2, 3]));
-    assert!(calm(&mut map, 100, 2, &[], &[3, 2]));
-    assert!(!calm(&mut map, 100, 1, &[], &[4]), "repeated");
-    assert!(!calm(&mut map, 90, 1, &[], &[4]), "older");
+    assert!(report_lossless(&mut map, 100, 1, &[], &[2, 3]));
+    assert!(report_lossless(&mut map, 100, 2, &[], &[3, 2]));
+    assert!(!report_lossless(&mut map, 100, 1, &[], &[4]), "repeated");
+    assert!(!report_lossless(&mut map, 90, 1, &[], &[4]), "older");
     let links = |map: &LinkMap, slot| map.overlay(slot).links;
     assert_eq!(
         links(&map, 100),
         [link(1, 2), link(1, 3), link(2, 3)],
-        "none leads back"
+        "self-loops are omitted"
     );
-    assert!(calm(&mut map, 160, 1, &[], &[3]));
+    assert!(report_lossless(&mut map, 160, 1, &[], &[3]));
     assert_eq!(links(&map, 160), [link(1, 3), link(2, 3)]);
     assert_eq!(map.ring().links().count(), 2);
     map.forget(at(400));
     assert_eq!(links(&map, 400), [link(1, 3)]);
     map.forget(at(460));
     assert_eq!((links(&map, 460).len(), map.prior()), (0, None));
-    assert!(calm(&mut map, 90, 1, &[], &[4]), "its clock was set back");
+    assert!(
+        report_lossless(&mut map, 90, 1, &[], &[4]),
+        "its clock was set back"
+    );
 }
 
 #[test]
-fn a_full_map_leaves_out_what_is_new() {
+fn full_map_omits_new_links() {
     let mut map = LinkMap::new(4_096, 3);
-    assert!(calm(&mut map, 100, 1, &[], &[2, 3]));
-    assert!(calm(&mut map, 100, 2, &[], &[3, 4, 5]));
+    assert!(report_lossless(&mut map, 100, 1, &[], &[2, 3]));
+    assert!(report_lossless(&mut map, 100, 2, &[], &[3, 4, 5]));
     assert_eq!(map.overlay(100).links, [link(1, 2), link(1, 3), link(2, 3)]);
-    assert!(calm(&mut map, 110, 2, &[], &[3, 4]), "it may go on telling");
+    assert!(
+        report_lossless(&mut map, 110, 2, &[], &[3, 4]),
+        "a known node may still report"
+    );
     assert_eq!(map.overlay(110).links.len(), 3);
 }
 
 #[test]
-fn nodes_that_share_a_hint_are_planned_with_as_if_they_may_fail_together() {
+fn common_hint_creates_a_shared_risk_group() {
     let (shared, alone) = (Hint::System(64_500), Hint::System(64_501));
     let mut map = LinkMap::new(4_096, 10);
-    calm(&mut map, 100, 0, &[alone], &[1, 2, 3]);
+    report_lossless(&mut map, 100, 0, &[alone], &[1, 2, 3]);
     for relay in 1..=2 {
-        calm(&mut map, 100, relay, &[shared], &[4]);
+        report_lossless(&mut map, 100, relay, &[shared], &[4]);
     }
-    calm(&mut map, 100, 3, &[], &[4]);
+    report_lossless(&mut map, 100, 3, &[], &[4]);
     let overlay = map.overlay(100);
     let [group] = overlay.groups.as_slice() else {
         panic!("{:?}", overlay.groups);
@@ -125,11 +131,12 @@ fn nodes_that_share_a_hint_are_planned_with_as_if_they_may_fail_together() {
 }
 
 #[test]
-fn links_that_fail_together_are_a_group_of_the_overlay() {
+fn correlated_failures_create_a_shared_risk_group() {
     let mut rng: Rng = Seed::new(test_seed(8)).rng();
     let mut map = LinkMap::new(8_192, 10);
     for slot in (63..5_000).step_by(60) {
-        // One in fifty slots takes two of four links down; a tenth of all slots is unknown.
+        // Two of four links fail together in 2 % of the slots. About a tenth of all slots is
+        // unknown.
         let shared = (0..64).fold(0, |bits, _| bits << 1 | u64::from(rng.random_bool(0.02)));
         let mut links = Vec::new();
         for to in 1..=4 {
@@ -163,12 +170,12 @@ fn links_that_fail_together_are_a_group_of_the_overlay() {
 
 proptest! {
     #[test]
-    fn whatever_is_told_makes_an_overlay(
-        told in proptest::collection::vec((0_u32..6, 0_u64..400, lawful()), 1..12),
+    fn arbitrary_reports_yield_a_valid_model(
+        reported in proptest::collection::vec((0_u32..6, 0_u64..400, valid_states()), 1..12),
     ) {
         let mut map = LinkMap::new(0, 40);
         let mut slot = 1_000;
-        for (from, later, mut states) in told {
+        for (from, later, mut states) in reported {
             slot += later;
             states.slot = if later % 5 == 0 { states.slot } else { slot - later % 9 };
             for state in &mut states.links.0 {

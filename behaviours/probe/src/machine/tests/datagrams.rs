@@ -1,13 +1,13 @@
-//! Measurements without a connection, and what comes of it where datagrams do not get through.
+//! Measurements by datagram, and the fallback when datagrams are blocked.
 
 use super::*;
 
-/// Nodes of which those in `deaf` never hear a datagram.
-fn net_with_deaf(nodes: u32, deaf: fn(u32) -> bool) -> Net<Probe> {
+/// A network that drops all datagrams to the nodes selected by `blocked`.
+fn net_blocking(nodes: u32, blocked: fn(u32) -> bool) -> Net<Probe> {
     let mut net = net_of(nodes, &Config::default());
     net.set_fault(move |_, _, to, message| {
-        let thrown = matches!(message, Message::Ask { .. } | Message::Told { .. });
-        if thrown && deaf(to.index()) {
+        let is_datagram = matches!(message, Message::Ask { .. } | Message::Told { .. });
+        if is_datagram && blocked(to.index()) {
             LinkFault::Lose
         } else {
             LinkFault::Deliver
@@ -17,8 +17,8 @@ fn net_with_deaf(nodes: u32, deaf: fn(u32) -> bool) -> Net<Probe> {
 }
 
 #[test]
-fn a_stranger_is_measured_without_a_connection() {
-    let mut net = net_with_deaf(2, |_| false);
+fn measures_unconnected_peer_without_dialling() {
+    let mut net = net_blocking(2, |_| false);
     measure(&mut net, 0, 1, &[1], LONG);
     net.run_for(Duration::from_secs(2));
     assert_eq!(answers(&net, 0), [(1, 1, Some(20_000))]);
@@ -28,8 +28,8 @@ fn a_stranger_is_measured_without_a_connection() {
 }
 
 #[test]
-fn the_one_who_is_measured_moves_too() {
-    let mut net = net_with_deaf(2, |_| false);
+fn measured_peer_updates_its_coordinate_too() {
+    let mut net = net_blocking(2, |_| false);
     let before = net.machine(id(1)).coordinate();
     measure(&mut net, 0, 1, &[1], LONG);
     net.run_for(Duration::from_secs(2));
@@ -37,8 +37,8 @@ fn the_one_who_is_measured_moves_too() {
 }
 
 #[test]
-fn a_lost_datagram_is_sent_again_and_dials_nobody() {
-    let mut net = net_with_deaf(2, |_| false);
+fn retries_lost_datagram_without_dialling() {
+    let mut net = net_blocking(2, |_| false);
     let mut count = 0;
     net.set_fault(move |_, _, _, _| {
         count += 1;
@@ -56,8 +56,8 @@ fn a_lost_datagram_is_sent_again_and_dials_nobody() {
 }
 
 #[test]
-fn a_deaf_peer_is_dialled_and_not_asked_again_for_a_while() {
-    let mut net = net_with_deaf(3, |node| node == 1);
+fn dials_blocked_peer_and_suspends_its_datagrams() {
+    let mut net = net_blocking(3, |node| node == 1);
     let took = |net: &mut Net<Probe>, request, peer| {
         let (begun, known) = (net.now(), answers(net, 0).len());
         measure(net, 0, request, &[peer], Duration::ZERO);
@@ -74,14 +74,14 @@ fn a_deaf_peer_is_dialled_and_not_asked_again_for_a_while() {
     assert!(took(&mut net, 2, 1) < timeout, "remembered");
     assert_eq!(net.dials, 2);
     took(&mut net, 3, 2);
-    assert_eq!(net.dials, 2, "the others are asked");
+    assert_eq!(net.dials, 2, "other peers still get datagrams");
     net.run_for(Config::default().deaf_for);
-    assert!(took(&mut net, 4, 1) > timeout, "tried again");
+    assert!(took(&mut net, 4, 1) > timeout, "datagrams are retried");
 }
 
 #[test]
-fn where_nobody_hears_datagrams_they_are_given_up() {
-    let mut net = net_with_deaf(40, |_| true);
+fn suspends_datagrams_when_all_peers_block_them() {
+    let mut net = net_blocking(40, |_| true);
     let first: Vec<u32> = (1..5).collect();
     measure(&mut net, 0, 1, &first, LONG);
     net.run_for(Duration::from_secs(5));
@@ -89,11 +89,11 @@ fn where_nobody_hears_datagrams_they_are_given_up() {
     let rest: Vec<u32> = (5..15).collect();
     measure(&mut net, 0, 2, &rest, LONG);
     net.run_for(Duration::from_millis(300));
-    assert_eq!(answers(&net, 0).len(), 14, "dialled at once");
+    assert_eq!(answers(&net, 0).len(), 14, "dialled immediately");
 }
 
 #[test]
-fn a_node_without_datagrams_neither_asks_nor_answers() {
+fn disabled_datagrams_are_neither_sent_nor_answered() {
     let config = Config {
         datagrams: false,
         ..Config::default()
@@ -102,7 +102,7 @@ fn a_node_without_datagrams_neither_asks_nor_answers() {
     let mut net = Net::new([(id(0), probe(0, Config::default())), quiet]);
     measure(&mut net, 0, 1, &[1], LONG);
     net.run_for(Duration::from_millis(300));
-    assert_eq!((net.sent, net.dials), (1, 0), "asked, not answered");
+    assert_eq!((net.sent, net.dials), (1, 0), "the ping is not answered");
     net.run_for(Duration::from_secs(2));
     assert_eq!(answers(&net, 0), [(1, 1, Some(20_000))]);
     net.disconnect(id(0), id(1));
@@ -114,8 +114,8 @@ fn a_node_without_datagrams_neither_asks_nor_answers() {
 }
 
 #[test]
-fn a_flood_of_datagrams_is_answered_within_the_limit_and_blames_nobody() {
-    let mut net = net_with_deaf(2, |_| false);
+fn datagram_flood_is_limited_but_not_penalised() {
+    let mut net = net_blocking(2, |_| false);
     for nonce in 0..100 {
         let message = Message::Ask {
             nonce,
@@ -134,11 +134,11 @@ fn a_flood_of_datagrams_is_answered_within_the_limit_and_blames_nobody() {
 }
 
 #[test]
-fn an_interest_is_taken_only_with_the_dial() {
-    let mut net = net_with_deaf(2, |_| false);
+fn datagram_measurement_requests_no_connection() {
+    let mut net = net_blocking(2, |_| false);
     measure(&mut net, 0, 1, &[1], LONG);
     net.command(id(0), Command::Watch(id(1)));
     net.run_for(Duration::from_secs(1));
-    assert_eq!(net.dials, 1, "of the watch");
+    assert_eq!(net.dials, 1, "only the watch dials");
     assert_eq!(answers(&net, 0).len(), 2);
 }

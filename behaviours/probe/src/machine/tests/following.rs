@@ -1,4 +1,4 @@
-//! Followed links: what is believed of them, what is told, and what others make of that.
+//! Monitored links: estimates, link state reports, and the map built from them.
 
 use opus_core::Rng;
 use rand::RngExt;
@@ -13,8 +13,8 @@ use crate::{
     state::LinkStates,
 };
 
-/// Sources 0 and 1, of which each follows its links to 2..`nodes`.
-fn following(nodes: u32) -> Net<Probe> {
+/// Nodes 0 and 1 each monitor their links to `2..nodes`.
+fn monitoring(nodes: u32) -> Net<Probe> {
     let mut net = net(nodes);
     net.connect_all();
     for from in 0..2 {
@@ -33,26 +33,26 @@ fn slot(now: Time) -> u64 {
     now.as_micros() / 100_000
 }
 
-/// In which of so many slots something is out that is so in a share of them.
+/// Draws `slots` slots, each of which is out with probability `share`.
 fn outages(slots: usize, share: f64, rng: &mut Rng) -> Vec<bool> {
     (0..slots).map(|_| rng.random_bool(share)).collect()
 }
 
-fn told(net: &Net<Probe>, at: u32) -> Vec<(Time, &LinkStates)> {
-    let told = net.events.iter().filter_map(|(now, node, event)| {
+fn reports(net: &Net<Probe>, at: u32) -> Vec<(Time, &LinkStates)> {
+    let reports = net.events.iter().filter_map(|(now, node, event)| {
         let Event::LinkStates(states) = event else {
             return None;
         };
         (*node == id(at)).then_some((*now, states))
     });
-    told.collect()
+    reports.collect()
 }
 
 #[test]
-fn a_shared_outage_of_two_nodes_links_is_found_within_2000_probed_slots() {
-    let mut net = following(7);
+fn finds_outage_shared_by_links_of_two_nodes() {
+    let mut net = monitoring(7);
     let mut rng = rng("shared");
-    // Four of ten slots are probed.
+    // Four slots in ten are probed.
     let slots = 5_000;
     let shared = outages(slots, 0.01, &mut rng);
     let own: Vec<_> = (0..14).map(|_| outages(slots, 0.005, &mut rng)).collect();
@@ -69,11 +69,14 @@ fn a_shared_outage_of_two_nodes_links_is_found_within_2000_probed_slots() {
     });
     net.run_until(Time::ZERO + SLOT * 4_999);
     let mut map = LinkMap::new(8_192, 100);
-    let mut states: Vec<_> = told(&net, 0).into_iter().map(|told| (told, 0)).collect();
-    states.extend(told(&net, 1).into_iter().map(|told| (told, 1)));
+    let mut states: Vec<_> = reports(&net, 0)
+        .into_iter()
+        .map(|reports| (reports, 0))
+        .collect();
+    states.extend(reports(&net, 1).into_iter().map(|reports| (reports, 1)));
     states.sort_by_key(|((now, _), _)| *now);
     for ((now, states), from) in states {
-        // In the first seconds no slot is settled.
+        // No slot is settled during the first seconds.
         assert!(map.take(now, slot(now), id(from), states) || states.slot == 0);
     }
     let overlay = map.overlay(slot(net.now()));
@@ -90,10 +93,10 @@ fn a_shared_outage_of_two_nodes_links_is_found_within_2000_probed_slots() {
 }
 
 #[test]
-fn outage_loss_and_lateness_of_the_way_there_are_told_apart() {
-    let mut net = following(3);
+fn separates_forward_outage_and_loss_from_return_path() {
+    let mut net = monitoring(3);
     let mut rng = rng("apart");
-    // 2 % outage, 3 % loss and 2 % late; of the answers a tenth is lost and a tenth late.
+    // Forward path: 2 % outage, 3 % loss, 2 % late. Return path: 10 % lost, 10 % late.
     let out = outages(12_001, 0.02, &mut rng);
     net.set_fault(move |now, from, _, _| {
         let late = LinkFault::Late(Duration::from_millis(45));
@@ -122,14 +125,14 @@ fn outage_loss_and_lateness_of_the_way_there_are_told_apart() {
         assert!((0.04..0.06).contains(&expected.loss), "{expected:?}");
         assert!((0.012..0.03).contains(&expected.outage), "{expected:?}");
         assert!(planned.loss > expected.loss && planned.outage > expected.outage);
-        // One that was late may be the first.
+        // The first sample may be a late one.
         assert!(rtt.least_us == 20_000 && rtt.p99_us < 20_500, "{rtt:?}");
     }
 }
 
 #[test]
-fn link_states_are_told_every_six_seconds_and_at_most_each_second() {
-    let mut net = following(4);
+fn reports_link_states_every_one_to_six_seconds() {
+    let mut net = monitoring(4);
     let hints = vec![Hint::System(0), Hint::System(7)];
     net.command(id(0), Command::Hints(hints));
     let mut rng = rng("told");
@@ -142,9 +145,9 @@ fn link_states_are_told_every_six_seconds_and_at_most_each_second() {
         }
     });
     net.run_for(Duration::from_secs(120));
-    let told = told(&net, 0);
+    let reports = reports(&net, 0);
     let mut known = 0;
-    for pair in told.windows(2) {
+    for pair in reports.windows(2) {
         let apart = pair[1].0.since(pair[0].0);
         assert!((1..=6).contains(&apart.as_secs()), "{apart:?}");
         let (before, after) = (pair[0].1, pair[1].1);
@@ -152,18 +155,21 @@ fn link_states_are_told_every_six_seconds_and_at_most_each_second() {
         let new = (1_u64 << (after.slot - before.slot)) - 1;
         known += (after.links.0[1].slots.known & new).count_ones();
     }
-    let calm = told.iter().filter(|(now, _)| *now < Time::from_secs(60));
-    let (calm, all) = (calm.count(), told.len());
-    assert!(calm < 16 && all - calm > 20, "{calm} of {all} while calm");
+    let calm = reports.iter().filter(|(now, _)| *now < Time::from_secs(60));
+    let (calm, all) = (calm.count(), reports.len());
+    assert!(
+        calm < 16 && all - calm > 20,
+        "{calm} of {all} before the losses"
+    );
     assert!(
         (440..=480).contains(&known),
-        "each probed slot is told: {known}"
+        "every probed slot is reported: {known}"
     );
 }
 
 #[test]
-fn a_link_that_falls_silent_is_suspect_then_down_and_returns() {
-    let mut net = following(3);
+fn silent_link_becomes_suspect_then_down_then_recovers() {
+    let mut net = monitoring(3);
     net.set_fault(|now, _, to, _| {
         let out = (20..25).contains(&(now.as_micros() / 1_000_000));
         if out && to == id(2) {
@@ -192,8 +198,8 @@ fn a_link_that_falls_silent_is_suspect_then_down_and_returns() {
 }
 
 #[test]
-fn while_acks_tell_of_a_link_it_is_not_probed() {
-    let mut net = following(3);
+fn frame_acknowledgements_pause_probing() {
+    let mut net = monitoring(3);
     net.run_for(Duration::from_secs(5));
     let before = net.sent;
     for index in 0..300 {
@@ -229,7 +235,7 @@ fn while_acks_tell_of_a_link_it_is_not_probed() {
 }
 
 #[test]
-fn floods_of_probes_and_of_answers_are_penalised() {
+fn penalises_floods_of_probes_and_replies() {
     let Config {
         tries_burst,
         tries_per_s,
@@ -248,18 +254,21 @@ fn floods_of_probes_and_of_answers_are_penalised() {
         },
     ];
     for message in flood {
-        let mut net = following(3);
+        let mut net = monitoring(3);
         for _ in 0..tries_burst + 10 {
             let from = id(2);
             net.input(id(0), Input::Received { from, message });
         }
         assert!((9..=10).contains(&net.penalties.len()), "{message:?}");
-        assert!(tries_per_s > 8, "as many as come of a followed link");
+        assert!(
+            tries_per_s > 8,
+            "the limit must exceed the normal probe rate"
+        );
     }
 }
 
 #[test]
-fn more_links_than_are_told_of_are_refused() {
+fn refuses_to_monitor_more_than_links_max() {
     let mut probe = probe(0, Config::default());
     for peer in 0..=LINKS_MAX {
         let follow = Command::Follow(id(u32::try_from(peer).unwrap()));
@@ -275,9 +284,9 @@ fn more_links_than_are_told_of_are_refused() {
 
 #[test]
 fn corrected_clock_renumbers_slots_in_both_directions() {
-    let mut net = following(3);
+    let mut net = monitoring(3);
     net.run_until(Time::from_secs(20));
-    // A board that starts in 1970, is set a month too late, and corrected.
+    // A device boots in 1970, is set a month ahead, and is then corrected.
     for epoch_s in [1_800_000_000, 1_797_408_000] {
         let epoch = Duration::from_secs(epoch_s);
         net.command(id(0), Command::Clock(epoch));
@@ -287,6 +296,6 @@ fn corrected_clock_renumbers_slots_in_both_directions() {
         let slot = epoch_s * 10 + slot(now);
         assert!((slot - 30..slot).contains(&states.slot));
         let known = states.links.0[0].slots.known.count_ones();
-        assert!(known >= 20, "four of ten slots are probed: {known}");
+        assert!(known >= 20, "four slots in ten are probed: {known}");
     }
 }
