@@ -37,6 +37,7 @@ mod handler;
 mod identity;
 mod mailbox;
 pub mod meter;
+mod opaque;
 mod opens;
 mod quiet;
 mod retry;
@@ -52,5 +53,6 @@ pub use crate::{
     counters::Stats,
     handler::{FromHandler, Handler},
     identity::{node_id, peer_id},
+    opaque::Opaque,
     quiet::{Quiet, QuietHandler},
 };

@@ -20,7 +20,7 @@ use opus_market::cell::Trader;
 use opus_overlay::Overlay;
 use opus_probe::Probe;
 use opus_site::{Site, help::Help};
-use opus_swarm::{Clock, Quiet, frames, streams};
+use opus_swarm::{Clock, Opaque, Quiet, frames, streams};
 
 use super::{
     addr::peer_of,
@@ -41,7 +41,7 @@ const PING_EVERY: Duration = Duration::from_secs(30);
 /// Everything one node speaks: its control plane, and frames.
 #[derive(NetworkBehaviour)]
 pub struct Behaviour {
-    control: Quiet<Control>,
+    control: Quiet<Opaque<Control>>,
     frames: frames::Behaviour<Data>,
 }
 
@@ -381,7 +381,7 @@ impl Behaviour {
         };
         let control = Control { links, reach, opus };
         Self {
-            control: Quiet::new(control),
+            control: Quiet::new(Opaque(control)),
             frames: frames::Behaviour::new(machines.data, local),
         }
     }
