@@ -62,7 +62,7 @@ enum Section {
     Edges,
 }
 
-/// Reads a graph. Errors: [`AltError`].
+/// Parses a graph. Errors: [`AltError`].
 pub fn parse(text: &str) -> Result<Graph, AltError> {
     let mut part = Section::Header;
     let mut counts = None;
@@ -242,7 +242,7 @@ mod tests {
         assert_eq!(parse(""), Err(AltError::Missing("header")));
     }
 
-    /// Figure 2 of the paper at alpha = 1.5, within the tolerance that the design gives.
+    /// Reproduces figure 2 of the paper at alpha = 1.5.
     #[test]
     fn published_graphs_reproduce_the_last_to_mst_ratio() {
         let mut ratios = Vec::new();

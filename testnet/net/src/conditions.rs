@@ -17,7 +17,7 @@ pub struct Conditions {
     pub loss: Loss,
     /// Probability that a frame arrives twice. Each copy has its own jitter.
     pub duplicate: f64,
-    /// Probability that a frame is held up by up to one more delay, so that later ones overtake it.
+    /// Probability that a frame gets up to one extra delay, so that later frames overtake it.
     pub reorder: f64,
     /// Capacity in bytes per second, or `None` for unlimited.
     pub bytes_per_s: Option<u64>,
@@ -41,7 +41,7 @@ pub enum Loss {
     /// Bursty loss from a two-state Markov chain whose bad state loses every frame. Source: Gilbert
     /// 1960, "Capacity of a burst-noise channel".
     Gilbert {
-        /// Fraction of all frames that is lost in the long run, 0 to below 1.
+        /// Long-run loss rate, at least 0 and below 1.
         rate: f64,
         /// Mean burst length in frames. It must be at least 1 and at least `rate / (1 - rate)`,
         /// because the good state lasts at least one frame.
@@ -52,7 +52,7 @@ pub enum Loss {
 /// A link condition is out of range.
 #[derive(Clone, Copy, Debug, PartialEq, Error)]
 pub enum BadConditions {
-    /// A probability is not within 0 and 1.
+    /// A probability is outside the range 0 to 1.
     #[error("{name} {value} is not a probability between 0 and 1")]
     Probability {
         /// The field.
@@ -60,7 +60,7 @@ pub enum BadConditions {
         /// Its value.
         value: f64,
     },
-    /// Jitter is not within 0 and [`JITTER_MAX`].
+    /// The jitter is outside the range 0 to [`JITTER_MAX`].
     #[error("jitter {0} is not between 0 and {JITTER_MAX}")]
     Jitter(f64),
     /// Bursts are shorter than one frame, or too short for the rate.

@@ -28,7 +28,7 @@ impl Draws {
         self.0.next_u64()
     }
 
-    /// Uniform in 0 to below 1, in steps of 2^-53.
+    /// Returns a uniform value in `[0, 1)`, in steps of 2^-53.
     pub(crate) fn unit(&mut self) -> f64 {
         self.0.random()
     }
@@ -45,7 +45,8 @@ mod tests {
 
     #[test]
     fn neighbouring_frames_and_links_draw_independently() {
-        // Means and correlations of 100,000 pairs are uncertain by 0.001 and 0.003.
+        // Over 100,000 pairs, the standard error is 0.001 for the mean and 0.003 for the
+        // correlation.
         let pairs: [fn(u64) -> (f64, f64); 3] = [
             |n| (Draws::new(7, n).unit(), Draws::new(7, n + 1).unit()),
             |n| (Draws::new(n, 3).unit(), Draws::new(n + 1, 3).unit()),

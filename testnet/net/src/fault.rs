@@ -27,7 +27,7 @@ pub enum FaultError {
     NoSuchNode {
         /// The invalid index.
         node: usize,
-        /// Nodes of the network.
+        /// Number of nodes in the network.
         nodes: usize,
     },
     /// [`CUTS_MAX`] cuts are already active.

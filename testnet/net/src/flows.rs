@@ -10,15 +10,15 @@ use opus_model::{Flow, Network, flow::Reach};
 
 use crate::underlay::overlay;
 
-/// Flows in the set.
+/// Number of flows in the set.
 pub const FLOWS: usize = 38;
-/// The first flows are tight.
+/// Number of tight flows. They come first.
 pub const TIGHT: usize = 20;
 
 /// Returns flow `id`, which must be below [`FLOWS`]. Seed 0 gives the standard set.
 pub fn flow(id: usize, seed: u64) -> (Network, Flow) {
     assert!(id < FLOWS, "there are {FLOWS} flows, not {id}");
-    // Strides that are prime to the number of choices spread the flows over all of them.
+    // Strides coprime to the number of choices spread the flows over all choices.
     let nodes = 20 + id * 7 % 11;
     let network = overlay(nodes, Seed::new(seed + id as u64));
     let mut pairs: Vec<(f64, usize, usize)> = Vec::new();

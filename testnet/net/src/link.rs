@@ -1,8 +1,9 @@
 //! A directed link, which computes the arrival time of each frame.
 //!
 //! A frame waits for capacity, may be lost, and then takes the delay plus jitter. A datagram
-//! ([`EmulatedLink::send`]) can be lost, duplicated and reordered. On a stream ([`EmulatedLink::send_in_order`]), a
-//! loss costs one retransmission timeout and delays all later data.
+//! ([`EmulatedLink::send`]) can be lost, duplicated and reordered. On a stream
+//! ([`EmulatedLink::send_in_order`]), a loss costs one retransmission timeout and delays all later
+//! data.
 
 use std::time::Duration;
 
@@ -39,7 +40,7 @@ pub struct EmulatedLink {
 }
 
 impl EmulatedLink {
-    /// An idle link. `delay` is one way; `seed` should be derived for this direction of this pair.
+    /// Creates an idle link with the one-way `delay`. Derive `seed` separately for each direction.
     pub fn new(delay: Duration, conditions: Conditions, seed: Seed) -> Result<Self, BadConditions> {
         Ok(Self {
             delay,
@@ -55,8 +56,8 @@ impl EmulatedLink {
 
     /// Sends `bytes` on a stream and returns their arrival time, which is after all earlier data.
     ///
-    /// Nothing is dropped, even if the queue is full. Check [`EmulatedLink::backlog_bytes`] first to apply
-    /// back-pressure. `now` must not decrease.
+    /// Nothing is dropped, even if the queue is full. Check [`EmulatedLink::backlog_bytes`] first
+    /// to apply back-pressure. `now` must not decrease.
     pub fn send_in_order(&mut self, now: Time, bytes: usize) -> Time {
         self.state
             .send_in_order(now, bytes, self.delay, &self.conditions)

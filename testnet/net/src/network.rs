@@ -1,4 +1,4 @@
-//! `n` nodes, the links between them, and their faults.
+//! A network of `n` nodes with their links and faults.
 
 use std::time::Duration;
 
@@ -56,7 +56,7 @@ pub struct NetworkCounts {
 }
 
 impl Network {
-    /// A network without faults, every link under `conditions`.
+    /// Creates a network without faults in which every link has the given conditions.
     pub fn new(
         topology: Topology,
         conditions: Conditions,
@@ -243,7 +243,7 @@ impl Network {
         self.faults.is_up(node)
     }
 
-    /// How often the node was restarted. Panics out of range.
+    /// Number of restarts of the node. Panics out of range.
     pub fn incarnation(&self, node: usize) -> u32 {
         self.faults.incarnation(node)
     }
@@ -273,7 +273,7 @@ impl Network {
         &self.topology
     }
 
-    /// The conditions of all links but those with a shape.
+    /// The default conditions, which apply to links without a shape.
     pub const fn conditions(&self) -> &Conditions {
         &self.conditions
     }

@@ -51,7 +51,7 @@ impl Default for RegionParameters {
 /// Invalid region parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Error)]
 pub enum BadRegions {
-    /// A number is not within its bounds.
+    /// A parameter is out of range.
     #[error("{name} {value} is not between {min} and {max}")]
     Range {
         /// The parameter.
@@ -221,7 +221,7 @@ fn check(parameters: &RegionParameters, nodes: usize) -> Result<(), BadRegions> 
         ("access_ms", max, min, MS_MAX),
     ];
     for (name, value, min, max) in rows {
-        // NaN lies in no range.
+        // NaN fails this range check too.
         if !(min..=max).contains(&value) {
             return Err(BadRegions::Range {
                 name,

@@ -47,7 +47,7 @@ pub enum RiskError {
     NoSuchNode {
         /// The invalid index.
         node: usize,
-        /// Nodes of the network.
+        /// Number of nodes in the network.
         nodes: usize,
     },
     /// There are [`RISKS_MAX`] groups.

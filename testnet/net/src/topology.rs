@@ -198,7 +198,7 @@ fn unconnected(error: &MatrixError, members: &[usize]) -> BadMembers {
     }
 }
 
-/// Whole microseconds of a matrix value.
+/// Converts a matrix value to whole microseconds.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,

@@ -84,7 +84,7 @@ pub enum BadParameters {
         /// Transit routers.
         transit: usize,
     },
-    /// A probability is not above 0 and at most 1.
+    /// A probability is outside `(0, 1]`.
     #[error("{name} {value} is not above 0 and at most 1")]
     Probability {
         /// The field.
@@ -203,12 +203,13 @@ struct Stub {
     first_router: usize,
     /// Round-trip time from each router to the gateway, microseconds.
     up_us: Vec<u32>,
-    /// Round-trip times within, row-major, microseconds.
+    /// Round-trip times within the stub in microseconds, row-major.
     within_us: Vec<u32>,
 }
 
 impl TransitStub {
-    /// Draws a network. Equal parameters and seed give equal networks. Errors: [`BadParameters`].
+    /// Generates a network. Equal parameters and seeds give equal networks. Errors:
+    /// [`BadParameters`].
     pub fn new(parameters: &Parameters, seed: Seed) -> Result<Self, BadParameters> {
         parameters.check()?;
         let draft = draft::draw(parameters, seed.derive("transit-stub", 0).rng());

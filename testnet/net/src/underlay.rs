@@ -234,7 +234,7 @@ fn between(a: Coordinates, b: Coordinates) -> f64 {
     (x * x + y * y).sqrt()
 }
 
-/// All places by their distance from `from`.
+/// Returns the indices of all points, sorted by distance from `from`.
 fn nearest(places: &[Coordinates], from: Coordinates) -> Vec<usize> {
     let mut order: Vec<usize> = (0..places.len()).collect();
     order.sort_by(|&a, &b| between(places[a], from).total_cmp(&between(places[b], from)));

@@ -288,7 +288,7 @@ fn cpu_s() -> f64 {
     ns.map_or(0.0, |ns: f64| ns / 1e9)
 }
 
-/// A line of `/proc/self/status`, 0 where there is none.
+/// Reads a value from `/proc/self/status`, or returns 0 if it is unavailable.
 fn status_kib(name: &str) -> u64 {
     let text = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = text.lines().find(|line| line.starts_with(name));

@@ -57,7 +57,7 @@ pub enum ChurnEvent {
 /// Invalid churn parameters.
 #[derive(Clone, Debug, PartialEq, Error)]
 pub enum BadChurn {
-    /// A number is out of its range.
+    /// A parameter is out of range.
     #[error("{0}")]
     Number(&'static str),
     /// A node index is outside the network.

@@ -105,7 +105,7 @@ pub fn run_dicast(
     let mut run = DicastRun {
         configs: (Arc::default(), Arc::new(config)),
         workload: Workload::new(scenario, &regions, seed),
-        monitor: Monitor::new(scenario, adversity.liars.clone(), labels.clone()),
+        monitor: Monitor::new(scenario, adversity.misreporters.clone(), labels.clone()),
         labels,
         scenario,
         seed,

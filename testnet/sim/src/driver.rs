@@ -57,7 +57,7 @@ pub struct Driver<H: Host> {
     queue: Queue<Scheduled>,
     network: Network,
     nodes: Vec<NodeState<H>>,
-    parcels: PacketSlab<H::Message>,
+    packets: PacketSlab<H::Message>,
     /// Dials in progress, as (from, to).
     dialling: BTreeSet<(usize, usize)>,
     /// Packets held by a cut, in order, keyed by (from, to).
@@ -87,7 +87,7 @@ impl<H: Host> Driver<H> {
             now: Time::ZERO,
             queue: Queue::new(),
             network,
-            parcels: PacketSlab::new(),
+            packets: PacketSlab::new(),
             dialling: BTreeSet::new(),
             held: BTreeMap::new(),
             silent_since: BTreeMap::new(),
@@ -184,7 +184,7 @@ impl<H: Host> Driver<H> {
         self.now
     }
 
-    /// The host of a node that runs.
+    /// Returns the host of `node`, if it is running.
     pub fn host(&self, node: usize) -> Option<&H> {
         self.nodes[node].host.as_ref()
     }
@@ -269,8 +269,8 @@ impl<H: Host> Driver<H> {
                 from,
                 to,
                 connection,
-                parcel,
-            } => self.on_arrival(from.get(), to.get(), connection, parcel),
+                packet,
+            } => self.on_arrival(from.get(), to.get(), connection, packet),
             Scheduled::Dialled {
                 from,
                 to,

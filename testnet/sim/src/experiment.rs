@@ -58,9 +58,9 @@ pub enum Delays {
 #[derive(Clone, Copy, Debug, Default)]
 // RENAME-PUB Manner RunOptions
 pub struct Manner {
-    /// All messages pass the codec.
+    /// Whether receivers decode every message from its bytes.
     pub encode: bool,
-    /// The whole trace is kept.
+    /// Whether the whole trace is recorded.
     pub record: bool,
 }
 
@@ -133,7 +133,7 @@ pub struct Experiment<'a> {
     watching: bool,
 }
 
-/// The topology of a scenario for a seed. Errors: [`ExperimentError`].
+/// Builds the topology of a scenario for one seed. Errors: [`ExperimentError`].
 pub fn topology(
     scenario: &Scenario,
     delays: &Delays,
@@ -172,9 +172,9 @@ pub fn run(
     scenario: &Scenario,
     delays: &Delays,
     seed: u64,
-    manner: Manner,
+    run_options: Manner,
 ) -> Result<(Outcome, Option<Vec<u8>>), ExperimentError> {
-    let mut experiment = Experiment::new(scenario, delays, seed, manner)?;
+    let mut experiment = Experiment::new(scenario, delays, seed, run_options)?;
     experiment.finish()?;
     let recorded = experiment.driver.trace.recorded().map(<[u8]>::to_vec);
     Ok((experiment.into_outcome(), recorded))
@@ -186,7 +186,7 @@ impl<'a> Experiment<'a> {
         scenario: &'a Scenario,
         delays: &Delays,
         seed_number: u64,
-        manner: Manner,
+        run_options: Manner,
     ) -> Result<Self, ExperimentError> {
         if let Err((field, problem)) = scenario.check() {
             return Err(ExperimentError::Field { field, problem });
@@ -203,8 +203,8 @@ impl<'a> Experiment<'a> {
                 scenario::Transport::Streams => Transport::Streams,
                 scenario::Transport::Datagrams => Transport::Datagrams,
             },
-            encode: manner.encode,
-            record: manner.record,
+            encode: run_options.encode,
+            record: run_options.record,
             circuits: scenario.homes.is_some(),
             ..Options::default()
         };

@@ -109,7 +109,7 @@ impl<'a> Hierarchy<'a> {
     /// Returns the root above `cluster`, if both ends of every link on the path agree.
     fn top_of(&self, cluster: ClusterRef) -> Option<ClusterRef> {
         let mut at = cluster;
-        // A path longer than the levels that exist is a loop.
+        // A path longer than the maximum height is a loop.
         for _ in 0..=opus_core::LEVELS_MAX {
             let role = self.roles.get(&at)?;
             let Some((above, slot)) = role.above else {
@@ -180,8 +180,8 @@ impl<'a> Hierarchy<'a> {
             let of = |cluster: &ClusterRef| self.roles.get(cluster);
             let own = |(cluster, count): (&ClusterRef, &usize)| {
                 let live = |role: &AgentRole<'_>| {
-                    let seats = role.view.roster.iter();
-                    let live = seats.filter(|(_, entry)| driver.is_running(index(entry.id())));
+                    let entries = role.view.roster.iter();
+                    let live = entries.filter(|(_, entry)| driver.is_running(index(entry.id())));
                     live.count()
                 };
                 let alone = Some(*cluster) == self.root;
@@ -225,8 +225,8 @@ impl<'a> Hierarchy<'a> {
     pub fn seats(&self) -> impl Iterator<Item = (usize, usize)> {
         let leaves = self.roles.values().filter(|role| role.view.level == 1);
         leaves.flat_map(|role| {
-            let seats = role.view.roster.iter();
-            seats.map(|(_, entry)| (index(entry.id()), role.agent))
+            let entries = role.view.roster.iter();
+            entries.map(|(_, entry)| (index(entry.id()), role.agent))
         })
     }
 
@@ -252,8 +252,8 @@ impl<'a> Hierarchy<'a> {
             }
             if view.level == 1 {
                 census.clusters += 1;
-                let seats = view.roster.iter();
-                let dead = seats.filter(|(_, entry)| !driver.is_running(index(entry.id())));
+                let entries = view.roster.iter();
+                let dead = entries.filter(|(_, entry)| !driver.is_running(index(entry.id())));
                 census.dead_seats += dead.count();
             }
         }

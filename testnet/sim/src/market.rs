@@ -69,26 +69,26 @@ pub fn run_beside(
     evaluator: &Beside<'_>,
 ) -> Result<Outcome, ScenarioError> {
     scenario.check()?;
-    let weather = scenario.weather.of_seed(seed);
+    let conditions = scenario.weather.of_seed(seed);
     let mut outcome = Outcome {
         schema: 1,
         scenario: scenario.name.clone(),
         seed,
-        staleness: weather.staleness,
+        staleness: conditions.staleness,
         ..Outcome::default()
     };
     let (out, seed) = (&mut outcome, Seed::new(seed));
     let totals = match (&scenario.trial, &scenario.world) {
-        (Trial::Figure3(trial), _) => trial.run(seed, weather, out),
+        (Trial::Figure3(trial), _) => trial.run(seed, conditions, out),
         (Trial::Nodes(trial), _) => trial.run(seed, out),
         (Trial::Day(trial), _) => trial.run(seed, evaluator, out),
-        (Trial::Shock(trial), Some(world)) => trial.run(world, seed, weather, out),
-        (Trial::Crash(trial), Some(world)) => trial.run(world, seed, weather, out),
-        (Trial::Partition(trial), Some(world)) => trial.run(world, seed, weather, out),
-        (Trial::Drift(trial), Some(world)) => trial.run(world, seed, weather, out),
-        (Trial::Calm(trial), Some(world)) => trial.run(world, seed, weather, out),
-        (Trial::Misreport(trial), Some(world)) => trial.run(world, seed, weather, out),
-        (Trial::Others(trial), Some(world)) => trial.run(world, seed, weather, out),
+        (Trial::Shock(trial), Some(world)) => trial.run(world, seed, conditions, out),
+        (Trial::Crash(trial), Some(world)) => trial.run(world, seed, conditions, out),
+        (Trial::Partition(trial), Some(world)) => trial.run(world, seed, conditions, out),
+        (Trial::Drift(trial), Some(world)) => trial.run(world, seed, conditions, out),
+        (Trial::Calm(trial), Some(world)) => trial.run(world, seed, conditions, out),
+        (Trial::Misreport(trial), Some(world)) => trial.run(world, seed, conditions, out),
+        (Trial::Others(trial), Some(world)) => trial.run(world, seed, conditions, out),
         (_, None) => unreachable!("validation requires a world for this trial"),
     };
     totals.write_to(scenario, &mut outcome);

@@ -32,7 +32,7 @@ pub struct Outcome {
     pub kind: &'static str,
     /// The node at the root.
     pub root: usize,
-    /// The knob; null is infinity.
+    /// The knob of a tree. Null means infinity.
     pub alpha: Option<f64>,
     /// The knob of a spanner.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -121,7 +121,7 @@ pub struct Figures {
     pub violators_end: usize,
     /// Members without a path to the root at the end.
     pub unattached_end: usize,
-    /// Cost of the central LAST over the members at the end, milliseconds.
+    /// Cost of the centralised LAST over the final members, in milliseconds.
     pub last_cost: Option<f64>,
     /// Final cost relative to the centralised LAST.
     pub cost_over_last: Option<f64>,
@@ -131,7 +131,7 @@ pub struct Figures {
     pub price_after_over_last: Option<f64>,
     /// Cost of the minimum spanning tree over the same members, milliseconds.
     pub mst_cost: Option<f64>,
-    /// Cost of the central greedy spanner over the members at the end, milliseconds.
+    /// Cost of the centralised greedy spanner over the final members, in milliseconds.
     pub greedy_cost: Option<f64>,
     /// Final cost relative to the greedy spanner.
     pub cost_over_greedy: Option<f64>,
@@ -252,7 +252,7 @@ impl Figures {
     }
 }
 
-/// A figure over several seeds.
+/// The median and worst value of a figure over several seeds.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Spread {
     /// Name of the figure.

@@ -19,7 +19,7 @@ use crate::{
     sink::SinkTracker,
 };
 
-/// The network of all simulated nodes.
+/// Name of the network that all simulated nodes join.
 const NETWORK: &str = "main";
 /// Delay before a refused attachment is retried.
 pub(crate) const RETRY: Duration = Duration::from_secs(1);
@@ -150,7 +150,7 @@ impl Programs {
         }
     }
 
-    /// The owner deploys the application at the root's node.
+    /// Deploys the application at the root's node.
     pub(crate) fn deploy(&self, driver: &mut Driver<OverlayNode>) {
         let signed = SignedApp::sign(&self.spec, NETWORK, &self.secret);
         let deploy = Command::Deploy {
@@ -174,13 +174,13 @@ impl Programs {
         self.deploy(driver);
     }
 
-    /// The publishing program attaches.
+    /// Attaches the publisher.
     pub(crate) fn attach_source(&mut self, driver: &mut Driver<OverlayNode>) {
         let att = self.attach(driver, self.root, Role::Source);
         self.source = Some(att);
     }
 
-    /// The receiving program of `node` attaches, as a new one.
+    /// Attaches a new sink at `node`, replacing any earlier one.
     pub(crate) fn attach_sink(&mut self, driver: &mut Driver<OverlayNode>, node: usize) {
         if !driver.is_running(node) {
             return;
@@ -203,7 +203,7 @@ impl Programs {
         att
     }
 
-    /// The receiving program of `node` ends.
+    /// Detaches the sink of `node`.
     pub(crate) fn detach_sink(&mut self, driver: &mut Driver<OverlayNode>, node: usize) {
         if let Some(att) = self.sinks[node].as_ref().map(|sink| sink.att) {
             driver.command(node, MachineCommand::Site(Command::Detach { att }));
@@ -319,7 +319,7 @@ impl Programs {
         let &DeliveredFrame {
             att,
             seq,
-            gap_reported: told,
+            gap_reported,
             data,
         } = given;
         let first = self.seq_first.unwrap_or(seq);
@@ -334,7 +334,7 @@ impl Programs {
             });
         };
         let before = (sink.duplicates, sink.gaps_told);
-        let broken = sink.take(now, node, number, told);
+        let broken = sink.take(now, node, number, gap_reported);
         self.duplicates += sink.duplicates - before.0;
         self.gaps_told += sink.gaps_told - before.1;
         broken

@@ -19,16 +19,16 @@ const SLOTS: usize = 1 << BITS;
 /// Largest capacity that an empty slot keeps. Without a limit, every slot would eventually grow to
 /// the peak size.
 const KEPT: usize = 128;
-/// Six bits a level cover the 64 bits of a time.
+/// Number of levels needed to cover a 64-bit time at six bits per level.
 const LEVELS: usize = 64_usize.div_ceil(BITS as usize);
 
 /// A priority queue of timed events that is stable for equal times.
 #[derive(Debug)]
 pub(crate) struct Queue<T> {
     slots: Vec<Slot<T>>,
-    /// By level, a bit for each slot in use.
+    /// Bitmap of the occupied slots of each level.
     used: [u64; LEVELS],
-    /// The time of the last entry taken.
+    /// The time of the last popped entry.
     last: u64,
     len: usize,
     /// The entries of the current time, in reverse order.
@@ -77,7 +77,7 @@ impl<T> Queue<T> {
         Some(Time(self.slots[self.first_slot(level)].earliest))
     }
 
-    /// Takes the first entry, if it is not after `until`.
+    /// Removes and returns the first entry, unless it is later than `until`.
     pub(crate) fn pop(&mut self, until: Time) -> Option<(Time, T)> {
         if self.ready.is_empty() {
             self.advance(until)?;
@@ -95,11 +95,11 @@ impl<T> Queue<T> {
         loop {
             let level = self.used.iter().position(|&used| used != 0)?;
             let index = self.first_slot(level);
-            let least = self.slots[index].earliest;
-            if least > until.0 {
+            let min = self.slots[index].earliest;
+            if min > until.0 {
                 return None;
             }
-            self.last = least;
+            self.last = min;
             self.used[level] &= !(1 << (index % SLOTS));
             let slot = &mut self.slots[index];
             slot.earliest = u64::MAX;

@@ -3,8 +3,6 @@
 //! They run the node's own [`opus_relay::Forward`] with plans from `opus_model`. Links delay and
 //! drop frames in virtual time. The simulator records the result of each frame itself and does not
 //! rely on the cores' counters.
-//!
-//! Source: design page relay, sections 2, 11 and 12.
 
 mod core_network;
 mod dedup;

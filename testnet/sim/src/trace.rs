@@ -13,7 +13,7 @@ mod history;
 
 use self::history::{Event, History};
 
-/// Inputs of a node that a failure prints.
+/// Maximum events per node in a failure report.
 pub const RECENT_MAX: usize = 50;
 /// Maximum size of a recording. Overflow: later events are only counted.
 pub const RECORD_BYTES_MAX: usize = 512 << 20;
@@ -21,7 +21,7 @@ pub const RECORD_BYTES_MAX: usize = 512 << 20;
 const BATCH: usize = 64 << 10;
 /// Time, node, kind, peer and length before an event's bytes in the hash.
 const HEAD: usize = 25;
-/// Characters of one line of a failure's history. Overflow: cut, with an ellipsis.
+/// Maximum characters per line of a failure report. Longer lines are truncated with an ellipsis.
 const LINE_CHARS_MAX: usize = 240;
 
 /// The kind of a traced event.

@@ -18,7 +18,7 @@ pub const BOUND_TOLERANCE: f64 = 1.001;
 pub struct Claim {
     /// Its parent.
     pub parent: Option<usize>,
-    /// From its parent to the root.
+    /// Its ancestors, from the parent to the root.
     pub path: Vec<usize>,
     /// Its children in ascending order.
     pub children: Vec<usize>,

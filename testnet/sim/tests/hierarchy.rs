@@ -11,7 +11,7 @@ use opus_sim::{Census, Driver, Hierarchy, Options, Transport, driver::id_of};
 use opus_stack::{DicastNode, NodeEvent};
 use rand::{RngExt, seq::IndexedRandom};
 
-/// d: a third of the default, so that 600 nodes make three levels.
+/// Minimum cluster size d. It is a third of the default, so that 600 nodes form three levels.
 const SIZE_MIN: usize = 5;
 const NODES: usize = 600;
 
@@ -22,7 +22,7 @@ struct Testbed {
 }
 
 impl Testbed {
-    /// All nodes started within 10 s, each with the first as its seed.
+    /// Starts all nodes within 10 s, each with the first node as its seed.
     fn start(default_seed: u64) -> Self {
         let seed = test_seed(default_seed);
         let seeds = Seed::new(seed);
@@ -127,7 +127,7 @@ impl Testbed {
 fn six_hundred_nodes_form_one_tree_within_bounds() {
     let mut world = Testbed::start(1);
     world.settles_within(60);
-    // The last joiners make the last splits.
+    // Wait for the splits that the last joins cause.
     for _ in 0..60 {
         world.run(1);
         let census = world.census();

@@ -24,11 +24,11 @@ fn run_as(name: &str, small: bool) -> Outcome {
     assert_eq!(scenario.name, name, "a scenario's name must match its file");
     assert_eq!(scenario.topology, Topology::TransitStub);
     let seed = test_seed(scenario.seeds[0]);
-    let manner = Manner {
+    let run_options = Manner {
         encode: true,
         record: false,
     };
-    let run = opus_sim::run(&scenario, &Delays::Generated, seed, manner);
+    let run = opus_sim::run(&scenario, &Delays::Generated, seed, run_options);
     let (outcome, _) = run.expect("generated topologies fit");
     let broken: Vec<String> = outcome.broken.iter().map(ToString::to_string).collect();
     let broken = broken.join("\n\n");

@@ -102,7 +102,7 @@ pub fn dicast_wire(bytes: &[u8]) {
     message::<opus_dicast::Message>(&encode(&serde_bytes::Bytes::new(bytes)));
 }
 
-/// Messages of the overlay.
+/// Fuzzes overlay messages.
 pub fn overlay_wire(bytes: &[u8]) {
     message::<opus_overlay::Message>(bytes);
 }
@@ -113,14 +113,14 @@ pub fn probe_wire(bytes: &[u8]) {
     message::<opus_probe::state::LinkStates>(bytes);
 }
 
-/// Messages of the site manager, and of the whole peer as the simulator sends them.
+/// Fuzzes site messages and the envelopes in which simulated nodes send their messages.
 pub fn site_wire(bytes: &[u8]) {
     message::<opus_site::Message>(bytes);
     message::<opus_stack::OverlayEnvelope>(bytes);
     message::<opus_stack::DicastEnvelope>(bytes);
 }
 
-/// Reads, writes and reads again.
+/// Checks that a decoded message survives a round trip.
 fn message<M: Wire + PartialEq>(bytes: &[u8]) {
     if let Ok(read) = decode_wire::<M>(bytes) {
         assert_eq!(

@@ -53,7 +53,7 @@ fn written(write: impl FnOnce(&mut BytesMut)) -> Bytes {
     item.expect("a frame is written whole")
 }
 
-/// The parameters of a method.
+/// Round-trips the parameters of a request.
 fn check_params(method: Option<Method>, params: &Raw) {
     match method {
         Some(Method::NodeStatus) => body::<NodeStatus>(params),

@@ -37,7 +37,7 @@ pub const INPUT_MAX: usize = 4 << 10;
 /// A named fuzz target.
 #[derive(Clone, Copy, Debug)]
 pub struct Target {
-    /// As in `testnet/fuzz/fuzz_targets` and `testnet/fuzz/corpus`.
+    /// The name used in `testnet/fuzz/fuzz_targets` and `testnet/fuzz/corpus`.
     pub name: &'static str,
     /// Panics if a property is broken.
     pub run: fn(&[u8]),

@@ -71,7 +71,7 @@ fn script(bytes: &[u8]) -> u64 {
 }
 
 impl CoreUnderTest {
-    /// An overlay with a parent, a child, both, or neither.
+    /// Opens an overlay with a random parent and random children.
     fn begin(&mut self, draw: &mut Draw<'_>) {
         let class = class(draw);
         let (overlay, key) = (OVERLAY, KEY);

@@ -1,4 +1,4 @@
-//! Draws the domains and links of a transit-stub network.
+//! Samples the domains and links of a transit-stub network.
 
 use opus_core::Rng;
 use rand::RngExt;
@@ -168,7 +168,7 @@ fn components(count: usize, pairs: &[(usize, usize)]) -> Vec<usize> {
     piece
 }
 
-/// Distance of two points in whole microseconds, at least that of the shortest link.
+/// Returns the distance in whole microseconds, raised to the minimum link length.
 fn length_us(a: Point, b: Point) -> f64 {
     let (x, y) = (a.x - b.x, a.y - b.y);
     ((x * x + y * y).sqrt().max(LINK_MS_MIN) * 1e3).round()

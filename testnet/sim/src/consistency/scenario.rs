@@ -56,7 +56,7 @@ pub struct ConsistencyWorld {
     pub rate: f64,
     /// Fraction of requests that are writes.
     pub writes: f64,
-    /// Requests of a run.
+    /// Number of requests per run.
     pub requests: u32,
     /// Fixed cost of a replica, as a fraction of the value of serving all requests.
     pub replica_cost: f64,
@@ -96,7 +96,7 @@ pub struct Expect {
     pub off_max: Option<f64>,
     /// Maximum measured advantage of any replica count over the chosen set, net of replica cost.
     pub regret_max: Option<f64>,
-    /// By level of consistency.
+    /// Bounds per consistency level.
     pub levels: BTreeMap<String, LevelExpect>,
 }
 

@@ -21,7 +21,7 @@ use crate::{
 /// A leaving node is stopped after this time, even if it has not finished leaving.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Clocks differ by at most this.
+/// Maximum offset between two clocks.
 const CLOCKS_APART_US: u64 = 3_600_000_000;
 
 /// Number of contacts given to a node that requests seeds.
@@ -30,7 +30,7 @@ const CONTACTS_PER_REPLY: usize = 2;
 /// A scheduled action on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
-    /// The first start of the node of this rank.
+    /// The first start of the node at this index in the start order.
     Start(usize),
     /// The node receives the command to leave.
     Leave(usize),
@@ -49,7 +49,7 @@ pub(super) struct Faults {
     rng: Rng,
     hidden: Vec<usize>,
     /// Per node: whether it misreports its values.
-    pub(super) liars: Vec<bool>,
+    pub(super) misreporters: Vec<bool>,
     cuts: Vec<(u64, CutId, bool)>,
     leaving: BTreeSet<usize>,
     churn: Vec<(Time, ChurnEvent)>,
@@ -69,9 +69,9 @@ impl Faults {
             others.sample(&mut rng, count).copied().collect::<Vec<_>>()
         };
         let hidden = draw(scenario.unreachable);
-        let mut liars = vec![false; driver.len()];
+        let mut misreporters = vec![false; driver.len()];
         for node in draw(scenario.liars) {
-            liars[node] = true;
+            misreporters[node] = true;
         }
         let mut churn = Vec::new();
         if let Some(comings) = &scenario.churn {
@@ -95,7 +95,7 @@ impl Faults {
         Ok(Self {
             rng,
             hidden,
-            liars,
+            misreporters,
             cuts: Vec::new(),
             leaving: BTreeSet::new(),
             churn,
@@ -111,7 +111,7 @@ impl DicastRun<'_> {
             self.driver.hide(node);
         }
         for node in 0..self.driver.len() {
-            if self.faults.liars[node] {
+            if self.faults.misreporters[node] {
                 let rng = self.seed.derive("lies", node as u64).rng();
                 self.driver.tamper(node, misreport_as_leaf, rng);
             }
@@ -181,7 +181,7 @@ impl DicastRun<'_> {
         }
         let public = self.driver.hosts().map(|(node, _)| node);
         let public: Vec<usize> = public.filter(|&it| !self.driver.is_hidden(it)).collect();
-        // The agents at the top restart first: they have the most to lose.
+        // Restart the highest agents first, because their loss is the most disruptive.
         let posts = |&node: &usize| {
             let host = self.driver.host(node);
             host.map_or(0, |host| host.dicast().posts().count())
@@ -211,7 +211,7 @@ impl DicastRun<'_> {
         let agents = self
             .driver
             .hosts()
-            .filter(|(node, host)| !self.faults.liars[*node] && has_other_above(host));
+            .filter(|(node, host)| !self.faults.misreporters[*node] && has_other_above(host));
         let agents: Vec<usize> = agents.map(|(node, _)| node).collect();
         let count = share_of(agents.len(), corrupt.share).max(1);
         let drawn: Vec<usize> = agents
@@ -279,13 +279,13 @@ impl DicastRun<'_> {
                 self.driver.partition(&side)
             }
             CutKind::OneWay => {
-                let mut ways = Vec::new();
+                let mut directed_links = Vec::new();
                 for node in self.sample_running(cut.share) {
                     let peers: Vec<usize> = self.driver.peers_of(node).collect();
                     let peer = peers.choose(&mut self.faults.rng);
-                    ways.extend(peer.map(|&peer| (node, peer)));
+                    directed_links.extend(peer.map(|&peer| (node, peer)));
                 }
-                self.driver.cut_ways(&ways)
+                self.driver.cut_ways(&directed_links)
             }
         };
         let until = second + cut.for_s;

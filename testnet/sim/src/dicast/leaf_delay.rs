@@ -10,7 +10,7 @@ use opus_core::Rng;
 use opus_net::{Place, Regions};
 use rand::RngExt;
 
-/// Rounds of k-means: later ones move the mean by less than a hundredth.
+/// Iterations of k-means. Further iterations change the mean by less than 1 %.
 const ROUNDS: usize = 12;
 
 /// Returns the mean leaf-to-agent delay divided by that of the baseline, or `None` if no cluster

@@ -24,14 +24,17 @@ pub(super) fn misreport_as_leaf(message: &mut DicastEnvelope, rng: &mut Rng) {
     let DicastEnvelope::Dicast(message) = message else {
         return;
     };
-    let Message::Beat(beat) = message.as_mut() else {
+    let Message::Beat(heartbeat) = message.as_mut() else {
         return;
     };
-    if beat.child.is_some() {
+    if heartbeat.child.is_some() {
         return;
     }
-    beat.size = rng.random_range(0..=u32::MAX);
-    let sets = beat.report.iter_mut().flat_map(|report| &mut report.sets.0);
+    heartbeat.size = rng.random_range(0..=u32::MAX);
+    let sets = heartbeat
+        .report
+        .iter_mut()
+        .flat_map(|report| &mut report.sets.0);
     for change in sets.flat_map(|Few(changes)| changes) {
         *change = forged_change(change.key(), rng);
     }
@@ -46,11 +49,14 @@ pub(super) fn misreport_as_agent(message: &mut DicastEnvelope, _: &mut Rng) {
     let DicastEnvelope::Dicast(message) = message else {
         return;
     };
-    let Message::Beat(beat) = message.as_mut() else {
+    let Message::Beat(heartbeat) = message.as_mut() else {
         return;
     };
     let spec: KeySpec = load_spec(0.01);
-    let sets = beat.report.iter_mut().flat_map(|report| &mut report.sets.0);
+    let sets = heartbeat
+        .report
+        .iter_mut()
+        .flat_map(|report| &mut report.sets.0);
     for change in sets.flat_map(|Few(changes)| changes) {
         if !matches!(change, Change::Record(LOAD, _)) {
             continue;

@@ -49,7 +49,7 @@ struct MarkDelays {
 pub(super) struct Monitor {
     scenario: DicastScenario,
     pub(super) refused: u64,
-    liars: Vec<bool>,
+    misreporters: Vec<bool>,
     parts: Vec<Participation>,
     memberships: Memberships,
     colocation: Colocation,
@@ -72,22 +72,22 @@ pub(super) struct Monitor {
 impl Monitor {
     pub(super) fn new(
         scenario: &DicastScenario,
-        liars: Vec<bool>,
+        misreporters: Vec<bool>,
         labels: Vec<Option<Label>>,
     ) -> Self {
-        let never = |&lies: &bool| Participation {
+        let never = |&is_misreporter: &bool| Participation {
             member_s: None,
             gone_s: u64::MAX,
             here: true,
-            misreports: lies,
+            misreports: is_misreporter,
         };
         Self {
             scenario: scenario.clone(),
             refused: 0,
-            parts: liars.iter().map(never).collect(),
-            memberships: Memberships::new(liars.len()),
+            parts: misreporters.iter().map(never).collect(),
+            memberships: Memberships::new(misreporters.len()),
             colocation: Colocation::new(labels),
-            liars,
+            misreporters,
             cut: None,
             wrong_size_since: BTreeMap::new(),
             marks: Default::default(),

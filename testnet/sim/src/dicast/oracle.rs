@@ -19,7 +19,7 @@ use super::workload::RANGE;
 pub(super) struct Participation {
     /// Whole seconds of continuous membership, or `None` if the node is down.
     pub(super) member_s: Option<u64>,
-    /// How many seconds ago it was last alive.
+    /// Seconds since the node was last alive.
     pub(super) gone_s: u64,
     /// Whether the node is on the side of the partition being checked. True without a partition.
     pub(super) here: bool,
@@ -35,7 +35,7 @@ struct Window {
     maxima: Extremes,
     negated_minima: Extremes,
     /// Misreporting nodes in A. They are not included in `always`.
-    liars: usize,
+    misreporters: usize,
 }
 
 /// One extreme value per node, sorted once.
@@ -84,9 +84,9 @@ impl<'a> Oracle<'a> {
                     })
                 };
                 match part.member_s {
-                    Some(seated) if seated >= seconds && part.here => {
+                    Some(member_for) if member_for >= seconds && part.here => {
                         if part.misreports {
-                            window.liars += 1;
+                            window.misreporters += 1;
                             window.put(range, false);
                         } else {
                             window.put(range, true);
@@ -107,7 +107,7 @@ impl<'a> Oracle<'a> {
     pub(super) fn count(&mut self, seconds: u64, missing: u64, double: u64) -> (f64, f64) {
         let window = self.window(seconds);
         let side = &window.maxima;
-        let always = (side.always.len() + window.liars) as f64;
+        let always = (side.always.len() + window.misreporters) as f64;
         let ever = (side.always.len() + side.sometimes.len()) as f64;
         (always - missing as f64, ever + double as f64)
     }
@@ -129,8 +129,8 @@ impl<'a> Oracle<'a> {
 }
 
 impl Window {
-    fn put(&mut self, (least, most): (f64, f64), always: bool) {
-        for (side, x) in [(&mut self.maxima, most), (&mut self.negated_minima, -least)] {
+    fn put(&mut self, (min, most): (f64, f64), always: bool) {
+        for (side, x) in [(&mut self.maxima, most), (&mut self.negated_minima, -min)] {
             if always {
                 side.always.push(x);
             } else {
@@ -168,9 +168,9 @@ impl Extremes {
     fn mean_beyond(&self, mean: f64, missing: u64, double: u64) -> f64 {
         let (mut sum, mut count) = (self.sum, self.always.len() as f64);
         let ends = self.always.last().into_iter().chain(self.sometimes.first());
-        let greatest = ends.copied().reduce(f64::max);
-        if let Some(greatest) = greatest {
-            sum += greatest * double as f64;
+        let largest = ends.copied().reduce(f64::max);
+        if let Some(largest) = largest {
+            sum += largest * double as f64;
             count += double as f64;
         }
         for x in self.sometimes.iter().take_while(|x| **x > mean) {
@@ -183,9 +183,9 @@ impl Extremes {
             sum -= x;
             count -= 1.0;
         }
-        match greatest {
+        match largest {
             None => f64::INFINITY,
-            Some(greatest) if count == 0.0 => greatest,
+            Some(largest) if count == 0.0 => largest,
             Some(_) => sum / count,
         }
     }
@@ -242,19 +242,19 @@ mod tests {
     #[test]
     fn allows_partitioned_nodes_missing_and_misreports_within_range() {
         let past = [[2.0], [2.0], [2.0]].map(VecDeque::from);
-        let of = |here, lies| Participation {
+        let of = |here, is_misreporter| Participation {
             member_s: Some(9),
             gone_s: 0,
             here,
-            misreports: lies,
+            misreports: is_misreporter,
         };
         let sides = vec![of(true, false), of(true, false), of(false, false)];
         assert_eq!(Oracle::new(&past, sides).count(1, 0, 0), (2.0, 3.0));
         let lying = vec![of(true, false), of(true, false), of(true, true)];
         let mut oracle = Oracle::new(&past, lying);
         assert_eq!(oracle.count(1, 0, 0), (3.0, 3.0));
-        let (least, most) = oracle.mean(1, 0, 0);
-        assert!((least - 4.0 / 3.0).abs() < 1e-9, "{least}");
+        let (min, most) = oracle.mean(1, 0, 0);
+        assert!((min - 4.0 / 3.0).abs() < 1e-9, "{min}");
         assert!((most - 104.0 / 3.0).abs() < 1e-9, "{most}");
     }
 }

@@ -30,7 +30,7 @@ pub struct DicastOutcome {
     pub peak_rss_bytes: Option<u64>,
     /// Hash of all events.
     pub trace_hash: String,
-    /// Levels at 60 s.
+    /// Height of the hierarchy at 60 s.
     pub height: Option<u8>,
     /// Clusters of level 1 at 60 s.
     pub clusters: Option<usize>,
@@ -39,7 +39,7 @@ pub struct DicastOutcome {
     /// Mean round trip from members to their level-1 agents at 60 s, relative to a k-means baseline
     /// with the same number of clusters.
     pub leaf_rtt_ratio: Option<f64>,
-    /// Clusters out of bounds for more than 20 s, from 30 s on.
+    /// Clusters outside their size limits for more than 20 s, from 30 s on.
     pub size_violations: u64,
     /// Sites that violated co-location for more than 20 s, from 30 s on. Null without labels.
     pub label_violations: Option<u64>,
@@ -101,7 +101,7 @@ pub struct DicastOutcome {
     pub liar_agents: Option<usize>,
     /// Seconds from an agent's first false report until its removal or the end of the run.
     pub liar_agents_found_s_p99: Option<f64>,
-    /// Contracts that a machine or its codec broke.
+    /// Contract violations by a machine or its codec.
     pub defects: usize,
     /// Penalties issued. It must be zero unless nodes misreport.
     pub penalties: u64,

@@ -23,8 +23,8 @@ pub(super) fn draw(
     for site in 0..sites.count {
         // Site sizes are log-uniform.
         let exponent: f64 = rng.random_range(0.0..=1.0);
-        let (least, most) = (sites.least as f64, sites.most as f64);
-        let size = least * (most / least).powf(exponent);
+        let (min, max) = (sites.least as f64, sites.most as f64);
+        let size = min * (max / min).powf(exponent);
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,

@@ -15,7 +15,7 @@ use super::{DicastScenario, FIRST_EXTRA_KEY, LOAD, MARKS};
 /// Minimum and maximum load.
 pub(super) const RANGE: (f64, f64) = (0.0, 100.0);
 
-/// Mean and shape of the nodes' steps (Pareto), which a factor of their region scales.
+/// Mean and shape of the Pareto distribution of step sizes. Each region scales them by a factor.
 const STEP_MEAN: f64 = 0.004;
 const STEP_SHAPE: f64 = 1.2;
 
@@ -46,10 +46,10 @@ impl Workload {
     pub(super) fn new(scenario: &DicastScenario, regions: &Regions, seed: Seed) -> Self {
         let nodes = scenario.nodes;
         let mut rng = seed.derive("workload", 0).rng();
-        let least = STEP_MEAN * (STEP_SHAPE - 1.0) / STEP_SHAPE;
+        let min = STEP_MEAN * (STEP_SHAPE - 1.0) / STEP_SHAPE;
         let pareto = |rng: &mut Rng| {
             let u: f64 = rng.random_range(1e-9..1.0);
-            least / libm::pow(u, 1.0 / STEP_SHAPE)
+            min / libm::pow(u, 1.0 / STEP_SHAPE)
         };
         let factor: Vec<f64> = (0..regions.centres().len())
             .map(|_| libm::exp(normal(&mut rng)))

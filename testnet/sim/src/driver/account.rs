@@ -9,27 +9,27 @@
 
 use opus_core::Time;
 
-/// Bytes of headers for each started [`PACKET_BYTES`].
+/// Header bytes per packet of up to [`PACKET_BYTES`].
 pub const HEADER_BYTES: u64 = 28;
 /// Body bytes per packet: the minimum IPv6 MTU of 1,280, less headers.
 pub const PACKET_BYTES: u64 = 1_200;
-/// What a dial costs each side; an estimate, about 5 kB in all.
+/// Cost of a dial for each side. The total of about 5 kB is an estimate.
 pub const DIAL_BYTES: u64 = 2_500;
 
 /// Traffic totals of one node over all its incarnations. Subtract two snapshots to get a window.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
-    /// Bytes of messages and dials that it sent.
+    /// Message and dial bytes sent.
     pub sent: u64,
-    /// Bytes of messages and dials that it received.
+    /// Message and dial bytes received.
     pub received: u64,
-    /// Bytes of frames that it sent.
+    /// Frame bytes sent.
     pub frames_sent: u64,
-    /// Bytes of frames that it received.
+    /// Frame bytes received.
     pub frames_received: u64,
-    /// Messages that it sent.
+    /// Messages sent.
     pub messages_sent: u64,
-    /// Messages that it received.
+    /// Messages received.
     pub messages_received: u64,
     /// Dials that the node took part in, including failed ones.
     pub dials: u64,
@@ -38,7 +38,7 @@ pub struct Traffic {
 /// The totals of all nodes at one time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Snapshot {
-    /// When it was taken.
+    /// Time of the snapshot.
     pub at: Time,
     /// By node.
     pub nodes: Vec<Traffic>,
@@ -116,9 +116,9 @@ impl Snapshot {
             count += 1;
             sent += passed.sent;
             received += passed.received;
-            let most = passed.sent.max(passed.received);
-            if usage.worst_node.is_none() || most > worst {
-                worst = most;
+            let max = passed.sent.max(passed.received);
+            if usage.worst_node.is_none() || max > worst {
+                worst = max;
                 usage.worst_node = Some(node);
             }
         }

@@ -6,7 +6,7 @@ use opus_core::Time;
 /// One end of a connection.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ConnectionEnd {
-    /// Frames wait for the capacity of the link or for the end of a cut.
+    /// Whether frames are waiting for link capacity or for the end of a cut.
     pub(super) blocked: bool,
     /// Time at which this end stopped needing the connection.
     pub(super) idle_since: Option<Time>,

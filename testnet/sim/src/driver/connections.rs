@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{driver::id_of, trace::Kind};
 
-/// Time after which a hidden node has dialled back over a circuit: 1 to 5 s in libp2p.
+/// Time that a hidden node needs to dial back over a circuit. In libp2p it is 1 to 5 s.
 const DIAL_BACK: Duration = Duration::from_secs(2);
 
 impl<H: Host> Driver<H> {

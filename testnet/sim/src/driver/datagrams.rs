@@ -24,7 +24,7 @@ impl<H: Host> Driver<H> {
     /// Sends a message without a connection.
     pub(super) fn send_datagram(&mut self, from: usize, to: usize, mut message: H::Message) {
         self.tampered(from, &mut message);
-        let mut bytes = self.parcels.scratch();
+        let mut bytes = self.packets.scratch();
         H::encode_into(&message, &mut bytes);
         self.counts.messages += 1;
         self.counts.datagrams += 1;
@@ -43,8 +43,8 @@ impl<H: Host> Driver<H> {
         } else {
             Content::Message(message)
         };
-        let parcel = self.parcels.put(Packet { bytes, content });
-        self.transmit(from, to, NO_CONNECTION, parcel);
+        let packet = self.packets.put(Packet { bytes, content });
+        self.transmit(from, to, NO_CONNECTION, packet);
     }
 
     /// Whether a datagram from `from` passes the NAT of `to` and finds a running host.

@@ -93,8 +93,8 @@ impl<H: Host> Driver<H> {
     }
 
     /// Cuts the directed links given as (from, to). Errors: [`FaultError`].
-    pub fn cut_ways(&mut self, ways: &[(usize, usize)]) -> Result<CutId, FaultError> {
-        let cut = self.network.cut_ways(ways, Effect::Drop)?;
+    pub fn cut_ways(&mut self, directed_links: &[(usize, usize)]) -> Result<CutId, FaultError> {
+        let cut = self.network.cut_ways(directed_links, Effect::Drop)?;
         self.watch_silence();
         Ok(cut)
     }

@@ -54,13 +54,13 @@ impl<M: Clone> PacketSlab<M> {
         })
     }
 
-    pub(super) fn put(&mut self, parcel: Packet<M>) -> PacketKey {
+    pub(super) fn put(&mut self, packet: Packet<M>) -> PacketKey {
         if let Some(index) = self.free.pop() {
-            self.entries[index as usize] = parcel;
+            self.entries[index as usize] = packet;
             return PacketKey(index);
         }
         let index = u32::try_from(self.entries.len()).expect("memory ends before 2^32 messages");
-        self.entries.push(parcel);
+        self.entries.push(packet);
         PacketKey(index)
     }
 
@@ -94,8 +94,8 @@ impl<M: Clone> PacketSlab<M> {
 
     /// Drops a packet.
     pub(super) fn discard(&mut self, key: PacketKey) {
-        let parcel = self.take(key);
-        self.free(key, parcel.bytes);
+        let packet = self.take(key);
+        self.free(key, packet.bytes);
     }
 
     /// Number of packets in flight.

@@ -71,7 +71,7 @@ pub struct Counts {
     pub datagrams: u64,
     /// Writes of frames.
     pub writes: u64,
-    /// Their bytes, headers included.
+    /// Frame bytes written, including headers.
     pub frame_bytes: u64,
     /// Connections made.
     pub connections: u64,

@@ -43,7 +43,7 @@ struct Stall<C> {
     pause: u32,
     until: Time,
     wake: Wake,
-    /// In order. See [`STALLED_MAX`].
+    /// Buffered inputs in arrival order. See [`STALLED_MAX`].
     waiting: VecDeque<Deferred<C>>,
     /// Number of commands and messages in `waiting`.
     bounded: usize,
@@ -149,16 +149,16 @@ impl<H: Host> Driver<H> {
                 return;
             }
         }
-        let arrival = if let Scheduled::Arrival { parcel, .. } = what {
-            Some(parcel)
+        let arrival = if let Scheduled::Arrival { packet, .. } = what {
+            Some(packet)
         } else {
             None
         };
-        if let Some(parcel) = arrival
+        if let Some(packet) = arrival
             && !self.has_capacity(node)
         {
             self.counts.overflowed += 1;
-            self.parcels.discard(parcel);
+            self.packets.discard(packet);
             return;
         }
         if let Some(stall) = self.stalls.nodes.get_mut(&node) {
@@ -214,8 +214,8 @@ impl<H: Host> Driver<H> {
         };
         for waiting in stall.waiting {
             match waiting {
-                Deferred::Happening(Scheduled::Arrival { parcel, .. }) => {
-                    self.parcels.discard(parcel);
+                Deferred::Happening(Scheduled::Arrival { packet, .. }) => {
+                    self.packets.discard(packet);
                 }
                 // The other end of this dial is still waiting, so let the dial run and fail.
                 Deferred::Happening(what @ Scheduled::Dialled { .. }) => {

@@ -32,9 +32,9 @@ pub(super) enum Scheduled {
         from: Index,
         to: Index,
         connection: u32,
-        parcel: PacketKey,
+        packet: PacketKey,
     },
-    /// The answer to a dial, or its timeout.
+    /// A dial completes or times out.
     Dialled {
         from: Index,
         to: Index,

@@ -45,7 +45,7 @@ impl<H: Host> Driver<H> {
             return;
         };
         self.tampered(from, &mut message);
-        let mut bytes = self.parcels.scratch();
+        let mut bytes = self.packets.scratch();
         H::encode_into(&message, &mut bytes);
         self.counts.messages += 1;
         self.counts.message_bytes += bytes.len() as u64;
@@ -56,8 +56,8 @@ impl<H: Host> Driver<H> {
         } else {
             Content::Message(message)
         };
-        let parcel = self.parcels.put(Packet { bytes, content });
-        self.transmit(from, to, connection, parcel);
+        let packet = self.packets.put(Packet { bytes, content });
+        self.transmit(from, to, connection, packet);
     }
 
     /// Updates the send counters for a message of `on_wire` bytes.
@@ -83,7 +83,7 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// Pulls frames of `from` for `to` while the link takes them.
+    /// Pulls frames from `from` for `to` as long as the link has capacity.
     pub(super) fn pump(&mut self, from: usize, to: usize) {
         let now = self.local_time(from);
         while let Some(connection) = self.connection(from, to) {
@@ -121,11 +121,11 @@ impl<H: Host> Driver<H> {
             };
             let content = frames.split_to(length);
             self.nodes[from].traffic.frames_sent += wire_bytes(length);
-            let parcel = self.parcels.put(Packet {
+            let packet = self.packets.put(Packet {
                 bytes: Vec::new(),
                 content: Content::Frames(content),
             });
-            self.transmit(from, to, connection, parcel);
+            self.transmit(from, to, connection, packet);
         }
     }
 
@@ -153,8 +153,8 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    pub(super) fn transmit(&mut self, from: usize, to: usize, connection: u32, parcel: PacketKey) {
-        let Packet { bytes, content } = self.parcels.get(parcel);
+    pub(super) fn transmit(&mut self, from: usize, to: usize, connection: u32, packet: PacketKey) {
+        let Packet { bytes, content } = self.packets.get(packet);
         let bytes = match content {
             Content::Message(_) | Content::Encoded if connection == NO_CONNECTION => {
                 datagram::BYTES
@@ -169,27 +169,27 @@ impl<H: Host> Driver<H> {
         } else {
             self.network.send_in_order(self.now, from, to, bytes)
         };
-        let arrival = |parcel| Scheduled::Arrival {
+        let arrival = |packet| Scheduled::Arrival {
             from: Index::of(from),
             to: Index::of(to),
             connection,
-            parcel,
+            packet,
         };
         match fate {
-            Fate::Lost => self.parcels.discard(parcel),
+            Fate::Lost => self.packets.discard(packet),
             Fate::Held => {
                 let held = self.held.entry((from, to)).or_default();
                 if held.len() < HELD_MAX {
-                    held.push_back((connection, parcel));
+                    held.push_back((connection, packet));
                 } else {
                     self.counts.overflowed += 1;
-                    self.parcels.discard(parcel);
+                    self.packets.discard(packet);
                 }
             }
-            Fate::Deliver(at) => self.schedule(at, arrival(parcel)),
+            Fate::Deliver(at) => self.schedule(at, arrival(packet)),
             Fate::Twice(first, second) => {
-                let again = self.parcels.duplicate(parcel);
-                self.schedule(first, arrival(parcel));
+                let again = self.packets.duplicate(packet);
+                self.schedule(first, arrival(packet));
                 self.schedule(second, arrival(again));
             }
         }
@@ -197,19 +197,19 @@ impl<H: Host> Driver<H> {
 
     /// Drops the held packets of a closed connection.
     pub(super) fn drop_held(&mut self, from: usize, to: usize) {
-        for (_, parcel) in self.held.remove(&(from, to)).into_iter().flatten() {
-            self.parcels.discard(parcel);
+        for (_, packet) in self.held.remove(&(from, to)).into_iter().flatten() {
+            self.packets.discard(packet);
         }
     }
 
     /// Sends the held packets after a repair and resumes pulling frames.
     pub(super) fn release_held(&mut self) {
         for ((from, to), held) in std::mem::take(&mut self.held) {
-            for (connection, parcel) in held {
+            for (connection, packet) in held {
                 if connection == NO_CONNECTION || self.connection(from, to) == Some(connection) {
-                    self.transmit(from, to, connection, parcel);
+                    self.transmit(from, to, connection, packet);
                 } else {
-                    self.parcels.discard(parcel);
+                    self.packets.discard(packet);
                 }
             }
         }
@@ -248,13 +248,13 @@ impl<H: Host> Driver<H> {
             self.connection(to, from) == Some(connection)
         };
         if !accepted {
-            self.parcels.discard(key);
+            self.packets.discard(key);
             return;
         }
-        let Packet { bytes, content } = self.parcels.take(key);
+        let Packet { bytes, content } = self.packets.take(key);
         let message = match content {
             Content::Frames(frames) => {
-                self.parcels.free(key, bytes);
+                self.packets.free(key, bytes);
                 self.nodes[to].traffic.frames_received += wire_bytes(frames.len());
                 self.trace_event(to, Kind::Frames, Some(from), &frames);
                 self.read_frames(to, id_of(from), frames);
@@ -272,7 +272,7 @@ impl<H: Host> Driver<H> {
         self.nodes[to].traffic.message_received(size);
         self.trace_event(to, Kind::Received, Some(from), &bytes);
         let message = message.or_else(|| self.read(from, &bytes));
-        self.parcels.free(key, bytes);
+        self.packets.free(key, bytes);
         if let Some(message) = message {
             let from = id_of(from);
             self.input(to, Input::Received { from, message });

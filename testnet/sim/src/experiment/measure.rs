@@ -433,8 +433,8 @@ impl Measurements {
             turn_moves: None,
             turn_probes: None,
             frame_overhead: (programs.given() > 0).then(|| {
-                let least = programs.given() * (programs.payload + HEADER_BYTES) as u64;
-                counts.frame_bytes as f64 / least as f64
+                let min = programs.given() * (programs.payload + HEADER_BYTES) as u64;
+                counts.frame_bytes as f64 / min as f64
             }),
         }
     }
@@ -467,7 +467,7 @@ impl Deliveries {
             got.given += given;
             if due > 0 {
                 let share = given as f64 / due as f64;
-                got.fraction_min = Some(got.fraction_min.map_or(share, |least| least.min(share)));
+                got.fraction_min = Some(got.fraction_min.map_or(share, |min| min.min(share)));
             }
             got.stall_us = got.stall_us.max(sink.stall_us);
         }

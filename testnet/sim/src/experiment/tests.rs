@@ -14,11 +14,13 @@ fn scenario(more: &str) -> Scenario {
 const PUBLISHING: &str = "[app]\nrate = 10.0\npayload = 100\npublish_s = [12.0, 30.0]\n";
 
 fn outcome(scenario: &Scenario, seed: u64, encode: bool) -> Outcome {
-    let manner = Manner {
+    let run_options = Manner {
         encode,
         record: false,
     };
-    run(scenario, &Delays::Generated, seed, manner).unwrap().0
+    run(scenario, &Delays::Generated, seed, run_options)
+        .unwrap()
+        .0
 }
 
 fn assert_no_violations(outcome: &Outcome) {

@@ -52,7 +52,7 @@ impl Others {
         self,
         world: &World,
         seed: Seed,
-        weather: Weather,
+        conditions: Weather,
         out: &mut Outcome,
     ) -> RunTotals {
         let before = world.draw(seed);
@@ -65,13 +65,13 @@ impl Others {
         };
         crowd.apply(&mut after, &mut initial, &mut seed.derive("shock", 0).rng());
         let (exact, top) = solve(&after);
-        let mut phase = TradingPhase::new(&after, &initial, top, &Config::default(), weather);
+        let mut phase = TradingPhase::new(&after, &initial, top, &Config::default(), conditions);
         let result = phase.run(self.rounds);
         result.write_to(&phase, out);
         let mut totals = RunTotals::default();
         totals.add(&phase, &result);
 
-        let age = weather.staleness as usize + 1;
+        let age = conditions.staleness as usize + 1;
         let rounds = self.rounds as usize;
         let worth = |rows: &[Row]| worth(&after, rows);
         let two = |old: &[Row], new: &[Row], age: usize| {

@@ -40,7 +40,7 @@ impl Calm {
         self,
         world: &World,
         seed: Seed,
-        weather: Weather,
+        conditions: Weather,
         out: &mut Outcome,
     ) -> RunTotals {
         let mut instance = world.draw(seed);
@@ -57,7 +57,7 @@ impl Calm {
         crowd.apply(&mut instance, &mut held, &mut seed.derive("shock", 0).rng());
         let (_, top) = solve(&instance);
         let mut totals = RunTotals::default();
-        let mut phase = TradingPhase::new(&instance, &held, top, &Config::default(), weather);
+        let mut phase = TradingPhase::new(&instance, &held, top, &Config::default(), conditions);
         let result = phase.run(self.settle + self.rounds);
         totals.add(&phase, &result);
         out.calm_moves = Some(result.moves.iter().skip(self.settle as usize).sum());
@@ -65,7 +65,7 @@ impl Calm {
 
         instance.cells[new].slots = slots;
         let (after, top) = solve(&instance);
-        let mut phase = TradingPhase::new(&instance, &held, top, &Config::default(), weather);
+        let mut phase = TradingPhase::new(&instance, &held, top, &Config::default(), conditions);
         let result = phase.run(self.rounds_after);
         totals.add(&phase, &result);
         result.write_to(&phase, out);

@@ -47,7 +47,7 @@ impl Crash {
         &self,
         world: &World,
         seed: Seed,
-        weather: Weather,
+        conditions: Weather,
         out: &mut Outcome,
     ) -> RunTotals {
         let mut instance = world.draw(seed);
@@ -60,7 +60,7 @@ impl Crash {
         };
         crowd.apply(&mut instance, &mut held, &mut rng);
         let (_, top) = solve(&instance);
-        let mut phase = TradingPhase::new(&instance, &held, top, &Config::default(), weather);
+        let mut phase = TradingPhase::new(&instance, &held, top, &Config::default(), conditions);
         let begun = phase.network.now() + Duration::from_millis(rng.random_range(BUSY_MS));
         phase.network.run_until(begun);
 

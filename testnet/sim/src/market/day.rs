@@ -141,29 +141,29 @@ impl Day {
         let regions = Regions::new(&parameters, self.nodes, seed.derive("regions", 0));
         let regions = regions.expect("checked: enough nodes");
         let mut rng = seed.derive("town", 0).rng();
-        let mut town = self.deployment(&regions, &mut rng);
-        let mut users = users(&town, &regions, parameters.side_ms);
-        let mut driver = deployment::start(&town, self.slots, seed, &mut rng);
+        let mut setup = self.deployment(&regions, &mut rng);
+        let mut users = users(&setup, &regions, parameters.side_ms);
+        let mut driver = deployment::start(&setup, self.slots, seed, &mut rng);
         driver.run_until(Time::from_secs(FORMED_S));
-        self.update_demand(0, &regions, &mut users, &mut town, &mut driver);
+        self.update_demand(0, &regions, &mut users, &mut setup, &mut driver);
         for node in 0..self.nodes {
-            register_apps(&mut driver, node, &town.apps, &town.demand[node]);
+            register_apps(&mut driver, node, &setup.apps, &setup.demand[node]);
         }
         driver.run_until(Time::from_secs(WARM_S));
-        let (mut observer, mut evaluator) = (Observer::default(), evaluator(Best::new(&town)));
+        let (mut observer, mut evaluator) = (Observer::default(), evaluator(Best::new(&setup)));
         observer.drain_events(&mut driver, self.slots);
         // Moves during the initial allotment are not counted.
         observer.moves = 0;
         let mut samples = DaySamples::default();
         for second in 1..=self.seconds {
             self.fail(second, &regions, &mut users, &mut driver);
-            self.update_demand(second, &regions, &mut users, &mut town, &mut driver);
+            self.update_demand(second, &regions, &mut users, &mut setup, &mut driver);
             driver.run_until(Time::from_secs(WARM_S + second));
             if second % self.look_s == 0 {
                 let before = observer.moves;
                 observer.drain_events(&mut driver, self.slots);
                 let moved = observer.moves - before;
-                let leased = observer.snapshot(&driver, &town, self.slots);
+                let leased = observer.snapshot(&driver, &setup, self.slots);
                 (samples.cells, samples.slots) = leased.size();
                 evaluator.submit(leased);
                 samples.times.push(second);
@@ -191,12 +191,12 @@ impl Day {
     }
 
     fn deployment(&self, regions: &Regions, rng: &mut Rng) -> Deployment {
-        let mut town = Deployment::new(regions, (self.apps, self.slots, self.load), rng);
-        for terms in town.apps.iter_mut().take(self.tactical) {
+        let mut setup = Deployment::new(regions, (self.apps, self.slots, self.load), rng);
+        for terms in setup.apps.iter_mut().take(self.tactical) {
             terms.terms.tier = 0;
             terms.terms.floor = self.floor.into();
         }
-        town
+        setup
     }
 
     /// Updates each node's demand for the time of day and the active flash crowds.
@@ -205,7 +205,7 @@ impl Day {
         second: u64,
         regions: &Regions,
         users: &mut [Users],
-        town: &mut Deployment,
+        setup: &mut Deployment,
         driver: &mut Driver<MarketNode>,
     ) {
         let mut times = vec![1.0; self.nodes];
@@ -228,8 +228,8 @@ impl Day {
             }
             of.multiplier = now;
             let wanted = of.mean.iter().map(|&(app, slots)| (app, slots * now));
-            town.demand[node] = wanted.collect();
-            set_demand(driver, node, &town.demand[node]);
+            setup.demand[node] = wanted.collect();
+            set_demand(driver, node, &setup.demand[node]);
         }
     }
 
@@ -326,8 +326,8 @@ impl Day {
 }
 
 /// Derives each node's time of day from its longitude, so that demand travels around the world.
-fn users(town: &Deployment, regions: &Regions, side_ms: f64) -> Vec<Users> {
-    let users = town.demand.iter().enumerate();
+fn users(setup: &Deployment, regions: &Regions, side_ms: f64) -> Vec<Users> {
+    let users = setup.demand.iter().enumerate();
     let of = |(node, mean): (usize, &Vec<(usize, f64)>)| Users {
         mean: mean.clone(),
         phase: f64::from(regions.place(node).x_us) / (side_ms * 1e3),

@@ -105,12 +105,12 @@ pub(super) fn introduce(driver: &mut Driver<MarketNode>, node: usize, among: usi
 
 /// Starts all nodes within ten seconds.
 pub(super) fn start(
-    town: &Deployment,
+    deployment: &Deployment,
     slots: u32,
     seed: Seed,
     rng: &mut Rng,
 ) -> Driver<MarketNode> {
-    let network = Network::new(town.topology.clone(), Conditions::default(), seed);
+    let network = Network::new(deployment.topology.clone(), Conditions::default(), seed);
     let network = network.expect("the default conditions are valid");
     let options = Options {
         recent: 0,
@@ -218,7 +218,7 @@ impl Observer {
     pub(super) fn snapshot(
         &mut self,
         driver: &Driver<MarketNode>,
-        town: &Deployment,
+        deployment: &Deployment,
         slots: u32,
     ) -> Leased {
         for (_, host) in driver.hosts() {
@@ -230,13 +230,13 @@ impl Observer {
         let agents: Vec<usize> = agents.into_iter().collect();
         let at = |node| agents.binary_search(agent_of.get(&node)?).ok();
         let places = self.places(driver, &agents, at);
-        let mut demand = vec![vec![0.0; town.apps.len()]; agents.len()];
+        let mut demand = vec![vec![0.0; deployment.apps.len()]; agents.len()];
         let mut count = vec![0; agents.len()];
         let mut rows: BTreeMap<(usize, usize, usize), u32> = BTreeMap::new();
         for (node, host) in driver.hosts() {
             let Some(at) = at(node) else { continue };
             count[at] += u64::from(slots);
-            for &(app, slots) in &town.demand[node] {
+            for &(app, slots) in &deployment.demand[node] {
                 demand[at][app] += slots;
             }
             // A slot under notice keeps serving until the notice expires.

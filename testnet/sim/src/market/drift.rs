@@ -45,7 +45,7 @@ impl Drift {
         &self,
         world: &World,
         seed: Seed,
-        weather: Weather,
+        conditions: Weather,
         out: &mut Outcome,
     ) -> RunTotals {
         let mut instance = world.draw(seed);
@@ -64,7 +64,7 @@ impl Drift {
                 }
             }
             let (_, top) = solve(&instance);
-            let mut phase = TradingPhase::new(&instance, &held, top, &config, weather);
+            let mut phase = TradingPhase::new(&instance, &held, top, &config, conditions);
             let result = phase.run(self.rounds);
             shares.extend(result.utility.iter().skip(1).map(|&now| fraction(now, top)));
             moves.push(result.moves.iter().sum::<u64>());

@@ -115,8 +115,8 @@ pub struct Network {
 impl Network {
     /// Creates the agents of `scene` with their books and bidders. All agents start out knowing
     /// `prices`, which has one entry per cell.
-    pub fn new(scene: &Scene, prices: &[Money], config: &Config, weather: Weather) -> Self {
-        let seed = Seed::new(weather.seed);
+    pub fn new(scene: &Scene, prices: &[Money], config: &Config, conditions: Weather) -> Self {
+        let seed = Seed::new(conditions.seed);
         let count = scene.cells.len();
         let agent = |index: usize| {
             let rng = seed.derive("agent", index as u64).rng();
@@ -131,7 +131,7 @@ impl Network {
         };
         let pairs: Vec<_> = scene.pairs.iter().map(pair).collect();
         let mut network = Self {
-            conditions: weather,
+            conditions,
             config: config.clone(),
             rng: seed.derive("network", 0).rng(),
             now: Time::ZERO,

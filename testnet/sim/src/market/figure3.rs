@@ -75,7 +75,7 @@ impl Figure3 {
         Ok(())
     }
 
-    pub(super) fn run(self, _: Seed, weather: Weather, out: &mut Outcome) -> RunTotals {
+    pub(super) fn run(self, _: Seed, conditions: Weather, out: &mut Outcome) -> RunTotals {
         let instance = self.instance();
         let (after, top) = solve(&instance);
         let even = [self.slots.div_ceil(2), self.slots / 2];
@@ -89,7 +89,7 @@ impl Figure3 {
             rows: (0..).zip(even).map(row).collect(),
             prices: vec![Money::ZERO],
         };
-        let mut phase = TradingPhase::new(&instance, &held, top, &Config::default(), weather);
+        let mut phase = TradingPhase::new(&instance, &held, top, &Config::default(), conditions);
         let result = phase.run(self.rounds);
         result.write_to(&phase, out);
         let (mut has, mut path) = (even, vec![even]);

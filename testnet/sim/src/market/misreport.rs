@@ -42,29 +42,29 @@ impl Misreport {
         self,
         world: &World,
         seed: Seed,
-        weather: Weather,
+        conditions: Weather,
         out: &mut Outcome,
     ) -> RunTotals {
         let truth = world.draw(seed);
         let (held, top) = solve(&truth);
         let config = Config::default();
         let mut totals = RunTotals::default();
-        let mut phase = TradingPhase::new(&truth, &held, top, &config, weather);
+        let mut phase = TradingPhase::new(&truth, &held, top, &config, conditions);
         let result = phase.run(self.rounds);
         result.write_to(&phase, out);
         totals.add(&phase, &result);
         let (honest, scene) = (phase.held(), phase.scene);
         let mut gain_max = f64::NEG_INFINITY;
-        for liar in 0..self.liars {
-            let fair = surplus(&scene, &honest, liar);
+        for misreporter in 0..self.liars {
+            let fair = surplus(&scene, &honest, misreporter);
             for times in TIMES {
                 let mut reported = truth.clone();
-                reported.apps[liar].worth.curve.scale *= times;
+                reported.apps[misreporter].worth.curve.scale *= times;
                 let (_, top) = solve(&reported);
-                let mut phase = TradingPhase::new(&reported, &honest, top, &config, weather);
+                let mut phase = TradingPhase::new(&reported, &honest, top, &config, conditions);
                 let result = phase.run(self.rounds);
                 totals.add(&phase, &result);
-                gain_max = gain_max.max(surplus(&scene, &phase.held(), liar) / fair - 1.0);
+                gain_max = gain_max.max(surplus(&scene, &phase.held(), misreporter) / fair - 1.0);
             }
         }
         out.surplus = Some(gain_max);

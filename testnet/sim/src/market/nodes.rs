@@ -92,16 +92,16 @@ impl Nodes {
         let regions = regions.expect("checked: enough nodes");
         let mut rng = seed.derive("town", 0).rng();
         let size = (self.apps, self.slots, self.load);
-        let mut town = Deployment::new(&regions, size, &mut rng);
-        let mut driver = deployment::start(&town, self.slots, seed, &mut rng);
-        for (node, demand) in town.demand.iter().enumerate() {
-            register_apps(&mut driver, node, &town.apps, demand);
+        let mut deployment = Deployment::new(&regions, size, &mut rng);
+        let mut driver = deployment::start(&deployment, self.slots, seed, &mut rng);
+        for (node, demand) in deployment.demand.iter().enumerate() {
+            register_apps(&mut driver, node, &deployment.apps, demand);
         }
-        let (mut observer, mut best) = (Observer::default(), Best::new(&town));
+        let (mut observer, mut best) = (Observer::default(), Best::new(&deployment));
         driver.run_until(Time::from_secs(WARM_S));
         observer.drain_events(&mut driver, self.slots);
-        let before = best.share(observer.snapshot(&driver, &town, self.slots));
-        self.crowd(&mut driver, &mut town, &regions);
+        let before = best.share(observer.snapshot(&driver, &deployment, self.slots));
+        self.crowd(&mut driver, &mut deployment, &regions);
         for node in 1..self.nodes {
             if rng.random_bool(self.dead) {
                 driver.crash(node, true);
@@ -112,7 +112,7 @@ impl Nodes {
         for round in 1..=u64::from(self.rounds) {
             driver.run_until(Time::from_secs(WARM_S + round));
             observer.drain_events(&mut driver, self.slots);
-            let leased = observer.snapshot(&driver, &town, self.slots);
+            let leased = observer.snapshot(&driver, &deployment, self.slots);
             (cells, slots) = leased.size();
             shares.push(best.share(leased));
         }
@@ -148,13 +148,18 @@ impl Nodes {
     }
 
     /// Multiplies the demand of the nodes closest to the first region centre.
-    fn crowd(&self, driver: &mut Driver<MarketNode>, town: &mut Deployment, regions: &Regions) {
+    fn crowd(
+        &self,
+        driver: &mut Driver<MarketNode>,
+        deployment: &mut Deployment,
+        regions: &Regions,
+    ) {
         let near = regions.by_distance(0);
         for node in near.into_iter().take(self.nodes.div_ceil(20)) {
-            for (_, slots) in &mut town.demand[node] {
+            for (_, slots) in &mut deployment.demand[node] {
                 *slots *= self.crowd_times;
             }
-            set_demand(driver, node, &town.demand[node]);
+            set_demand(driver, node, &deployment.demand[node]);
         }
     }
 }

@@ -74,10 +74,10 @@ pub(super) fn inline_evaluator(best: Best) -> Box<dyn Judge> {
 }
 
 impl Best {
-    pub(super) fn new(town: &Deployment) -> Self {
+    pub(super) fn new(deployment: &Deployment) -> Self {
         Self {
-            apps: town.apps.clone(),
-            topology: town.topology.clone(),
+            apps: deployment.apps.clone(),
+            topology: deployment.topology.clone(),
             known: None,
         }
     }

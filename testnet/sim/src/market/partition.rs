@@ -39,12 +39,12 @@ impl Partition {
         &self,
         world: &World,
         seed: Seed,
-        weather: Weather,
+        conditions: Weather,
         out: &mut Outcome,
     ) -> RunTotals {
         let instance = world.draw(seed);
         let (held, top) = solve(&instance);
-        let mut phase = TradingPhase::new(&instance, &held, top, &Config::default(), weather);
+        let mut phase = TradingPhase::new(&instance, &held, top, &Config::default(), conditions);
         // Cells are ordered by position, so each side is contiguous.
         let cells = instance.cells.len();
         let few = self.share * cells as f64;

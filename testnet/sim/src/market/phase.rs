@@ -81,7 +81,7 @@ impl TradingPhase {
         held: &Allotment,
         top: i128,
         config: &Config,
-        weather: Weather,
+        conditions: Weather,
     ) -> Self {
         let scene = Scene::new(instance, &held.rows);
         let config = Config {
@@ -90,7 +90,7 @@ impl TradingPhase {
             ..config.clone()
         };
         Self {
-            network: Network::new(&scene, &held.prices, &config, weather),
+            network: Network::new(&scene, &held.prices, &config, conditions),
             regions: instance.regions.len(),
             scene,
             top,

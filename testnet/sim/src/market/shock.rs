@@ -98,14 +98,14 @@ impl Shock {
         &self,
         world: &World,
         seed: Seed,
-        weather: Weather,
+        conditions: Weather,
         out: &mut Outcome,
     ) -> RunTotals {
         let mut instance = world.draw(seed);
         let (mut held, _) = solve(&instance);
         self.apply(&mut instance, &mut held, &mut seed.derive("shock", 0).rng());
         let (_, top) = solve(&instance);
-        let mut phase = TradingPhase::new(&instance, &held, top, &Config::default(), weather);
+        let mut phase = TradingPhase::new(&instance, &held, top, &Config::default(), conditions);
         let result = phase.run(self.rounds);
         result.write_to(&phase, out);
         if self.floors > 0 {

@@ -99,7 +99,7 @@ impl World {
         }
     }
 
-    /// By region and application.
+    /// Generates the demand, indexed by region and application.
     fn demand(&self, slots: u64, seed: Seed) -> Vec<Vec<f64>> {
         let mut rng = seed.derive("demand", 0).rng();
         let sizes: Vec<f64> = (0..self.cells())
@@ -181,7 +181,7 @@ fn app(at: usize, rng: &mut Rng) -> App {
     }
 }
 
-/// Log-normal with median 1.
+/// Samples a log-normal value with median 1.
 pub(super) fn log_normal(sigma: f64, rng: &mut Rng) -> f64 {
     // Twelve uniform draws have variance 1 and mean 6: nearly normal.
     let sum: f64 = (0..12).map(|_| rng.random::<f64>()).sum();

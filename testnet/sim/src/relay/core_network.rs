@@ -22,9 +22,9 @@ use crate::{
 
 /// The one overlay.
 pub(super) const OVERLAY: OverlayId = OverlayId(5);
-/// The sink at the destination.
+/// Attachment number of the sink at the destination.
 const SINK: u32 = 1;
-/// Sequence of the first frame: that of a node's first start.
+/// First sequence number of a node's first incarnation.
 pub(super) const SEQ_FIRST: u64 = 1 << 40 | 1;
 /// Bytes that a node writes at a time.
 const WRITE: usize = 16 << 10;
@@ -63,7 +63,7 @@ struct Footprint {
 #[derive(Debug)]
 struct CoreNode {
     forward: Forward,
-    /// When the queue will next wake it.
+    /// Time of the next scheduled wake-up.
     woken_at: Option<Time>,
     is_dead: bool,
 }
@@ -138,7 +138,7 @@ impl CoreNetwork {
         net
     }
 
-    /// Opens the channels over all lines.
+    /// Opens a channel on every link.
     fn connect(&mut self) {
         let lines = self.lines.iter();
         let ends: Vec<_> = lines.map(|line| (line.from, line.to, line.delay)).collect();
@@ -159,7 +159,7 @@ impl CoreNetwork {
         &mut self.nodes[node].forward
     }
 
-    /// Sends a frame that carries the time of its sending.
+    /// Sends a frame whose payload is its send time.
     pub(super) fn send(&mut self, source: usize) {
         self.footprint.sends.clear();
         self.footprint.is_hit = false;
@@ -378,7 +378,7 @@ impl CoreNetwork {
     }
 }
 
-/// The one flow, of this source.
+/// Returns the id of the flow from `source`.
 pub(super) fn flow_of(source: usize) -> FlowId {
     FlowId {
         overlay: OVERLAY,

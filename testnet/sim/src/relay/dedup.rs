@@ -9,7 +9,7 @@ use super::outcome::CopyCounts;
 
 /// Maximum reordering distance in frames.
 const REORDER: u64 = 512;
-/// Bits of the window: for half a second at 10,000 frames a second.
+/// Window size in bits, which covers half a second at 10,000 frames per second.
 const WINDOW: u64 = 8_192;
 /// One frame in this many is duplicated.
 const COPIES: u32 = 50;

@@ -31,14 +31,14 @@ const ROUND_TRIP_MS: f64 = 4.0 * DELAY_MS;
 /// Deadlines without and with time for a retransmission.
 const TIGHT_MS: f64 = 25.0;
 const SLACK_MS: f64 = 150.0;
-/// 1,000 frames a second.
+/// Interval between frames.
 const GAP: Duration = Duration::from_millis(1);
 
 /// Settings of the failover trial.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Failover {
-    /// Frames of each row; the fault comes after half of them.
+    /// Frames per row. The fault occurs after half of them.
     pub frames: u32,
 }
 

@@ -37,7 +37,7 @@ const DEADLINE_MS: f64 = 100.0;
 const TIGHT_MS: f64 = 35.0;
 /// Reliability target of the planned rows.
 const TARGET: f64 = 0.98;
-/// 1,000 frames a second.
+/// Interval between frames.
 const GAP: Duration = Duration::from_millis(1);
 
 /// Maximum frames per row. Each frame takes one byte of memory.

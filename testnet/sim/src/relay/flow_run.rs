@@ -21,7 +21,7 @@ const RENEWAL: Duration = Duration::from_secs(50);
 /// Interval at which cores expire plans and frames. It is long because each check wakes a node, and
 /// frames are seconds apart here.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
-/// The first plan of a flow.
+/// Epoch of a flow's first plan.
 const EPOCH: u64 = 1;
 
 /// Spacing of independently sampled frames, in mean outage durations. Each frame then sees
@@ -94,11 +94,11 @@ impl<'a> FlowRun<'a> {
     /// Sends frames one at a time, each under independent outage conditions. It stops after
     /// `frames` frames, or when `is_enough(offered, missed)` returns true.
     ///
-    /// With `pass`, frames that would meet no loss are counted without being simulated, provided
+    /// With `skip`, frames that would meet no loss are counted without being simulated, provided
     /// that the previous frame took the normal path. The result is the same.
     pub(super) fn one_by_one(
         &self,
-        pass: bool,
+        skip: bool,
         is_enough: impl Fn(u64, u64) -> bool,
         seed: Seed,
     ) -> CoreNetwork {
@@ -125,7 +125,7 @@ impl<'a> FlowRun<'a> {
             if loss_free >= SETTLED {
                 net.note_usual();
             }
-            if pass && loss_free > 0 && net.was_usual() {
+            if skip && loss_free > 0 && net.was_usual() {
                 let alike = net.skippable_frames(apart, flight).min(enough - offered);
                 net.skip(alike);
                 let times = u32::try_from(alike).expect("at most all frames");

@@ -262,7 +262,7 @@ pub(super) fn rows(all: Vec<FlowResult>) -> (Option<Vec<FlowRow>>, Option<Vec<Ta
     (Some(flows), Some(targets))
 }
 
-/// Nodes of all overlays.
+/// Returns the total number of nodes in all overlays.
 pub(super) fn nodes(all: &[FlowResult]) -> usize {
     let mut overlays: Vec<(usize, usize)> = all
         .iter()
@@ -319,17 +319,17 @@ mod tests {
         recovery: true,
     };
 
-    fn carry(case: &Case, pass: bool, frames: u32) -> CoreNetwork {
+    fn carry(case: &Case, skip: bool, frames: u32) -> CoreNetwork {
         let reach = Reach::new(&case.network, case.flow);
         let flow_run = FlowRun::new(&reach, case.exact_parts(GOAL), frames);
-        flow_run.one_by_one(pass, |_, _| false, Seed::new(1))
+        flow_run.one_by_one(skip, |_, _| false, Seed::new(1))
     }
 
     #[test]
     fn skipping_frames_gives_the_same_counts() {
         for id in [1, 30] {
             let case = Case::new(id, 0, None);
-            let [all, few] = [false, true].map(|pass| carry(&case, pass, 20_000));
+            let [all, few] = [false, true].map(|skip| carry(&case, skip, 20_000));
             assert_eq!(few.ledger.counts(), all.ledger.counts(), "{id}");
             // A failed link is avoided until it responds again, which depends on the frames sent.
             let sends = few.all_sends() as f64 / all.all_sends() as f64;

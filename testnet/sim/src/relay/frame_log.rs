@@ -69,7 +69,7 @@ impl FrameLog {
         }
     }
 
-    /// The next frame was sent.
+    /// Records that the next frame was sent.
     pub(super) fn offer(&mut self) {
         self.frames.push(0);
     }

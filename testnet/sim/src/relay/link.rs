@@ -11,7 +11,7 @@ use opus_model::Network;
 use opus_net::{Risk, risk::Group};
 use rand::{RngExt, seq::index};
 
-/// Sends of one deck.
+/// Number of sends per deck.
 const DECK: u32 = 10_000;
 
 /// Mean outage duration. Plans assume that it is much longer than a frame's transit time.
@@ -22,7 +22,7 @@ pub(super) const OUTAGE: Duration = Duration::from_secs(10);
 pub(super) struct DirectedLinks {
     nodes: usize,
     all: Vec<DirectedLink>,
-    /// By from and to, row-major.
+    /// Link indices in a row-major matrix of (from, to).
     between: Vec<Option<usize>>,
     risks: Vec<Group>,
 }

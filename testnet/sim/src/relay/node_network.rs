@@ -17,11 +17,11 @@ use rand::{RngExt, seq::IteratorRandom};
 use super::{Totals, outcome::SinkRow};
 use crate::driver::{Driver, Options, Transport, id_of};
 
-/// The network of all nodes.
+/// Name of the network that all nodes join.
 const NETWORK: &str = "main";
 /// Bootstrap contacts of each node.
 const CONTACTS: usize = 3;
-/// The attachments of a node.
+/// Attachment numbers of a node's sink and source.
 const SINK: u32 = 1;
 const SOURCE: u32 = 2;
 /// Delay before a refused attachment is retried.
@@ -42,7 +42,7 @@ pub(super) struct NodeNetwork {
     refused: Vec<(usize, Role)>,
     /// Start of the measurement. Earlier frames are not counted.
     since: Time,
-    /// Frames that each sender sent since then.
+    /// Frames sent by each sender since the start of the measurement.
     sent: BTreeMap<usize, u64>,
     /// Deliveries, keyed by receiver and sender.
     got: BTreeMap<(usize, NodeId), Received>,

@@ -78,10 +78,10 @@ pub struct Row {
     pub both_at_join: f64,
 }
 
-/// One flow, carried for one target. `offered = on_time + late + lost`.
+/// The result of one flow for one target. `offered = on_time + late + lost`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct FlowRow {
-    /// Its number in the set.
+    /// Index of the flow in the set.
     pub id: usize,
     /// Nodes of its overlay.
     pub nodes: usize,
@@ -115,7 +115,7 @@ pub struct FlowRow {
     pub met: bool,
 }
 
-/// All feasible flows of one target and kind.
+/// Summary of the feasible flows for one target and deadline class.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct TargetRow {
     /// The target.
@@ -126,7 +126,7 @@ pub struct TargetRow {
     pub feasible: usize,
     /// Flows that met the target.
     pub met: usize,
-    /// Sends of a frame, mean over the flows.
+    /// Mean transmissions per frame over these flows.
     pub tx_per_frame: f64,
     /// Transmissions relative to two disjoint paths.
     pub tx_over_two_paths: f64,

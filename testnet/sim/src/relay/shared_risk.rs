@@ -3,8 +3,6 @@
 //! The pair consists of the two links that the source would use if all links were independent. Each
 //! looks like any other link, and only simultaneous probe losses reveal the correlation. A planner
 //! that assumes independence uses both links and loses every frame sent during their outage.
-//!
-//! Source: relay.md, section 12, "correlation".
 
 use std::time::Duration;
 
@@ -78,7 +76,7 @@ impl Shared {
     }
 }
 
-/// The two links that the source tries first by a plan for `target`.
+/// Returns the first two links that the source uses in a plan for `target`.
 fn first_links(network: &Network, flow: Flow, target: f64) -> [usize; 2] {
     let recovery = true;
     let plan = plan(&Reach::new(network, flow), Goal { target, recovery });

@@ -15,7 +15,7 @@ const EVENT_BYTES: usize = 64;
 const BYTES: (usize, usize) = (4 << 20, 128 << 20);
 /// Header size: time, kind, peer, length and position of the previous event.
 const HEAD: usize = 8 + 1 + 4 + 4 + 8;
-/// Bytes of one event's content. Overflow: cut.
+/// Maximum content size of an event. Longer content is truncated.
 const CONTENT_MAX: usize = 64 << 10;
 
 /// A ring buffer of events with one linked list per node.

@@ -48,7 +48,7 @@ impl Monitor {
             let mut oracle = Oracle::new(&workload.past, self.parts_of(side));
             for (node, host) in driver.hosts() {
                 // Aggregates at a misreporting node carry no guarantee.
-                if self.liars[node] || !self.is_on(side, node) {
+                if self.misreporters[node] || !self.is_on(side, node) {
                     continue;
                 }
                 let now = driver.local_time(node);
@@ -81,20 +81,24 @@ impl Monitor {
     }
 
     /// Records the shift of the mean, relative to the shift possible with values inside the range.
-    fn measure_shift(&mut self, most: f64, alive: usize) {
-        let liars = self.liars.iter().filter(|&&lies| lies).count();
-        if liars == 0 {
+    fn measure_shift(&mut self, max: f64, alive: usize) {
+        let misreporters = self
+            .misreporters
+            .iter()
+            .filter(|&&is_misreporter| is_misreporter)
+            .count();
+        if misreporters == 0 {
             return;
         }
-        let could = liars as f64 * (RANGE.1 - RANGE.0) / alive.max(1) as f64;
-        let shift = (most - f64::from(self.scenario.eps)).max(0.0) / could;
+        let could = misreporters as f64 * (RANGE.1 - RANGE.0) / alive.max(1) as f64;
+        let shift = (max - f64::from(self.scenario.eps)).max(0.0) / could;
         let before = self.out.shift_over_ranges.unwrap_or(0.0);
         self.out.shift_over_ranges = Some(before.max(shift));
     }
 
     /// Returns an oracle over the honest nodes only, or `None` if all nodes are honest.
     fn honest<'a>(&self, workload: &'a Workload) -> Option<Oracle<'a>> {
-        if !self.liars.contains(&true) {
+        if !self.misreporters.contains(&true) {
             return None;
         }
         let absent = |part: &Participation| Participation {
@@ -136,20 +140,20 @@ impl Monitor {
 
 /// Returns the distance of `value` from the means that honest nodes had within the aggregate's age.
 fn shift(honest: &mut Oracle<'_>, value: f64, answer: &Answer) -> f64 {
-    let (least, most) = honest.mean(whole_seconds(answer.age), 0, 0);
-    (value - most).max(least - value)
+    let (min, max) = honest.mean(whole_seconds(answer.age), 0, 0);
+    (value - max).max(min - value)
 }
 
 fn is_valid_mean(oracle: &mut Oracle<'_>, answer: &Answer) -> bool {
     let seconds = whole_seconds(answer.age);
-    let (least, most) = oracle.mean(seconds, answer.missing_max, answer.double_max);
-    answer.lo <= most + 1e-9 && answer.hi >= least - 1e-9
+    let (min, max) = oracle.mean(seconds, answer.missing_max, answer.double_max);
+    answer.lo <= max + 1e-9 && answer.hi >= min - 1e-9
 }
 
 fn is_valid_count(oracle: &mut Oracle<'_>, answer: &Answer) -> bool {
     let seconds = whole_seconds(answer.age);
-    let (least, most) = oracle.count(seconds, answer.missing_max, answer.double_max);
-    answer.lo <= most && answer.hi >= least
+    let (min, max) = oracle.count(seconds, answer.missing_max, answer.double_max);
+    answer.lo <= max && answer.hi >= min
 }
 
 /// Rounds an age up to whole seconds, which is the number of past values that it covers.

@@ -37,7 +37,10 @@ impl Monitor {
             self.out.honest_deposed += 1;
         }
         let acting = &mut self.misreporting.acting;
-        if let Some(at) = acting.iter().position(|(liar, _)| *liar == node) {
+        if let Some(at) = acting
+            .iter()
+            .position(|(misreporter, _)| *misreporter == node)
+        {
             let (_, since) = acting.swap_remove(at);
             self.misreporting.found.push((second - since) as f64);
         }

@@ -20,7 +20,7 @@ pub(super) struct Recovery {
 }
 
 impl Monitor {
-    /// A public node is back.
+    /// Records the restart of a public node.
     pub(in crate::dicast) fn restarted(&mut self, second: u64) {
         self.recovery = Recovery {
             restarted: Some(second),

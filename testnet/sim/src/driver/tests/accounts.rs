@@ -41,7 +41,7 @@ fn counts_dial_and_message_bytes_at_both_ends() {
 }
 
 #[test]
-fn a_failed_dial_costs_what_the_dialler_sent() {
+fn failed_dial_costs_only_the_sent_bytes() {
     let mut driver = driver();
     driver.crash(1, false);
     driver.command(0, Script::Dial(1));

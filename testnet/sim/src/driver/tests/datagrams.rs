@@ -57,5 +57,5 @@ fn crash_drops_datagram_and_hold_delays_it() {
         events_until(&mut driver, 300),
         [(210, 2, Observed::Message(0, 2))]
     );
-    assert_eq!(driver.parcels.len(), 0);
+    assert_eq!(driver.packets.len(), 0);
 }

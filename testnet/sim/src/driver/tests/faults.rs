@@ -78,7 +78,7 @@ fn full_stall_buffer_drops_and_counts_inputs() {
     let kept = STALLED_MAX as u64;
     assert_eq!(messages(&events, 1), (0..kept).collect::<Vec<_>>());
     assert_eq!(driver.counts().overflowed, 5_000 - kept);
-    assert_eq!(driver.parcels.len(), 0);
+    assert_eq!(driver.packets.len(), 0);
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn crash_drops_inputs_buffered_during_a_stall() {
         (1_010, 0, Observed::Down(1)),
     ];
     assert_eq!(events_until(&mut driver, 9_000), after);
-    assert_eq!(driver.parcels.len(), 0);
+    assert_eq!(driver.packets.len(), 0);
     assert!(!driver.is_paused(1));
 }
 
@@ -178,7 +178,7 @@ fn only_datagrams_are_duplicated_and_reordered() {
         events_until(&mut driver, 100);
         send_all(&mut driver, 0, 1, 0..1_000);
         let events = events_until(&mut driver, 5_000);
-        assert_eq!(driver.parcels.len(), 0);
+        assert_eq!(driver.packets.len(), 0);
         messages(&events, 1)
     };
     let alone = arrived(DATAGRAMS());
@@ -203,7 +203,7 @@ fn lost_frame_blocks_later_frames_only_on_streams() {
         events_until(&mut driver, 1_000);
         driver.command(0, Script::Frames(1, 1_000));
         let events = events_until(&mut driver, 5_000);
-        assert_eq!(driver.parcels.len(), 0);
+        assert_eq!(driver.packets.len(), 0);
         let frames = events.into_iter().filter_map(|(ms, _, what)| match what {
             Observed::Frame(_, number) => Some((ms - 1_000, number)),
             Observed::Up(_)
@@ -310,7 +310,7 @@ fn hold_delays_datagrams_and_partition_drops_them() {
         driver.repair(cut.unwrap());
         send_all(&mut driver, 0, 1, 3..4);
         assert_eq!(messages(&events_until(&mut driver, 3_000), 1), expected);
-        assert_eq!(driver.parcels.len(), 0);
+        assert_eq!(driver.packets.len(), 0);
     }
 }
 
@@ -358,7 +358,7 @@ fn crash_frees_held_messages() {
     events_until(&mut driver, 30_000);
     driver.repair_all();
     events_until(&mut driver, 60_000);
-    assert_eq!(driver.parcels.len(), 0);
+    assert_eq!(driver.packets.len(), 0);
 }
 
 #[test]
