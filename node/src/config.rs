@@ -38,7 +38,7 @@ pub use self::{
     directories::{BaseDirectories, JOINED_FILE, SYSTEM_CONFIG_DIR, socket_in},
     error::ConfigError,
     frontends::{DnsConfig, Frontends, Gate, Metrics},
-    layers::{Layers, Settled, Sources},
+    layers::{Layers, MergedConfig, Sources},
     net::{Kademlia, NatConfig, NetConfig, PrivateAddresses},
     origin::Origin,
     prices::LinkPrices,
@@ -128,7 +128,7 @@ pub struct Limits {
     pub from_profile: ProfileLimits,
 }
 
-/// Which traffic limits are a profile's defaults rather than the owner's choice.
+/// Marks the traffic limits that come from a profile rather than from the owner.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ProfileLimits {
     /// `limits.up`.
@@ -170,10 +170,10 @@ impl Config {
     /// Merges all sources. Also gives the merged values with their origins, and the warnings.
     ///
     /// Errors: [`ConfigError`].
-    pub fn load(sources: &Sources) -> Result<(Self, Settled), ConfigError> {
+    pub fn load(sources: &Sources) -> Result<(Self, MergedConfig), ConfigError> {
         let (mut reader, mut layers) = layers::SourceReader::read(sources);
         if reader.errors.is_empty() {
-            let (config, _) = Self::of_layers(layers.clone(), &sources.places)?;
+            let (config, _) = Self::of_layers(layers.clone(), &sources.directories)?;
             let data_dir = sources.owner_dir.as_ref().unwrap_or(&config.data_dir);
             layers.owner = reader.owner_file(data_dir);
         }
@@ -181,24 +181,24 @@ impl Config {
             return Err(error);
         }
         layers.unknown = reader.unknown;
-        let (config, mut settled) = Self::of_layers(layers, &sources.places)?;
-        settled.warnings.splice(..0, reader.warnings);
-        if let Some(first) = settled.warnings.first().filter(|_| sources.strict) {
+        let (config, mut merged) = Self::of_layers(layers, &sources.directories)?;
+        merged.warnings.splice(..0, reader.warnings);
+        if let Some(first) = merged.warnings.first().filter(|_| sources.strict) {
             return Err(ConfigError::Strict(first.clone()));
         }
         // No error even under `--strict`: a program may be installed after the start.
-        settled.warnings.extend(config.apps.missing_programs());
-        Ok((config, settled))
+        merged.warnings.extend(config.apps.missing_programs());
+        Ok((config, merged))
     }
 
     /// Merges settings that were read before. Errors: values contradict each other.
     pub fn of_layers(
         layers: Layers,
-        places: &BaseDirectories,
-    ) -> Result<(Self, Settled), ConfigError> {
-        let mut settled = layers.settle();
-        let config = build::build(&mut settled, places)?;
-        Ok((config, settled))
+        directories: &BaseDirectories,
+    ) -> Result<(Self, MergedConfig), ConfigError> {
+        let mut merged = layers.merge();
+        let config = build::build(&mut merged, directories)?;
+        Ok((config, merged))
     }
 
     /// Whether every listener is on loopback: such a node sends nothing elsewhere.
@@ -220,13 +220,13 @@ impl Config {
 /// Merges the valid settings, and returns the errors of the others. `owner.toml` is not read.
 ///
 /// Clients use this to find a running node while the configuration for its next start is invalid.
-pub fn load_leniently(sources: &Sources) -> (Settled, Vec<ConfigError>) {
+pub fn load_leniently(sources: &Sources) -> (MergedConfig, Vec<ConfigError>) {
     let (mut reader, layers) = layers::SourceReader::read(sources);
-    let mut settled = layers.settle();
+    let mut merged = layers.merge();
     reader
         .errors
-        .extend(build::default_paths(&mut settled, &sources.places).err());
-    (settled, reader.errors)
+        .extend(build::default_paths(&mut merged, &sources.directories).err());
+    (merged, reader.errors)
 }
 
 /// Whether an address begins with a loopback IP.

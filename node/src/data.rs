@@ -65,7 +65,7 @@ struct PlaneState {
     /// Last sequence number sent by local sources, by overlay and flow.
     sent: BTreeMap<(OverlayId, u8), u64>,
     /// Achievable fraction of frames in time, for local sources whose overlays miss their target.
-    kept: BTreeMap<OverlayId, f64>,
+    attainable: BTreeMap<OverlayId, f64>,
     /// When [`Data::run`] wakes up. It is never after the core's deadline, but may be before it,
     /// since each batch of frames postpones that deadline.
     armed: Option<Time>,
@@ -90,7 +90,7 @@ impl PlaneState {
                 if matches!(command, Command::SourceGone { .. }) {
                     self.awaited.remove(&overlay);
                 }
-                self.kept.remove(&overlay);
+                self.attainable.remove(&overlay);
                 self.stable.retain(|(of, _), _| *of != overlay);
                 self.sent.retain(|(of, _), _| *of != overlay);
                 if matches!(command, Command::Close { .. }) {
@@ -136,7 +136,7 @@ impl Data {
                 awaited: BTreeSet::new(),
                 stable: BTreeMap::new(),
                 sent: BTreeMap::new(),
-                kept: BTreeMap::new(),
+                attainable: BTreeMap::new(),
                 armed: None,
             }),
             rearm: Notify::new(),

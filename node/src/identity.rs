@@ -15,7 +15,7 @@ use libp2p::{PeerId, identity, pnet::PreSharedKey};
 use opus_core::NodeId;
 use rand::{TryRng, rngs::SysRng};
 
-use crate::state::{Damage, FileKind, sync_dir, write};
+use crate::state::{Defect, FileKind, sync_dir, write};
 
 /// Name of the identity in the data directory.
 pub const FILE: &str = "identity.key";
@@ -60,14 +60,14 @@ pub enum IdentityError {
     },
     /// The content is not a key.
     #[error(
-        "the key file {path} is damaged: {damage}; restore it from a backup, or move it away \
+        "the key file {path} is corrupt: {defect}; restore it from a backup, or move it away \
              to begin with a new identity"
     )]
-    Damaged {
+    Corrupt {
         /// Path of the key file.
         path: PathBuf,
         /// The defect of the file.
-        damage: Damage,
+        defect: Defect,
     },
     /// The file already exists.
     #[error("{path} exists; a key is never overwritten, so choose another file")]
@@ -108,12 +108,12 @@ impl Identity {
         let mut bytes = Vec::new();
         let count = Read::by_ref(&mut file).take(1_024).read_to_end(&mut bytes);
         count.map_err(failed("read", path))?;
-        let corrupt = |damage| IdentityError::Damaged {
+        let corrupt = |defect| IdentityError::Corrupt {
             path: path.to_owned(),
-            damage,
+            defect,
         };
         let payload = KIND.open(&bytes).map_err(corrupt)?;
-        let secret = payload.try_into().map_err(|_| corrupt(Damage::Length))?;
+        let secret = payload.try_into().map_err(|_| corrupt(Defect::Length))?;
         Ok(Self::from_secret(secret))
     }
 
@@ -284,7 +284,7 @@ mod tests {
             fs::write(&path, &good[..end]).unwrap();
             let refused = Identity::load_or_create(&path).unwrap_err();
             assert!(
-                matches!(refused, IdentityError::Damaged { .. }),
+                matches!(refused, IdentityError::Corrupt { .. }),
                 "cut at {end}"
             );
         }

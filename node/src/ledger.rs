@@ -36,7 +36,7 @@ const JOBS_MAX: usize = 64;
 pub struct Ledger {
     jobs: mpsc::Sender<Job>,
     ended: watch::Receiver<Option<Ended>>,
-    trouble: WriteFailure,
+    failure: WriteFailure,
 }
 
 /// An epoch whose entries are on disk.
@@ -66,7 +66,7 @@ impl Ledger {
     /// memory.
     pub fn open(dir: &StateDir, secret: &[u8; 32], network: &str) -> (Self, Option<OpenReport>) {
         let (writer, report) = open::open(dir, Signer::new(secret, network));
-        let trouble = writer.trouble();
+        let failure = writer.failure();
         let (jobs, work) = mpsc::channel(JOBS_MAX);
         let (ended_sender, ended) = watch::channel(None);
         let thread = thread::Builder::new().name("ledger".to_owned());
@@ -78,7 +78,7 @@ impl Ledger {
         let ledger = Self {
             jobs,
             ended,
-            trouble,
+            failure,
         };
         (ledger, report)
     }
@@ -119,22 +119,23 @@ impl Ledger {
     pub async fn flush(&self) -> Option<String> {
         let (reply, done) = oneshot::channel();
         let asked = self.jobs.send(Job::Flush(reply)).await;
-        let trouble = match asked {
+        let failure = match asked {
             Ok(()) => done.await.ok(),
             Err(_) => None,
         };
-        trouble.unwrap_or_else(|| Some(Busy.to_string()))
+        failure.unwrap_or_else(|| Some(Busy.to_string()))
     }
 
     /// Why the newest records are not on disk; `None` if they are.
+    // RENAME-PUB trouble write_failure
     pub fn trouble(&self) -> Option<String> {
-        read_failure(&self.trouble)
+        read_failure(&self.failure)
     }
 }
 
-fn read_failure(trouble: &WriteFailure) -> Option<String> {
-    let trouble = trouble.lock().unwrap_or_else(PoisonError::into_inner);
-    trouble.clone()
+fn read_failure(failure: &WriteFailure) -> Option<String> {
+    let failure = failure.lock().unwrap_or_else(PoisonError::into_inner);
+    failure.clone()
 }
 
 /// Runs jobs until the last handle is dropped.
@@ -156,7 +157,7 @@ fn run(mut writer: Writer, mut work: mpsc::Receiver<Job>, ended: &watch::Sender<
             Job::Usage(filter, reply) => drop(reply.send(writer.usage(&filter))),
             Job::Flush(reply) => {
                 writer.flush();
-                drop(reply.send(read_failure(&writer.trouble())));
+                drop(reply.send(read_failure(&writer.failure())));
             }
         }
     }

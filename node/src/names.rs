@@ -33,9 +33,9 @@ pub use self::serve::Server;
 const ANSWERS: usize = 3;
 /// Maximum cached names. Overflow: the cache is cleared.
 const CACHE_MAX: usize = 4_096;
-/// How long an unknown name stays cached.
+/// Cache lifetime of an unknown name.
 const UNKNOWN_TTL: Duration = Duration::from_secs(5);
-/// How long the first query for a service waits for a replica.
+/// Timeout for the first query of a service to find a replica.
 const FIRST_WAIT: Duration = Duration::from_secs(2);
 
 /// The services behind the names of a zone.

@@ -158,7 +158,7 @@ fn footer(status: &Status) -> Markup {
     }
 }
 
-/// A field of the status: its JSON path, its exact value, and its text for people.
+/// A field of the status: its JSON path, its exact value, and its display text.
 fn datum(path: &str, value: u64, text: &str) -> Markup {
     html! { data id=(path) value=(value) { (text) } }
 }

@@ -19,7 +19,7 @@ use tokio::{
 
 use crate::{
     config::{
-        Config, ConfigError, Gate, Origin, Settled, Sources,
+        Config, ConfigError, Gate, MergedConfig, Origin, Sources,
         keys::{KEYS, Key},
         owner::{self, Change},
     },
@@ -41,7 +41,7 @@ struct SettingsState {
     sources: Sources,
     config: watch::Sender<Arc<Config>>,
     /// The values of `config`, with their origins. Locked for the whole of a change.
-    settled: Mutex<Settled>,
+    merged: Mutex<MergedConfig>,
 }
 
 /// Why `limit` failed. Nothing has changed.
@@ -58,12 +58,12 @@ pub enum LimitError {
 impl Settings {
     /// Reads all sources. Errors: [`ConfigError`].
     pub fn load(mut sources: Sources) -> Result<Self, ConfigError> {
-        let (config, settled) = Config::load(&sources)?;
+        let (config, merged) = Config::load(&sources)?;
         sources.owner_dir = Some(config.data_dir.clone());
         Ok(Self(Arc::new(SettingsState {
             sources,
             config: watch::Sender::new(Arc::new(config)),
-            settled: Mutex::new(settled),
+            merged: Mutex::new(merged),
         })))
     }
 
@@ -78,12 +78,13 @@ impl Settings {
     }
 
     /// The values in force, with their origins. Blocks during a change.
-    pub fn settled(&self) -> Settled {
+    // RENAME-PUB settled merged
+    pub fn settled(&self) -> MergedConfig {
         self.lock().clone()
     }
 
     /// Reads all sources again, without applying them. Blocks. Errors: [`ConfigError`].
-    pub fn read_sources(&self) -> Result<Settled, ConfigError> {
+    pub fn read_sources(&self) -> Result<MergedConfig, ConfigError> {
         // A second read of a pipe would block, or silently drop all its settings.
         if let Some(path) = &self.0.sources.file
             && self.0.sources.has_pipe()
@@ -105,14 +106,14 @@ impl Settings {
         loaded.layers.refuse_new_unknown_keys(&in_force.layers)?;
         let is_live = |name: &str| Key::find(name).is_some_and(|key| key.is_live);
         let layers = in_force.layers.updated(&loaded.layers, is_live);
-        let (config, settled) = Config::of_layers(layers, &self.0.sources.places)?;
-        probe_gateways(&self.current(), &config, &settled)?;
+        let (config, merged) = Config::of_layers(layers, &self.0.sources.directories)?;
+        probe_gateways(&self.current(), &config, &merged)?;
         // Keys that merely follow from another key are left out.
         let restart = keys(|name| {
-            settled.value(name) != loaded.value(name)
-                && settled.layers.value(name) != loaded.layers.value(name)
+            merged.value(name) != loaded.value(name)
+                && merged.layers.value(name) != loaded.layers.value(name)
         });
-        let changed = self.publish(&mut in_force, config, settled);
+        let changed = self.publish(&mut in_force, config, merged);
         drop(in_force);
         for warning in &loaded.warnings {
             tracing::warn!("{warning}");
@@ -136,16 +137,16 @@ impl Settings {
         let data_dir = self.current().data_dir.clone();
         let mut layers = in_force.layers.clone();
         owner::apply(&mut layers, &data_dir, changes);
-        let (config, settled) = Config::of_layers(layers, &self.0.sources.places)?;
+        let (config, merged) = Config::of_layers(layers, &self.0.sources.directories)?;
         let text = owner::changed_file(&in_force.layers, &data_dir, changes);
         dir.replace(owner::FILE, text.as_bytes())?;
         let overridden = keys(|name| {
             let differs = |(key, value): &Change| {
-                *key == name && value.is_some() && value.as_ref() != settled.value(name)
+                *key == name && value.is_some() && value.as_ref() != merged.value(name)
             };
             changes.iter().any(differs)
         });
-        let in_effect = self.publish(&mut in_force, config, settled);
+        let in_effect = self.publish(&mut in_force, config, merged);
         drop(in_force);
         tracing::info!(changed = ?in_effect, "the owner set limits");
         Ok(LimitsSet {
@@ -184,29 +185,31 @@ impl Settings {
     }
 
     /// Puts a configuration in force. Returns the keys that changed.
-    fn publish(&self, in_force: &mut Settled, config: Config, settled: Settled) -> Vec<String> {
+    fn publish(
+        &self,
+        in_force: &mut MergedConfig,
+        config: Config,
+        merged: MergedConfig,
+    ) -> Vec<String> {
         // A profile's traffic limit exempts the local network; the same value from the owner
         // does not.
-        let is_exempt = |of: &Settled, name: &str| {
+        let is_exempt = |of: &MergedConfig, name: &str| {
             ["limits.up", "limits.down", "limits.month"].contains(&name)
                 && matches!(of.origin(name), Some(Origin::Profile(_)))
         };
         let changed = keys(|name| {
-            in_force.value(name) != settled.value(name)
-                || is_exempt(in_force, name) != is_exempt(&settled, name)
+            in_force.value(name) != merged.value(name)
+                || is_exempt(in_force, name) != is_exempt(&merged, name)
         });
-        *in_force = settled;
+        *in_force = merged;
         if *self.current() != config {
             self.0.config.send_replace(Arc::new(config));
         }
         changed
     }
 
-    fn lock(&self) -> MutexGuard<'_, Settled> {
-        self.0
-            .settled
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, MergedConfig> {
+        self.0.merged.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -238,7 +241,7 @@ fn keys(select: impl Fn(&str) -> bool) -> Vec<String> {
 }
 
 /// Checks that the new gateways can listen, once the removed ones have closed.
-fn probe_gateways(old: &Config, new: &Config, settled: &Settled) -> Result<(), ConfigError> {
+fn probe_gateways(old: &Config, new: &Config, merged: &MergedConfig) -> Result<(), ConfigError> {
     let mut probes = Vec::new();
     for gate in new
         .frontends
@@ -246,16 +249,16 @@ fn probe_gateways(old: &Config, new: &Config, settled: &Settled) -> Result<(), C
         .iter()
         .filter(|it| !old.frontends.gateway.contains(it))
     {
-        let is_in_the_way = |other: &Gate| other != gate && overlap(other.listen, gate.listen);
-        let is_vacated = old.frontends.gateway.iter().any(is_in_the_way)
-            && !new.frontends.gateway.iter().any(is_in_the_way);
-        // The port is still ours, but the machine may lack the address.
+        let conflicts = |other: &Gate| other != gate && overlap(other.listen, gate.listen);
+        let is_vacated = old.frontends.gateway.iter().any(conflicts)
+            && !new.frontends.gateway.iter().any(conflicts);
+        // The node still holds the port, but the machine may lack the address.
         let port = if is_vacated { 0 } else { gate.listen.port() };
         let mut address = gate.listen;
         address.set_port(port);
         probes.push(TcpListener::bind(address).map_err(|error| {
             let problem = format!("cannot listen on {}: {error}", gate.listen);
-            settled.invalid("gateway", problem)
+            merged.invalid("gateway", problem)
         })?);
     }
     drop(probes);

@@ -16,7 +16,7 @@ use std::{
 use opus_core::OverlayId;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-pub use self::file::Trouble;
+pub use self::file::StorageProblem;
 use self::file::{Signed, SpecFile, SpecSummary};
 use crate::{
     runtime::{Core, Handle, Level, Stopped},
@@ -46,7 +46,7 @@ struct SpecStore {
     /// `None`: the file is unreadable or of a newer release, and is left alone.
     file: Option<Arc<tokio::sync::Mutex<SpecFile>>>,
     local_owners: Mutex<BTreeSet<[u8; 32]>>,
-    trouble: Mutex<Option<Trouble>>,
+    problem: Mutex<Option<StorageProblem>>,
 }
 
 impl Specs {
@@ -65,7 +65,7 @@ impl Specs {
                 inner.local_owners = Mutex::new(file.owners().clone());
                 inner.file = Some(Arc::new(tokio::sync::Mutex::new(file)));
             }
-            Err(trouble) => inner.trouble = Mutex::new(Some(trouble)),
+            Err(problem) => inner.problem = Mutex::new(Some(problem)),
         }
         Self(Arc::new(inner))
     }
@@ -113,8 +113,9 @@ impl Specs {
     }
 
     /// Why some specs are not on disk; `None` if all are.
-    pub fn trouble(&self) -> Option<Trouble> {
-        lock(&self.0.trouble).clone()
+    // RENAME-PUB trouble problem
+    pub fn trouble(&self) -> Option<StorageProblem> {
+        lock(&self.0.problem).clone()
     }
 
     async fn store(&self, handle: &Handle) -> Result<(), Stopped> {
@@ -125,16 +126,16 @@ impl Specs {
         let known = handle.ask(known).await?;
         let owners = self.bounded_owners(&known);
         let plan = file.plan(known, owners);
-        let mut trouble = plan.trouble();
+        let mut problem = plan.problem();
         if !plan.is_empty() {
             let needed = plan.overlays();
             let signed = handle.ask(move |core| signed(core, &needed)).await?;
             let written = tokio::task::spawn_blocking(move || file.write(&plan, signed)).await;
-            trouble = written.map_err(|_| Stopped)?.err().or(trouble);
+            problem = written.map_err(|_| Stopped)?.err().or(problem);
         }
-        let before = std::mem::replace(&mut *lock(&self.0.trouble), trouble.clone());
-        if let (None, Some(trouble)) = (before, trouble) {
-            handle.tellers().tell(Level::Warn, "state", trouble.cause);
+        let before = std::mem::replace(&mut *lock(&self.0.problem), problem.clone());
+        if let (None, Some(problem)) = (before, problem) {
+            handle.tellers().tell(Level::Warn, "state", problem.cause);
         }
         Ok(())
     }

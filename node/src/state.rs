@@ -1,10 +1,10 @@
 //! Crash-safe state files. A power cut leaves the old or the new content, and a corrupt file is
 //! detected, moved aside and reported.
 //!
-//! A file is an envelope around its payload, see [`FileKind`]. A write syncs a temporary file, renames
-//! the old file to the previous copy, renames the new one into place, and syncs the directory. A
-//! read moves a corrupt file to `corrupt/` and falls back to the previous copy. Files of a newer
-//! version are left untouched.
+//! A file is an envelope around its payload, see [`FileKind`]. A write syncs a temporary file,
+//! renames the old file to the previous copy, renames the new one into place, and syncs the
+//! directory. A read moves a corrupt file to `corrupt/` and falls back to the previous copy. Files
+//! of a newer version are left untouched.
 //!
 //! An append-only file is a [`Journal`]: a sequence of envelopes.
 //!
@@ -37,7 +37,7 @@ use self::{
 pub(crate) use self::space::size;
 pub use self::{
     boots::{BOOTS_MAX, Boots, next_boot},
-    envelope::{Damage, FileKind},
+    envelope::{Defect, FileKind},
     journal::{Frames, Journal},
     layout::{COMPONENTS_DIR, PROGRAMS_DIR},
     space::Priority,
@@ -76,7 +76,7 @@ pub enum Loaded {
         /// Payload of the previous copy, if any.
         payload: Option<Vec<u8>>,
         /// The defect of the file.
-        damage: Damage,
+        defect: Defect,
         /// New path of the corrupt file.
         aside: PathBuf,
     },
@@ -153,7 +153,7 @@ impl StateDir {
     /// Runs `write`, which adds at most `bytes` to the directory. On a full disk, it runs again
     /// with space from the reserve, as far as `priority` permits.
     ///
-    /// Errors: those of `write`, or [`io::ErrorKind::QuotaExceeded`] if the limit leaves no room.
+    /// Errors: from `write`, or [`io::ErrorKind::QuotaExceeded`] if the limit leaves no room.
     pub fn with_room<T>(
         &self,
         bytes: usize,
@@ -185,14 +185,14 @@ impl StateDir {
         };
         match kind.open(&bytes) {
             Ok(payload) => Ok(Loaded::Good(payload.to_vec())),
-            Err(Damage::Newer(version)) => Ok(Loaded::Newer(version)),
-            Err(damage) => {
+            Err(Defect::Newer(version)) => Ok(Loaded::Newer(version)),
+            Err(defect) => {
                 let aside = self.aside(kind)?;
                 fs::rename(&path, &aside).map_err(failed("move aside", &path))?;
                 let payload = self.previous(kind)?;
                 Ok(Loaded::Recovered {
                     payload,
-                    damage,
+                    defect,
                     aside,
                 })
             }

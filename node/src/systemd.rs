@@ -17,7 +17,7 @@ use crate::{
 /// Name of the unit.
 pub const UNIT: &str = "opus-node.service";
 
-/// Which instance of systemd runs the node.
+/// The instance of systemd that runs the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
     /// The system's, as the user `opus`.
@@ -31,7 +31,7 @@ pub enum Scope {
 pub struct Ceiling {
     /// `MemoryMax` of the unit, bytes.
     pub bytes: u64,
-    /// Where the unit is installed.
+    /// The instance in which the unit is installed.
     pub scope: Scope,
 }
 

@@ -1,4 +1,4 @@
-//! Options that several subcommands share, and those of the basic subcommands.
+//! Shared options, and the options of the basic subcommands.
 
 use std::path::PathBuf;
 

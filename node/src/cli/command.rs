@@ -23,7 +23,8 @@ use super::{
 #[derive(Debug, Parser)]
 #[command(name = "opus-node", version, about, max_term_width = 100)]
 #[command(
-    after_help = "Exit codes: 0 ok, 1 failed, 2 usage, 3 no node, 4 denied, 5 unhealthy, 6 timed out."
+    after_help = "Exit codes: 0 ok, 1 failed, 2 usage, 3 no node, 4 denied, 5 unhealthy, \
+                  6 timed out."
 )]
 pub(super) struct Cli {
     /// Options of all subcommands.

@@ -90,7 +90,7 @@ pub(super) fn component(args: &ComponentArgs, output: &mut Output) -> Result<Exi
     }
 }
 
-/// Prints the digest of a program, for the owner's spec and for operators who approve it.
+/// Prints the digest of a program, with snippets for a spec and for `apps.approved`.
 pub(super) fn digest(file: &Path, output: &mut Output) -> Result<Exit, Failure> {
     let unread = |error| Failure::usage(format!("cannot read {}: {error}", file.display()));
     let path = std::path::absolute(file).map_err(unread)?;

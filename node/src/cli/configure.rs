@@ -17,7 +17,7 @@ use super::{
     output::{Output, table},
     sources::{load_config, run_flags},
 };
-use crate::config::{Settled, keys::KEYS};
+use crate::config::{MergedConfig, keys::KEYS};
 
 /// `config show` and `config check`.
 pub(super) fn config(
@@ -41,9 +41,9 @@ fn show(
     let settings = if let Some(settings) = of_running_node(global, run)? {
         settings
     } else {
-        let (_, settled) = load_config(global, &run.node, run_flags(run))?;
-        warn(&settled);
-        settled.settings()
+        let (_, merged) = load_config(global, &run.node, run_flags(run))?;
+        warn(&merged);
+        merged.settings()
     };
     let entry = |it: &Setting| {
         let with_origin = json!({"value": it.value, "origin": it.origin});
@@ -102,17 +102,17 @@ fn settings_of(answer: Result<ConfigView, CallError>) -> Result<Option<Vec<Setti
 
 /// Validates the configuration. Warnings go to standard error.
 fn check(global: &Global, run: &RunArgs, output: &mut Output) -> Result<Exit, Failure> {
-    let (_, settled) = load_config(global, &run.node, run_flags(run))?;
-    warn(&settled);
-    let document = json!({"ok": true, "warnings": settled.warnings});
+    let (_, merged) = load_config(global, &run.node, run_flags(run))?;
+    warn(&merged);
+    let document = json!({"ok": true, "warnings": merged.warnings});
     output.result(&document, |to| {
-        writeln!(to, "ok, {} warnings", settled.warnings.len())
+        writeln!(to, "ok, {} warnings", merged.warnings.len())
     })?;
     Ok(Exit::Done)
 }
 
-fn warn(settled: &Settled) {
-    for warning in &settled.warnings {
+fn warn(merged: &MergedConfig) {
+    for warning in &merged.warnings {
         super::output::warn(warning);
     }
 }

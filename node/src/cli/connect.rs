@@ -51,8 +51,8 @@ pub(super) fn is_for_next_start(global: &Global, failure: &Failure) -> bool {
     is_absent
 }
 
-/// The network to sign for: as `--network` names it, else that of the node which `--socket` or
-/// `--data-dir` names, else that of the configuration.
+/// The network to sign for: from `--network`, else from the node that `--socket` or `--data-dir`
+/// selects, else from the configuration.
 pub(super) fn network(global: &Global) -> Result<String, Failure> {
     let is_given = global.network.is_some() || std::env::var_os("OPUS_NETWORK").is_some();
     if names_node(global) && !is_given {
@@ -67,10 +67,10 @@ pub(super) fn network(global: &Global) -> Result<String, Failure> {
         ..global.clone()
     };
     match find::locate(&without_socket)? {
-        // The invalid line may be the one that names the network.
+        // The invalid line may set the network.
         (_, Some(problem)) if !is_given => Err(problem.into()),
-        (settled, _) => {
-            let network = settled.value("network").and_then(toml::Value::as_str);
+        (merged, _) => {
+            let network = merged.value("network").and_then(toml::Value::as_str);
             Ok(network.unwrap_or_default().to_owned())
         }
     }

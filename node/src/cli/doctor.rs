@@ -72,7 +72,7 @@ async fn ask(client: &Client) -> Result<Vec<Check>, Failure> {
     Ok(checks)
 }
 
-/// Adds `more`. A passed check gives way to another check of the same name.
+/// Adds `more`. A new check replaces a passed check of the same name.
 fn merge(checks: &mut Vec<Check>, more: Vec<Check>) {
     for new in more {
         match checks.iter_mut().find(|old| old.name == new.name) {
@@ -100,7 +100,7 @@ fn before_start(sources: &Sources) -> Vec<Check> {
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "the system's clock itself is what is checked"
+    reason = "this checks the system's clock itself"
 )]
 fn unset_clock() -> Option<String> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);

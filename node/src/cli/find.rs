@@ -22,7 +22,7 @@ use super::{
     sources::sources,
 };
 use crate::{
-    config::{self, ConfigError, Origin, Settled, layers::Values, socket_in},
+    config::{self, ConfigError, MergedConfig, Origin, layers::Values, socket_in},
     settings::recorded_socket,
 };
 
@@ -44,9 +44,9 @@ struct Candidate {
 impl SocketSearch {
     /// Errors: a setting that locates the node is invalid.
     pub(super) fn new(global: &Global) -> Result<Self, Failure> {
-        let (settled, problem) = locate(global)?;
+        let (merged, problem) = locate(global)?;
         Ok(Self {
-            candidates: candidates(global, &settled),
+            candidates: candidates(global, &merged),
             problem,
         })
     }
@@ -92,14 +92,14 @@ impl SocketSearch {
 /// The valid settings for a client, and the first error among the others.
 ///
 /// Errors: `--config` cannot be read, or the network, the socket or the data directory is invalid.
-pub(super) fn locate(global: &Global) -> Result<(Settled, Option<ConfigError>), Failure> {
+pub(super) fn locate(global: &Global) -> Result<(MergedConfig, Option<ConfigError>), Failure> {
     let mut sources = sources(global, &NodeArgs::default(), Values::new())?;
     if global.socket.is_some() {
         (sources.files, sources.file) = (Vec::new(), None);
         sources.variables.clear();
     }
-    let (settled, errors) = config::load_leniently(&sources);
-    let has_socket = settled.layers.value("socket").is_some();
+    let (merged, errors) = config::load_leniently(&sources);
+    let has_socket = merged.layers.value("socket").is_some();
     let mut problem = None;
     for error in errors {
         let is_fatal = match &error {
@@ -120,14 +120,14 @@ pub(super) fn locate(global: &Global) -> Result<(Settled, Option<ConfigError>), 
         }
         problem.get_or_insert(error);
     }
-    Ok((settled, problem))
+    Ok((merged, problem))
 }
 
-fn candidates(global: &Global, settled: &Settled) -> Vec<Candidate> {
-    let text = |name| settled.value(name).and_then(toml::Value::as_str);
+fn candidates(global: &Global, merged: &MergedConfig) -> Vec<Candidate> {
+    let text = |name| merged.value(name).and_then(toml::Value::as_str);
     let is_named = |name| {
         matches!(
-            settled.origin(name),
+            merged.origin(name),
             Some(Origin::Flag | Origin::Variable(_))
         )
     };
@@ -164,7 +164,7 @@ fn candidates(global: &Global, settled: &Settled) -> Vec<Candidate> {
     }
     let mut candidates: Vec<Candidate> = configured.into_iter().map(any_node).collect();
     candidates.extend(recorded.map(in_dir));
-    if settled.layers.value("socket").is_none() {
+    if merged.layers.value("socket").is_none() {
         candidates.push(any_node(system));
     }
     candidates

@@ -59,7 +59,7 @@ async fn of_running_node(global: &Global) -> Result<(PathBuf, NodeId), Failure> 
     Ok((file.unwrap_or_default(), client.welcome().id))
 }
 
-/// The fingerprint tells whether two nodes have the same key, without revealing it.
+/// Creates a private network key. Its fingerprint lets nodes compare keys without revealing them.
 fn new_psk(path: &Path, output: &mut Output) -> Result<Exit, Failure> {
     let fingerprint = identity::create_psk(path)?.fingerprint().to_string();
     let file = path.display().to_string();

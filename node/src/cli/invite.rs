@@ -22,7 +22,7 @@ use super::{
     run,
 };
 use crate::{
-    config::{self, Config, Settled, Sources, keys::public_key, layers::Values},
+    config::{self, Config, MergedConfig, Sources, keys::public_key, layers::Values},
     invite::{ADDRESSES_MAX, Access, CodeError, Invite, Proposal, addresses},
     net::addr::{Reach, peer_of, reach_of},
 };
@@ -106,7 +106,7 @@ pub(super) async fn invite(
 pub(super) fn join(global: &Global, args: &JoinArgs) -> Result<Exit, Failure> {
     let sources = run::prepare(global, &args.run)?;
     let mut invite = parse(&args.code.concat())?;
-    let dir = sources.places.config_dir().ok_or_else(|| {
+    let dir = sources.directories.config_dir().ok_or_else(|| {
         Failure::usage("there is no home directory for joined.toml; set HOME or XDG_CONFIG_HOME")
     })?;
     // An error in the other settings must not leave a stored invitation behind.
@@ -250,14 +250,14 @@ fn parse(code: &str) -> Result<Invite, Failure> {
 }
 
 /// The settings that a proposal would replace. Flags and variables last for one run only.
-fn defaults(sources: Sources) -> Settled {
+fn defaults(sources: Sources) -> MergedConfig {
     let mut sources = without_invitations(sources);
     sources.flags.retain(|key, _| *key == "profile");
     sources.variables.retain(|name, _| name == "OPUS_PROFILE");
     let (lenient, _) = config::load_leniently(&sources);
     sources.flags.insert("data_dir", "/dev/null".into());
     sources.strict = false;
-    Config::load(&sources).map_or(lenient, |(_, settled)| settled)
+    Config::load(&sources).map_or(lenient, |(_, merged)| merged)
 }
 
 fn confirm(invite: &mut Invite, yes: bool, sources: Sources) {
@@ -295,11 +295,11 @@ fn ask(question: &str) -> bool {
 }
 
 fn warn_of_overrides(invite: &Invite, dir: &Path, sources: Sources) {
-    let Ok((_, settled)) = Config::load(&sources.without_pipe()) else {
+    let Ok((_, merged)) = Config::load(&sources.without_pipe()) else {
         return;
     };
     for (key, invited) in invite.settings(dir) {
-        if let Some((value, origin)) = settled.values.get(key)
+        if let Some((value, origin)) = merged.values.get(key)
             && *value != invited
         {
             warn(&format!(

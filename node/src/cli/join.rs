@@ -1,4 +1,4 @@
-//! What `join` changes on this machine: the stored invitation, and the owner's limits.
+//! The local effects of `join`: it stores the invitation, and carries over the owner's limits.
 
 use std::{
     fs::{self, File},
@@ -101,9 +101,9 @@ impl NodePaths {
                 sources.flags.insert("network", network.into());
             }
         }
-        let (settled, _) = config::load_leniently(&sources);
+        let (merged, _) = config::load_leniently(&sources);
         let path = |key| {
-            let text = settled.value(key).and_then(toml::Value::as_str);
+            let text = merged.value(key).and_then(toml::Value::as_str);
             PathBuf::from(text.unwrap_or_default())
         };
         Self {

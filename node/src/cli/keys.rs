@@ -21,7 +21,7 @@ use super::{
     output::Output,
 };
 
-/// How long to retry while the node is down or the definition has not arrived.
+/// Retry timeout while the node is down or the definition has not arrived.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval at which `--hold` sets the value again.
 const RENEW_INTERVAL: Duration = Duration::from_secs(2);

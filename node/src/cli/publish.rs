@@ -42,7 +42,7 @@ const BATCH: usize = 16;
 /// Batches in flight in addition to the current one.
 const BATCHES_AHEAD: usize = 1;
 
-/// How long to wait for the spec to reach the node.
+/// Timeout for the spec to reach the node.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Options of `publish`.

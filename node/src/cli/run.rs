@@ -61,8 +61,8 @@ pub(super) fn adopt_log_format_of(words: &[String]) -> bool {
 }
 
 fn adopt_log_format(sources: Sources) -> bool {
-    let (settled, _) = config::load_leniently(&sources.without_pipe());
-    let is_json = settled.value("log.format").and_then(toml::Value::as_str) == Some("json");
+    let (merged, _) = config::load_leniently(&sources.without_pipe());
+    let is_json = merged.value("log.format").and_then(toml::Value::as_str) == Some("json");
     if is_json {
         daemon::set_log_format(LogFormat::Json);
     }

@@ -98,14 +98,14 @@ pub(super) fn service(
 
 fn install(args: &InstallArgs, output: &mut Output) -> Result<Exit, Failure> {
     let scope = scope(args.user);
-    let places = places(scope);
+    let directories = directories(scope);
     let config_dir = match scope {
         Scope::System => PathBuf::from(SYSTEM_CONFIG_DIR),
-        Scope::User => places.config_dir().ok_or_else(manager::no_home)?,
+        Scope::User => directories.config_dir().ok_or_else(manager::no_home)?,
     };
     let accept = |code| super::invite::accept(code, args.yes);
     let invite = args.code.as_deref().map(accept).transpose()?;
-    let config = config(places, invite.as_ref(), &config_dir)?;
+    let config = config(directories, invite.as_ref(), &config_dir)?;
     let needs_key = invite
         .as_ref()
         .is_some_and(|it| it.access == Access::Private);
@@ -137,7 +137,7 @@ fn install(args: &InstallArgs, output: &mut Output) -> Result<Exit, Failure> {
     manager.create_accounts()?;
     if let Some(invite) = &invite {
         // A user's data directory depends on the network.
-        if let Ok(old) = self::config(self::places(scope), None, &config_dir) {
+        if let Ok(old) = self::config(self::directories(scope), None, &config_dir) {
             super::join::keep_limits(&old.data_dir, &config.data_dir)?;
         }
         let stored = invite.store(&config_dir)?;
@@ -167,7 +167,7 @@ fn uninstall(scope: Scope, output: &mut Output) -> Result<Exit, Failure> {
     manager.require_own_unit()?;
     let removed = manager.remove()?;
     // A broken configuration must not prevent the removal.
-    let data_dir = config(places(scope), None, Path::new("")).ok();
+    let data_dir = config(directories(scope), None, Path::new("")).ok();
     let data_dir = data_dir.map(|config| config.data_dir);
     output.result(&json!({"removed": removed, "data_dir": data_dir}), |to| {
         if !removed {
@@ -199,7 +199,7 @@ const fn scope(user: bool) -> Scope {
 }
 
 /// The directories that the service will have.
-fn places(scope: Scope) -> BaseDirectories {
+fn directories(scope: Scope) -> BaseDirectories {
     match scope {
         Scope::System => BaseDirectories {
             home: Some(STATE_DIR.into()),
@@ -217,8 +217,12 @@ fn places(scope: Scope) -> BaseDirectories {
 
 /// The configuration that the service will have, once `invite` is stored in `dir`. The variables
 /// of this process do not count: the service does not inherit them.
-fn config(places: BaseDirectories, invite: Option<&Invite>, dir: &Path) -> Result<Config, Failure> {
-    let mut files = places.config_files();
+fn config(
+    directories: BaseDirectories,
+    invite: Option<&Invite>,
+    dir: &Path,
+) -> Result<Config, Failure> {
+    let mut files = directories.config_files();
     let mut joined = None;
     if let Some(invite) = invite {
         let unwritten = || failed("write", "a temporary file".as_ref());
@@ -231,7 +235,7 @@ fn config(places: BaseDirectories, invite: Option<&Invite>, dir: &Path) -> Resul
         }
     }
     let sources = Sources {
-        places,
+        directories,
         files,
         ..Sources::default()
     };

@@ -53,8 +53,8 @@ fn show_sink(to: &mut dyn Write, target: f64, sink: &PlanSink) -> io::Result<()>
              all links together at most {most}"
         )?;
     } else {
-        let ways = if sink.paths == 1 { "path" } else { "paths" };
-        write!(to, "    {node} {predicted} in time, {} {ways}", sink.paths)?;
+        let noun = if sink.paths == 1 { "path" } else { "paths" };
+        write!(to, "    {node} {predicted} in time, {} {noun}", sink.paths)?;
     }
     match sink.measured {
         Some(fraction) => writeln!(to, "; measured {}", percent(fraction)),

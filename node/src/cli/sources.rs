@@ -7,7 +7,7 @@ use super::{
     exit::Failure,
 };
 use crate::config::{
-    Config, Settled, Sources,
+    Config, MergedConfig, Sources,
     keys::{KEYS, Key, nearest},
     layers::Values,
 };
@@ -17,7 +17,7 @@ pub(super) fn load_config(
     global: &Global,
     node: &NodeArgs,
     flags: Values,
-) -> Result<(Config, Settled), Failure> {
+) -> Result<(Config, MergedConfig), Failure> {
     Ok(Config::load(&sources(global, node, flags)?)?)
 }
 
@@ -108,12 +108,12 @@ mod tests {
             ..Global::default()
         };
         let set = node(&["limits.memory=1 GiB", "relay_server=yes"]);
-        let (config, settled) = load_config(&global, &set, run_flags(&run)).unwrap();
+        let (config, merged) = load_config(&global, &set, run_flags(&run)).unwrap();
         assert_eq!(config.socket, PathBuf::from("/nowhere/s"));
         assert_eq!(config.limits.memory_bytes, 1 << 30);
         assert_eq!(config.log.filter, "debug");
         assert!(!config.net.mdns && config.is_loopback_only());
-        assert_eq!(settled.values["mdns"].1, Origin::Flag);
+        assert_eq!(merged.values["mdns"].1, Origin::Flag);
     }
 
     #[test]

@@ -11,8 +11,8 @@ use opus_site::Carry;
 
 use super::{
     Apps, BaseDirectories, CarryConfig, Config, ConfigError, DnsConfig, Frontends, Kademlia,
-    Limits, LinkPrices, Log, LogFormat, Metrics, NatConfig, NetConfig, Offer, Origin,
-    PrivateAddresses, Profile, ProfileLimits, RunPolicy, Settled, Trusted, is_loopback,
+    Limits, LinkPrices, Log, LogFormat, MergedConfig, Metrics, NatConfig, NetConfig, Offer, Origin,
+    PrivateAddresses, Profile, ProfileLimits, RunPolicy, Trusted, is_loopback,
     kind::domain,
     paths,
     prices::{self, named, number, thousandths},
@@ -23,23 +23,23 @@ use super::{
 /// Origin of values that are disabled because the node listens on loopback only.
 const LOOPBACK: &str = "listens on loopback only";
 
-/// Builds the configuration, and adds derived values to `settled`.
+/// Builds the configuration, and adds derived values to `merged`.
 ///
 /// Errors: [`ConfigError::NoHome`], and [`ConfigError::Value`] for a node without a listener.
 pub(super) fn build(
-    settled: &mut Settled,
-    places: &BaseDirectories,
+    merged: &mut MergedConfig,
+    directories: &BaseDirectories,
 ) -> Result<Config, ConfigError> {
-    quiet_on_loopback(settled);
-    derive_ping(settled);
-    derive_slots(settled);
-    derive_carry(settled);
-    warn_of_metrics(settled);
-    default_paths(settled, places)?;
-    let read = TypedValues(settled);
+    quiet_on_loopback(merged);
+    derive_ping(merged);
+    derive_slots(merged);
+    derive_carry(merged);
+    warn_of_metrics(merged);
+    default_paths(merged, directories)?;
+    let read = TypedValues(merged);
     let listen = read.list("listen");
     if listen.is_empty() {
-        return Err(settled.invalid("listen", "needs at least one address".to_owned()));
+        return Err(merged.invalid("listen", "needs at least one address".to_owned()));
     }
     Ok(Config {
         network: read.text("network"),
@@ -67,8 +67,8 @@ pub(super) fn build(
 }
 
 /// Disables everything that would send beyond loopback, overriding the profile.
-fn quiet_on_loopback(settled: &mut Settled) {
-    let listen: Vec<libp2p::Multiaddr> = TypedValues(settled).list("listen");
+fn quiet_on_loopback(merged: &mut MergedConfig) {
+    let listen: Vec<libp2p::Multiaddr> = TypedValues(merged).list("listen");
     if !listen.iter().all(is_loopback) {
         return;
     }
@@ -80,54 +80,54 @@ fn quiet_on_loopback(settled: &mut Settled) {
         "relay_client",
         "relay_server",
     ] {
-        if TypedValues(settled).flag(name) {
-            settled.set(name, false.into(), LOOPBACK);
+        if TypedValues(merged).flag(name) {
+            merged.set(name, false.into(), LOOPBACK);
         }
     }
 }
 
 /// Disables ping in a private network, whose nodes must be invisible to outsiders. A node that
 /// listens only on ephemeral ports also uses one for ping.
-fn derive_ping(settled: &mut Settled) {
-    let read = TypedValues(settled);
+fn derive_ping(merged: &mut MergedConfig) {
+    let read = TypedValues(merged);
     let private = read.get("psk_file").is_some() && read.flag("ping");
     let listen: Vec<libp2p::Multiaddr> = read.list("listen");
-    let by_default = matches!(settled.values["ping_port"].1, Origin::Default);
+    let by_default = matches!(merged.values["ping_port"].1, Origin::Default);
     if private {
-        settled.set("ping", false.into(), "follows from psk_file");
+        merged.set("ping", false.into(), "follows from psk_file");
     }
     if by_default && listen.iter().all(is_on_any_port) {
-        settled.set("ping_port", 0.into(), "follows from listen");
+        merged.set("ping_port", 0.into(), "follows from listen");
     }
 }
 
 /// A node that runs nothing for applications has no slots to offer.
-fn derive_slots(settled: &mut Settled) {
-    if RunPolicy::parse(&TypedValues(settled).text("apps.run")) == RunPolicy::Off {
-        settled.set("market.slots", 0.into(), "follows from apps.run");
+fn derive_slots(merged: &mut MergedConfig) {
+    if RunPolicy::parse(&TypedValues(merged).text("apps.run")) == RunPolicy::Off {
+        merged.set("market.slots", 0.into(), "follows from apps.run");
     }
 }
 
-/// By default, a node that runs nothing for others also forwards nothing for strangers.
-fn derive_carry(settled: &mut Settled) {
-    if settled.values.contains_key("carry") {
+/// By default, a node that runs nothing for others forwards only for attached applications.
+fn derive_carry(merged: &mut MergedConfig) {
+    if merged.values.contains_key("carry") {
         return;
     }
-    if RunPolicy::parse(&TypedValues(settled).text("apps.run")) == RunPolicy::Off {
-        settled.set(
+    if RunPolicy::parse(&TypedValues(merged).text("apps.run")) == RunPolicy::Off {
+        merged.set(
             "carry",
             Carry::Attached.name().into(),
             "follows from apps.run",
         );
     } else {
         let all = (Carry::All.name().into(), Origin::Default);
-        settled.values.insert("carry", all);
+        merged.values.insert("carry", all);
     }
 }
 
 /// A listener on a network address and `metrics_allow` each have no effect without the other.
-fn warn_of_metrics(settled: &mut Settled) {
-    let read = TypedValues(settled);
+fn warn_of_metrics(merged: &mut MergedConfig) {
+    let read = TypedValues(merged);
     let address = read.text("metrics").parse::<SocketAddr>().ok();
     let public = address.filter(|address| !address.ip().is_loopback());
     let warning = match (public, read.list::<String>("metrics_allow").is_empty()) {
@@ -139,7 +139,7 @@ fn warn_of_metrics(settled: &mut Settled) {
             .to_owned(),
         (Some(_), false) | (None, true) => return,
     };
-    settled.warnings.push(warning);
+    merged.warnings.push(warning);
 }
 
 fn is_on_any_port(address: &libp2p::Multiaddr) -> bool {
@@ -150,27 +150,27 @@ fn is_on_any_port(address: &libp2p::Multiaddr) -> bool {
 
 /// Sets the default data directory and socket, unless a source sets them.
 pub(super) fn default_paths(
-    settled: &mut Settled,
-    places: &BaseDirectories,
+    merged: &mut MergedConfig,
+    directories: &BaseDirectories,
 ) -> Result<(), ConfigError> {
-    let network = TypedValues(settled).text("network");
-    if !settled.values.contains_key("data_dir") {
-        let data_dir = places.data_dir(&network).ok_or(ConfigError::NoHome)?;
-        let variable = match places.service_state {
+    let network = TypedValues(merged).text("network");
+    if !merged.values.contains_key("data_dir") {
+        let data_dir = directories.data_dir(&network).ok_or(ConfigError::NoHome)?;
+        let variable = match directories.service_state {
             Some(_) => "STATE_DIRECTORY",
             None => "XDG_DATA_HOME or HOME",
         };
-        let data_dir = checked("data_dir", &data_dir, variable, places)?;
-        settled.set("data_dir", data_dir, "follows from network");
+        let data_dir = checked("data_dir", &data_dir, variable, directories)?;
+        merged.set("data_dir", data_dir, "follows from network");
     }
-    if !settled.values.contains_key("socket") {
-        let socket = places.socket(&network, &TypedValues(settled).path("data_dir"));
-        let variable = match places.service_runtime {
+    if !merged.values.contains_key("socket") {
+        let socket = directories.socket(&network, &TypedValues(merged).path("data_dir"));
+        let variable = match directories.service_runtime {
             Some(_) => "RUNTIME_DIRECTORY",
             None => "XDG_RUNTIME_DIR",
         };
-        let socket = checked("socket", &socket, variable, places)?;
-        settled.set("socket", socket, "follows from network");
+        let socket = checked("socket", &socket, variable, directories)?;
+        merged.set("socket", socket, "follows from network");
     }
     Ok(())
 }
@@ -180,9 +180,9 @@ fn checked(
     key: &str,
     path: &Path,
     variable: &str,
-    places: &BaseDirectories,
+    directories: &BaseDirectories,
 ) -> Result<toml::Value, ConfigError> {
-    let resolved = paths::resolve(&path.to_string_lossy(), places.home.as_deref());
+    let resolved = paths::resolve(&path.to_string_lossy(), directories.home.as_deref());
     resolved
         .map(Into::into)
         .map_err(|problem| ConfigError::Value {
@@ -307,7 +307,7 @@ fn apps(read: &TypedValues<'_>) -> Result<Apps, ConfigError> {
     }
     let run = RunPolicy::parse(&read.text("apps.run"));
     let wasm = Trusted::of(&read.list::<String>("apps.wasm"));
-    if wasm != Trusted::Nobody && run != RunPolicy::Approved {
+    if wasm != Trusted::NoOwner && run != RunPolicy::Approved {
         let problem = "requires apps.run = \"approved\"".to_owned();
         return Err(read.0.invalid("apps.wasm", problem));
     }
@@ -336,7 +336,7 @@ fn names(read: &TypedValues<'_>) -> Option<DnsConfig> {
 }
 
 /// Typed access to values that [`super::keys::Key::accept`] has validated.
-struct TypedValues<'a>(&'a Settled);
+struct TypedValues<'a>(&'a MergedConfig);
 
 impl TypedValues<'_> {
     fn get(&self, name: &str) -> Option<&toml::Value> {

@@ -124,23 +124,26 @@ mod tests {
 
     #[test]
     fn socket_falls_back_to_the_data_directory() {
-        let places = BaseDirectories {
+        let directories = BaseDirectories {
             runtime: None,
             ..user()
         };
-        let socket = places.socket("test", Path::new("/data"));
+        let socket = directories.socket("test", Path::new("/data"));
         assert_eq!(socket, Path::new("/data/run/test.sock"));
     }
 
     #[test]
     fn system_service_uses_systemd_directories() {
-        let places = BaseDirectories {
+        let directories = BaseDirectories {
             service_state: Some("/var/lib/opus".into()),
             service_runtime: Some("/run/opus".into()),
             ..user()
         };
-        assert_eq!(places.data_dir("main").unwrap(), Path::new("/var/lib/opus"));
-        let socket = places.socket("main", Path::new("/var/lib/opus"));
+        assert_eq!(
+            directories.data_dir("main").unwrap(),
+            Path::new("/var/lib/opus")
+        );
+        let socket = directories.socket("main", Path::new("/var/lib/opus"));
         assert_eq!(socket, Path::new("/run/opus/main.sock"));
     }
 }

@@ -14,7 +14,7 @@ pub struct Frontends {
     pub names: Option<DnsConfig>,
     /// Gateway ports and their services.
     pub gateway: Vec<Gate>,
-    /// Where the page and the metrics are served.
+    /// The HTTP listener for the page and the metrics.
     pub metrics: Metrics,
     /// Addresses that may read `/metrics` from a listener on a network address.
     pub metrics_allow: Vec<Block>,
@@ -31,7 +31,7 @@ pub struct DnsConfig {
     pub rate: u32,
 }
 
-/// Where the page and the metrics are served.
+/// The HTTP listener for the page and the metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Metrics {
     /// Disabled.

@@ -90,7 +90,7 @@ pub const KEYS: &[Key] = &[
     key(
         "relay_server",
         ValueKind::Flag,
-        "serve as a circuit relay for others, while strangers can dial this node",
+        "serve as a circuit relay for others, while this node is publicly reachable",
     ),
     key(
         "private_addresses",
@@ -120,7 +120,7 @@ pub const KEYS: &[Key] = &[
     live(
         "carry",
         ValueKind::Choice(&Carry::NAMES),
-        "applications that the node works for: all, attached, own or nothing",
+        "applications to forward traffic for: all, attached, own or nothing",
     ),
     live(
         "carry_owners",

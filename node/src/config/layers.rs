@@ -28,7 +28,7 @@ pub type Values = BTreeMap<&'static str, toml::Value>;
 #[derive(Clone, Debug, Default)]
 pub struct Sources {
     /// Base directories of the default paths.
-    pub places: BaseDirectories,
+    pub directories: BaseDirectories,
     /// Files that may be absent, the weaker first.
     pub files: Vec<PathBuf>,
     /// The file of `--config`, which must exist.
@@ -45,7 +45,7 @@ pub struct Sources {
 
 /// The merged values.
 #[derive(Clone, Debug)]
-pub struct Settled {
+pub struct MergedConfig {
     /// The value in force and its origin, by key; unset keys are absent.
     pub values: BTreeMap<&'static str, (toml::Value, Origin)>,
     /// One sentence each.
@@ -99,7 +99,7 @@ pub(super) struct SourceReader {
 impl Sources {
     /// The sources of this process, with `file` and `flags` of its command line.
     pub fn of_process(file: Option<PathBuf>, flags: Values, strict: bool) -> Self {
-        let places = BaseDirectories::of_process();
+        let directories = BaseDirectories::of_process();
         let variables = std::env::vars_os().filter_map(|(name, value)| {
             let name = name.into_string().ok()?;
             let is_used = name.to_uppercase().starts_with("OPUS_") || name == RUST_LOG;
@@ -110,12 +110,12 @@ impl Sources {
         let files = if is_component {
             Vec::new()
         } else {
-            places.config_files()
+            directories.config_files()
         };
         let named = std::env::var_os("OPUS_CONFIG").filter(|path| !path.is_empty());
         Self {
             files,
-            places,
+            directories,
             file: file.or(named.map(PathBuf::from)),
             variables: variables.collect(),
             flags,
@@ -140,7 +140,7 @@ impl Sources {
     }
 }
 
-impl Settled {
+impl MergedConfig {
     /// Sets a value that follows from others.
     pub(super) fn set(&mut self, name: &'static str, value: toml::Value, why: &'static str) {
         self.values.insert(name, (value, Origin::Rule(why)));
@@ -217,7 +217,7 @@ impl Layers {
     }
 
     /// Merges the layers over the built-in values.
-    pub(super) fn settle(self) -> Settled {
+    pub(super) fn merge(self) -> MergedConfig {
         let profile = self.value("profile").and_then(toml::Value::as_str);
         let profile = profile.and_then(Profile::parse).unwrap_or(Profile::Home);
         let defaults = built_in(DEFAULTS, &Origin::Default);
@@ -233,7 +233,7 @@ impl Layers {
         for (name, entry) in all.into_iter().flatten() {
             values.insert(*name, (entry.value.clone(), entry.origin.clone()));
         }
-        Settled {
+        MergedConfig {
             values,
             warnings: Vec::new(),
             layers: self,
@@ -247,10 +247,10 @@ impl Layers {
 }
 
 impl SourceReader {
-    /// Reads all sources but `owner.toml`, whose place follows from them.
+    /// Reads all sources but `owner.toml`, whose location depends on them.
     pub(super) fn read(sources: &Sources) -> (Self, Layers) {
         let mut reader = Self {
-            home: sources.places.home.clone(),
+            home: sources.directories.home.clone(),
             ..Self::default()
         };
         let mut layers = Layers::default();

@@ -43,32 +43,32 @@ impl RunPolicy {
 pub enum Trusted {
     /// No owner.
     #[default]
-    Nobody,
+    NoOwner,
     /// The listed owners.
     Owners(Vec<[u8; 32]>),
     /// Every owner; the node relies on the sandbox.
-    Anybody,
+    AnyOwner,
 }
 
 impl Trusted {
-    /// The value that selects [`Trusted::Anybody`].
+    /// The value that selects [`Trusted::AnyOwner`].
     const ANY: &'static str = "any";
 
     /// Whether the programs of `owner` may run.
     pub fn includes(&self, owner: &[u8; 32]) -> bool {
         match self {
-            Self::Nobody => false,
+            Self::NoOwner => false,
             Self::Owners(owners) => owners.contains(owner),
-            Self::Anybody => true,
+            Self::AnyOwner => true,
         }
     }
 
     /// Parses a validated list.
     pub(super) fn of(texts: &[String]) -> Self {
         if texts.iter().any(|text| text == Self::ANY) {
-            Self::Anybody
+            Self::AnyOwner
         } else if texts.is_empty() {
-            Self::Nobody
+            Self::NoOwner
         } else {
             Self::Owners(texts.iter().filter_map(|text| public_key(text)).collect())
         }

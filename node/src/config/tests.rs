@@ -7,12 +7,12 @@ use std::{collections::BTreeMap, fs, path::Path};
 use super::*;
 
 fn sources() -> Sources {
-    let places = BaseDirectories {
+    let directories = BaseDirectories {
         data_home: Some("/home/a/.local/share".into()),
         ..BaseDirectories::default()
     };
     Sources {
-        places,
+        directories,
         ..Sources::default()
     }
 }
@@ -30,7 +30,7 @@ fn variables(values: &[(&str, &str)]) -> BTreeMap<String, String> {
 
 #[test]
 fn default_profile_is_home() {
-    let (config, settled) = Config::load(&sources()).unwrap();
+    let (config, merged) = Config::load(&sources()).unwrap();
     assert_eq!(config.profile, Profile::Home);
     assert_eq!(config.network, "main");
     assert_eq!(config.data_dir, Path::new("/home/a/.local/share/opus/main"));
@@ -47,7 +47,7 @@ fn default_profile_is_home() {
             && config.net.nat.relay_server
     );
     assert_eq!(config.net.listen.len(), 4);
-    assert!(settled.warnings.is_empty());
+    assert!(merged.warnings.is_empty());
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn profiles_have_their_documented_values() {
 }
 
 #[test]
-fn the_later_layer_wins_and_keeps_its_origin() {
+fn later_layer_wins_and_keeps_its_origin() {
     let dir = tempfile::tempdir().unwrap();
     let [weak, strong] = ["a.toml", "b.toml"].map(|name| dir.path().join(name));
     fs::write(
@@ -89,10 +89,10 @@ fn the_later_layer_wins_and_keeps_its_origin() {
         flags: flags(&[("network", "test".into())]),
         ..sources()
     };
-    let (config, settled) = Config::load(&sources).unwrap();
+    let (config, merged) = Config::load(&sources).unwrap();
     assert_eq!(config.limits.memory_bytes, 3 << 30);
     assert!(config.net.nat.upnp && !config.net.mdns);
-    let origin = |name| settled.values[name].1.clone();
+    let origin = |name| merged.values[name].1.clone();
     assert_eq!(
         origin("limits.memory"),
         Origin::Variable("OPUS_LIMITS_MEMORY".to_owned())
@@ -114,10 +114,10 @@ fn unknown_key_warns_and_fails_under_strict() {
         variables: variables(&[("OPUS_MDSN", "1"), ("OPUS_SEED", "7")]),
         ..sources()
     };
-    let (_, settled) = Config::load(&sources).unwrap();
-    assert_eq!(settled.warnings.len(), 2);
-    assert!(settled.warnings[0].ends_with("did you mean limits.memory?"));
-    assert!(settled.warnings[1].ends_with("did you mean OPUS_MDNS?"));
+    let (_, merged) = Config::load(&sources).unwrap();
+    assert_eq!(merged.warnings.len(), 2);
+    assert!(merged.warnings[0].ends_with("did you mean limits.memory?"));
+    assert!(merged.warnings[1].ends_with("did you mean OPUS_MDNS?"));
     sources.strict = true;
     assert!(matches!(
         Config::load(&sources),
@@ -170,7 +170,7 @@ fn loopback_node_disables_discovery_despite_flags() {
         "/ip6/::1/udp/0/quic-v1".into(),
     ];
     let flags = flags(&[("listen", listen.into()), ("mdns", true.into())]);
-    let (config, settled) = Config::load(&Sources { flags, ..sources() }).unwrap();
+    let (config, merged) = Config::load(&Sources { flags, ..sources() }).unwrap();
     assert!(config.is_loopback_only());
     assert!(
         !(config.net.mdns
@@ -180,7 +180,7 @@ fn loopback_node_disables_discovery_despite_flags() {
     );
     assert!(!(config.net.nat.autonat_server || config.net.nat.relay_server));
     assert_eq!(
-        settled.values["mdns"].1.to_string(),
+        merged.values["mdns"].1.to_string(),
         "listens on loopback only"
     );
 }
@@ -208,8 +208,8 @@ fn prices_of_links_come_from_a_file_or_a_variable() {
         file: Some(file),
         ..sources()
     };
-    let (config, settled) = Config::load(&sources).unwrap();
-    assert_eq!(settled.warnings, Vec::<String>::new());
+    let (config, merged) = Config::load(&sources).unwrap();
+    assert_eq!(merged.warnings, Vec::<String>::new());
     assert_eq!(config.prices.half_us, 2_500);
     assert_eq!(config.prices.provider.as_deref(), Some("AS1234"));
     assert_eq!(config.prices.inside_permille, 300);
@@ -221,7 +221,7 @@ fn prices_of_links_come_from_a_file_or_a_variable() {
 }
 
 #[test]
-fn a_socket_may_be_written_as_a_unix_address() {
+fn socket_accepts_a_unix_prefix() {
     let variables = variables(&[("OPUS_SOCKET", "unix:/tmp/a.sock")]);
     let (config, _) = Config::load(&Sources {
         variables,

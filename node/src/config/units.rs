@@ -101,7 +101,7 @@ pub fn show_rate(bits_per_s: u64) -> String {
     show(bits_per_s, &RATES)
 }
 
-/// A number of bytes for people, rounded to one decimal of a binary unit.
+/// A human-readable size, rounded to one decimal of a binary unit.
 pub fn about(bytes: u64) -> String {
     let mut binary = SIZES[..8].iter().step_by(2);
     binary.find(|(_, unit)| bytes >= *unit).map_or_else(
@@ -110,7 +110,7 @@ pub fn about(bytes: u64) -> String {
     )
 }
 
-/// A rate for people, rounded to one decimal.
+/// A human-readable rate, rounded to one decimal.
 pub fn about_rate(bits_per_s: u64) -> String {
     let unit = RATES[..3].iter().find(|(_, unit)| bits_per_s >= *unit);
     unit.map_or_else(

@@ -44,8 +44,8 @@ pub(super) struct Anchors {
 impl Anchors {
     /// Reads the anchors of the last run. Also returns a warning if the file was corrupt.
     pub(super) fn load(dir: StateDir) -> (Self, Option<String>) {
-        let (saved, damage) = load(&dir);
-        (Self { dir, saved }, damage)
+        let (saved, defect) = load(&dir);
+        (Self { dir, saved }, defect)
     }
 
     /// Addresses in the file, each ending in `/p2p/ID`.
@@ -101,23 +101,23 @@ fn merge(mut connected: Vec<Multiaddr>, earlier: &[Multiaddr]) -> Vec<Multiaddr>
 }
 
 fn load(dir: &StateDir) -> (Vec<Multiaddr>, Option<String>) {
-    let (payload, damage) = match dir.load(&KIND) {
+    let (payload, defect) = match dir.load(&KIND) {
         Ok(Loaded::Good(payload)) => (payload, None),
         Ok(Loaded::Absent | Loaded::Newer(_)) => (Vec::new(), None),
         Ok(Loaded::Recovered {
             payload,
-            damage,
+            defect,
             aside,
         }) => {
             let aside = aside.display();
-            let msg = format!("the anchors were damaged ({damage}); the damaged file is {aside}");
+            let msg = format!("the anchors file was corrupt ({defect}); moved it to {aside}");
             (payload.unwrap_or_default(), Some(msg))
         }
         Err(error) => (Vec::new(), Some(error.to_string())),
     };
     let text = String::from_utf8_lossy(&payload);
     let lines = text.lines().take(ANCHORS_MAX);
-    (lines.filter_map(|line| line.parse().ok()).collect(), damage)
+    (lines.filter_map(|line| line.parse().ok()).collect(), defect)
 }
 
 /// Writes at most [`ANCHORS_MAX`] anchors. Errors: [`StateError`]; the old file stays.
@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn anchors_survive_a_restart_and_damage_is_reported() {
+    fn anchors_survive_a_restart_and_corruption_is_reported() {
         let temp = tempfile::tempdir().unwrap();
         let dir = StateDir::open(temp.path()).unwrap();
         let anchors: Vec<Multiaddr> = (1..40)
@@ -146,8 +146,8 @@ mod tests {
         save(&dir, &anchors).unwrap();
         assert_eq!(load(&dir), (anchors[..ANCHORS_MAX].to_vec(), None));
         std::fs::write(temp.path().join("anchors"), b"rubbish").unwrap();
-        let (loaded, damage) = load(&dir);
-        assert!(loaded.is_empty() && damage.is_some());
+        let (loaded, defect) = load(&dir);
+        assert!(loaded.is_empty() && defect.is_some());
     }
 
     #[test]

@@ -75,12 +75,12 @@ mod tests {
     /// A node on loopback, in virtual time.
     fn node() -> Handle {
         let listen = toml::Value::from(vec!["/ip4/127.0.0.1/tcp/0"]);
-        let places = BaseDirectories {
+        let directories = BaseDirectories {
             data_home: Some("/nowhere".into()),
             ..BaseDirectories::default()
         };
         let sources = Sources {
-            places,
+            directories,
             flags: Values::from([("listen", listen)]),
             ..Sources::default()
         };

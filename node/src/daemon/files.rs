@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::task::spawn_blocking;
 
-use super::{RunError, anchors::Anchors, reach::Proven};
+use super::{RunError, anchors::Anchors, reach::PublicAddresses};
 use crate::{
     config::Config,
     identity::{self, Identity},
@@ -31,7 +31,7 @@ pub(super) struct Files {
     pub(super) is_fresh: bool,
     pub(super) boots: u32,
     pub(super) anchors: Anchors,
-    pub(super) proven: Proven,
+    pub(super) proven: PublicAddresses,
     pub(super) ledger: Ledger,
     /// Conditions that need the owner. They stay in `doctor` until the next start.
     pub(super) cautions: Vec<Caution>,
@@ -47,16 +47,16 @@ impl Files {
         let (mut events, mut cautions) = (Vec::new(), Vec::new());
         let boots = next_boot(dir, is_fresh, since_1970().as_secs())?;
         if boots.lost {
-            let msg = "the boot count is missing or damaged, and continues from the clock";
+            let msg = "the boot count is missing or corrupt, and continues from the clock";
             events.push((Level::Info, msg.to_owned()));
         }
-        let (anchors, damage) = Anchors::load(dir.clone());
-        events.extend(damage.map(|damage| (Level::Warn, damage)));
+        let (anchors, defect) = Anchors::load(dir.clone());
+        events.extend(defect.map(|defect| (Level::Warn, defect)));
         let (ledger, report) = Ledger::open(dir, identity.secret(), &config.network);
         match &report {
-            Some(report @ ledger::OpenReport::Damaged { aside, .. }) => {
+            Some(report @ ledger::OpenReport::Corrupt { aside, .. }) => {
                 let aside = aside.as_ref().map(|path| path.display());
-                let aside = aside.map(|path| format!("; the damaged file is {path}"));
+                let aside = aside.map(|path| format!("; moved the file to {path}"));
                 events.push((
                     Level::Warn,
                     format!("{report}{}", aside.unwrap_or_default()),
@@ -74,7 +74,7 @@ impl Files {
             is_fresh,
             boots: boots.count,
             anchors,
-            proven: Proven::load(dir.clone()),
+            proven: PublicAddresses::load(dir.clone()),
             ledger,
             cautions,
             events,

@@ -1,4 +1,4 @@
-//! The first lines that a node prints: what it will do for others, and how to reduce that.
+//! The startup banner: identity, limits, and the forwarding that the node does for others.
 
 use opus_site::Carry;
 use serde_json::json;
@@ -12,7 +12,7 @@ use crate::{
     identity::{self, Identity},
 };
 
-/// Prints the first lines for people on standard error; standard output is for programs.
+/// Prints the banner on standard error.
 pub(super) fn print(config: &Config, identity: &Identity, fresh: bool, page: Option<&str>) {
     let age = if fresh { "new, " } else { "" };
     let file = config.data_dir.join(identity::FILE);

@@ -119,13 +119,13 @@ fn open_line(config: &Config, port: u16) -> Option<Box<dyn Line>> {
     match Socket::open(&config.net.listen, port) {
         Ok(socket) => Some(Box::new(socket)),
         Err(error) => {
-            tracing::warn!(%error, "failed to open the ping socket; measuring unconnected nodes by dialling");
+            tracing::warn!(%error, "failed to open the ping socket; measuring by dialling instead");
             None
         }
     }
 }
 
-/// Which addresses from other nodes this node dials.
+/// The policy for dialling addresses learned from other nodes.
 fn policy(config: &Config) -> Policy {
     if config.is_loopback_only() {
         return Policy::LoopbackOnly;

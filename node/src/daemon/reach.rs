@@ -29,12 +29,12 @@ const KIND: FileKind = FileKind {
 
 /// The addresses in their file.
 #[derive(Debug)]
-pub(super) struct Proven {
+pub(super) struct PublicAddresses {
     dir: StateDir,
     saved: Vec<Multiaddr>,
 }
 
-impl Proven {
+impl PublicAddresses {
     /// Reads the addresses of the last run. Without a readable file the node is tested first.
     pub(super) fn load(dir: StateDir) -> Self {
         let payload = match dir.load(&KIND) {
@@ -84,11 +84,11 @@ mod tests {
     fn loads_saved_addresses_and_ignores_a_corrupt_file() {
         let temp = tempfile::tempdir().unwrap();
         let dir = StateDir::open(temp.path()).unwrap();
-        assert!(Proven::load(dir.clone()).saved.is_empty());
+        assert!(PublicAddresses::load(dir.clone()).saved.is_empty());
         dir.save(&KIND, b"/ip4/203.0.113.9/tcp/4801\n").unwrap();
         let saved: Vec<Multiaddr> = vec!["/ip4/203.0.113.9/tcp/4801".parse().unwrap()];
-        assert_eq!(Proven::load(dir.clone()).saved, saved);
+        assert_eq!(PublicAddresses::load(dir.clone()).saved, saved);
         std::fs::write(temp.path().join("reach"), b"rubbish").unwrap();
-        assert!(Proven::load(dir).saved.is_empty());
+        assert!(PublicAddresses::load(dir).saved.is_empty());
     }
 }

@@ -41,7 +41,7 @@ pub(super) fn serve(
     Ok(async move {
         loop {
             listener = tokio::select! {
-                () = server.accept(listener, roles.clone()) => unreachable!("it accepts for ever"),
+                () = server.accept(listener, roles.clone()) => unreachable!("it accepts forever"),
                 listener = bound_again(&mut bound, &handle) => listener,
             };
         }

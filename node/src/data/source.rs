@@ -28,6 +28,7 @@ pub enum SendError {
 
 /// A batch of frames to send, in order.
 #[derive(Clone, Copy, Debug)]
+// RENAME-PUB Sending SendBatch
 pub struct Sending<'a> {
     /// The payloads.
     pub payloads: &'a [Bytes],
@@ -152,19 +153,21 @@ impl Data {
     }
 
     /// The achievable fraction of frames in time for a local source, if it is below the target.
+    // RENAME-PUB kept attainable
     pub fn kept(&self, overlay: OverlayId) -> Option<f64> {
-        self.lock().kept.get(&overlay).copied()
+        self.lock().attainable.get(&overlay).copied()
     }
 
     /// See [`Data::kept`].
+    // RENAME-PUB set_kept set_attainable
     pub fn set_kept(&self, overlay: OverlayId, share: Option<f64>) {
         let mut inner = self.lock();
         match share.filter(|_| inner.sources.contains(&overlay)) {
             Some(share) => {
-                inner.kept.insert(overlay, share);
+                inner.attainable.insert(overlay, share);
             }
             None => {
-                inner.kept.remove(&overlay);
+                inner.attainable.remove(&overlay);
             }
         }
     }

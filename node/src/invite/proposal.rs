@@ -5,7 +5,7 @@ use std::{fmt, str::FromStr};
 use opus_site::Carry;
 
 use crate::config::{
-    Settled,
+    MergedConfig,
     keys::{Key, NONE, ValueKind},
     units,
 };
@@ -64,7 +64,7 @@ impl Proposal {
     }
 
     /// Whether a node would lend more with this setting than with `defaults`.
-    pub fn lends_more_than(&self, defaults: &Settled) -> bool {
+    pub fn lends_more_than(&self, defaults: &MergedConfig) -> bool {
         // An unset limit is no limit.
         let default = defaults.value(self.key.name);
         default.is_some_and(|default| self.generosity(&self.value) > self.generosity(default))

@@ -9,7 +9,7 @@ use super::{
     format::KIND,
     writer::{FILE_BYTES_MAX, Writer},
 };
-use crate::state::{Damage, Frames, Journal, StateDir};
+use crate::state::{Defect, Frames, Journal, StateDir};
 
 /// Maximum bytes read. A file exceeds its size limit by at most one epoch.
 const READ_BYTES_MAX: usize = 2 * FILE_BYTES_MAX;
@@ -18,7 +18,7 @@ const READ_BYTES_MAX: usize = 2 * FILE_BYTES_MAX;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OpenReport {
     /// The file was corrupt and has been repaired.
-    Damaged {
+    Corrupt {
         /// Number of valid records before the corruption.
         good: usize,
         /// The defect of the next record.
@@ -73,7 +73,7 @@ pub(super) fn open(dir: &StateDir, signer: Signer) -> (Writer, Option<OpenReport
     };
     let saved = writer.repair(&bytes[..good.bytes], lost as u64, &used);
     writer.flush();
-    let report = OpenReport::Damaged {
+    let report = OpenReport::Corrupt {
         good: good.records,
         why,
         saved,
@@ -92,7 +92,7 @@ fn closed(signer: Signer, why: String) -> (Writer, Option<OpenReport>) {
 fn newer(bytes: &[u8]) -> Option<u16> {
     let mut frames = Frames::new(KIND, bytes);
     frames.by_ref().for_each(drop);
-    if let Some(Damage::Newer(version)) = frames.damage() {
+    if let Some(Defect::Newer(version)) = frames.defect() {
         return Some(version);
     }
     None
@@ -110,7 +110,7 @@ fn read(bytes: &[u8], signer: &Signer, records_max: usize) -> ValidPrefix {
     let mut last = None;
     while good.records < records_max {
         let Some(frame) = frames.next() else {
-            good.flaw = frames.damage().map(|damage| damage.to_string());
+            good.flaw = frames.defect().map(|defect| defect.to_string());
             break;
         };
         let taken = from_bytes::<Record>(frame).map_err(|error| error.to_string());
@@ -156,7 +156,7 @@ fn salvage(bytes: &[u8], from: usize, signer: &Signer) -> (Vec<Used>, usize) {
     loop {
         let before = frames.end();
         let Some(frame) = frames.next() else {
-            if frames.skip_damage() {
+            if frames.skip_corrupt() {
                 continue;
             }
             return (used, whole);
@@ -178,7 +178,7 @@ impl fmt::Display for OpenReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Closed(why) => write!(f, "{why}; usage is counted in memory only"),
-            Self::Damaged {
+            Self::Corrupt {
                 good,
                 why,
                 saved,
@@ -186,7 +186,7 @@ impl fmt::Display for OpenReport {
                 ..
             } => write!(
                 f,
-                "the ledger was damaged after record {good} ({why}): {lost} bytes are lost, and \
+                "the ledger was corrupt after record {good} ({why}): {lost} bytes are lost, and \
                  {saved} later entries were recovered"
             ),
         }

@@ -103,7 +103,7 @@ fn assert_recovers(whole: &[u8], bytes: &[u8], expected: &[u64]) {
     };
     match report {
         None => assert!(is_cut_between, "corruption must be reported"),
-        Some(OpenReport::Damaged { aside, .. }) => {
+        Some(OpenReport::Corrupt { aside, .. }) => {
             assert_eq!(fs::read(aside.unwrap()).unwrap(), bytes);
         }
         Some(OpenReport::Closed(why)) => panic!("{why}"),
@@ -186,7 +186,7 @@ fn rotation_keeps_totals_exact() {
     fs::write(&new, bytes).unwrap();
     let (writer, report) = open::open(&dir, signer());
     assert!(
-        matches!(report, Some(OpenReport::Damaged { saved: 1, .. })),
+        matches!(report, Some(OpenReport::Corrupt { saved: 1, .. })),
         "{report:?}"
     );
     assert_eq!(earned(&writer), paid);
@@ -229,7 +229,7 @@ fn moves_ledger_of_another_identity_aside() {
     let (_temp, dir) = dir();
     let bytes = written(&dir, 2);
     let (writer, report) = open::open(&dir, Signer::new(&[8; 32], NET));
-    let Some(OpenReport::Damaged { aside, why, .. }) = report else {
+    let Some(OpenReport::Corrupt { aside, why, .. }) = report else {
         panic!("the foreign ledger must be reported");
     };
     assert!(why.contains("another node"), "{why}");

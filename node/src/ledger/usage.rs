@@ -106,7 +106,7 @@ impl UsageTable {
         let bytes = match bytes {
             Ok(bytes) => bytes.as_ref(),
             Err(error) => {
-                return tracing::warn!(%error, "failed to read the ledger; usage of some epochs is omitted");
+                return tracing::warn!(%error, "failed to read the ledger; omitting some epochs");
             }
         };
         for frame in Frames::new(KIND, bytes) {

@@ -48,7 +48,7 @@ pub(super) struct Writer {
     mode: WriteMode,
     /// Length of the file when this process created it, bytes.
     begun_bytes: usize,
-    trouble: WriteFailure,
+    failure: WriteFailure,
     /// New path of the file that was corrupt at startup.
     aside: Option<PathBuf>,
 }
@@ -63,7 +63,7 @@ impl Writer {
             pending: Vec::new(),
             mode: WriteMode::Append,
             begun_bytes: 0,
-            trouble: WriteFailure::default(),
+            failure: WriteFailure::default(),
             aside: None,
         }
     }
@@ -77,7 +77,7 @@ impl Writer {
             pending: Vec::new(),
             mode: WriteMode::Append,
             begun_bytes: 0,
-            trouble: Arc::new(Mutex::new(Some(why))),
+            failure: Arc::new(Mutex::new(Some(why))),
             aside: None,
         }
     }
@@ -112,7 +112,7 @@ impl Writer {
         let (records, refused) = self.books.charge(used, &self.signer);
         if let Some((used, error)) = refused.first() {
             let (count, epoch) = (refused.len(), used.epoch);
-            tracing::warn!(%error, epoch, count, "failed to charge ledger entries; showing the first");
+            tracing::warn!(%error, epoch, count, "failed to charge ledger entries");
         }
         self.put_all(&records);
     }
@@ -135,8 +135,8 @@ impl Writer {
     }
 
     /// Shared handle to the last write error.
-    pub(super) fn trouble(&self) -> WriteFailure {
-        Arc::clone(&self.trouble)
+    pub(super) fn failure(&self) -> WriteFailure {
+        Arc::clone(&self.failure)
     }
 
     /// Tries to write the pending records. Returns whether all are on disk.
@@ -149,14 +149,14 @@ impl Writer {
         self.journal = Some(journal);
         let why = written.err().map(|error| error.to_string());
         let done = why.is_none();
-        let mut trouble = self.trouble.lock().unwrap_or_else(PoisonError::into_inner);
-        if *trouble != why {
+        let mut failure = self.failure.lock().unwrap_or_else(PoisonError::into_inner);
+        if *failure != why {
             if let Some(why) = &why {
                 tracing::warn!("{why}; keeping new ledger records in memory");
             } else {
                 tracing::info!("all ledger records are on disk again");
             }
-            *trouble = why;
+            *failure = why;
         }
         done
     }

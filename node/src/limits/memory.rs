@@ -25,7 +25,7 @@ pub(super) fn resident_bytes() -> Option<u64> {
     Some(kib << 10)
 }
 
-/// The restriction at `resident` bytes, given the one that was in force.
+/// The restriction at `resident` bytes, given the previous restriction.
 pub(super) fn restraint(resident: u64, limit: u64, before: Restraint) -> Restraint {
     let reaches = |level: Restraint, percent: u128| {
         let slack = if before >= level {

@@ -29,7 +29,7 @@ pub(super) struct Month {
     pub(super) apps: AppTable<APPS_MAX>,
 }
 
-/// The current month and those before it.
+/// The current month and the previous months.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Months {
     current: Month,
@@ -37,7 +37,7 @@ pub(super) struct Months {
     earlier: Vec<Month>,
 }
 
-/// How far the month's budget is used.
+/// Stages of the month's budget, by the fraction used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum BudgetStage {
     /// Below 90 %.

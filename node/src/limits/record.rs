@@ -77,7 +77,7 @@ impl Record {
             Ok(Loaded::Recovered { payload, aside, .. }) => {
                 let aside = aside.display();
                 warn(format!(
-                    "the month's traffic may be too low: {aside} was damaged"
+                    "the month's traffic may be too low: {aside} was corrupt"
                 ));
                 (payload, None)
             }

@@ -1,4 +1,4 @@
-//! The page's section on applications: what the node carries, why, and how much.
+//! The page's section on applications: the bytes carried for each, and the reason.
 
 use maud::{Markup, html};
 use opus_ipc::message::{AppTraffic, Status};

@@ -1,4 +1,4 @@
-//! Quantities, dates and terms for people. The page and `opus-node status` share them.
+//! Human-readable quantities, dates and terms. The page and `opus-node status` share them.
 
 use opus_ipc::message::{AppTraffic, Status};
 use time::OffsetDateTime;
@@ -58,7 +58,7 @@ impl Unit {
 pub(crate) struct Budget {
     /// Key below `limits`.
     pub(crate) key: &'static str,
-    /// Name for people.
+    /// Display name.
     pub(crate) title: &'static str,
     /// JSON path of `used`.
     pub(crate) path: &'static str,

@@ -158,13 +158,13 @@ mod tests {
             let grant = desired.grant(&apps, host)?;
             Some((grant.program.digest[0], grant.wasm.unwrap()[0]))
         };
-        assert_eq!(runs(Trusted::Anybody, Some(&host)), Some((6, 5)));
+        assert_eq!(runs(Trusted::AnyOwner, Some(&host)), Some((6, 5)));
         assert_eq!(
             runs(Trusted::Owners(vec![[9; 32]]), Some(&host)),
             Some((6, 5))
         );
         assert_eq!(runs(Trusted::Owners(vec![[8; 32]]), Some(&host)), None);
-        assert_eq!(runs(Trusted::Nobody, Some(&host)), None);
-        assert_eq!(runs(Trusted::Anybody, None), None);
+        assert_eq!(runs(Trusted::NoOwner, Some(&host)), None);
+        assert_eq!(runs(Trusted::AnyOwner, None), None);
     }
 }

@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_is_a_tenth_of_a_core() {
+    fn slot_gets_a_tenth_of_a_core() {
         let home = tempfile::tempdir().unwrap();
         let group = Group::make(home.path(), OverlayId(7), 1).unwrap();
         let read = |name: &str| fs::read_to_string(group.dir().join(name)).unwrap();

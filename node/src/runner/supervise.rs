@@ -152,7 +152,7 @@ impl Supervisor {
         }
     }
 
-    /// Prepares to run programs, and drops from `apps` what cannot run. Returns what is missing.
+    /// Prepares to run programs, and disables unusable kinds in `apps`. Returns missing features.
     async fn prepare(&mut self) -> Vec<String> {
         let inner = &self.runner.0;
         inner.groups.get_or_init(group::home);
@@ -160,7 +160,7 @@ impl Supervisor {
             match Spawner::start(inner.barred.clone()) {
                 Ok(spawner) => drop(inner.spawner.set(spawner)),
                 Err(error) => {
-                    (self.apps.run, self.apps.wasm) = (RunPolicy::Relay, Trusted::Nobody);
+                    (self.apps.run, self.apps.wasm) = (RunPolicy::Relay, Trusted::NoOwner);
                     return vec![format!("no component can start: {error}")];
                 }
             }
@@ -170,12 +170,12 @@ impl Supervisor {
         }
         let mut missing = self.lacking.clone().unwrap_or_default();
         self.host = None;
-        if self.apps.wasm != Trusted::Nobody {
+        if self.apps.wasm != Trusted::NoOwner {
             match find_host(self.apps.host.clone()).await {
                 Ok(host) => self.host = Some(host),
                 Err(why) => {
                     missing.push(why);
-                    self.apps.wasm = Trusted::Nobody;
+                    self.apps.wasm = Trusted::NoOwner;
                 }
             }
         }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use opus_apps::{App, SignedApp};
 use opus_core::OverlayId;
 
-use crate::state::{Damage, FileKind, Frames, Journal, StateDir, StateError};
+use crate::state::{Defect, FileKind, Frames, Journal, StateDir, StateError};
 
 const KIND: FileKind = FileKind {
     name: "specs",
@@ -63,7 +63,7 @@ pub(super) struct SpecFile {
 
 /// Why some specs are not on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Trouble {
+pub struct StorageProblem {
     /// The cause.
     pub cause: String,
     /// The remedy.
@@ -114,16 +114,16 @@ enum Condition {
     /// The file does not exist yet, or was deleted.
     Absent,
     /// The next rewrite moves the file to `corrupt/`.
-    Damaged,
+    Corrupt,
 }
 
 impl SpecFile {
     /// Reads the journal, and verifies each spec for `network`.
     ///
     /// Errors: the file is unreadable, or a newer release wrote it. It is unchanged.
-    pub(super) fn open(dir: &StateDir, network: &str) -> Result<(Self, Contents), Trouble> {
+    pub(super) fn open(dir: &StateDir, network: &str) -> Result<(Self, Contents), StorageProblem> {
         let opened = Journal::open(dir, KIND, 3 * CURRENT_BYTES_MAX);
-        let (journal, bytes) = opened.map_err(|error| Trouble {
+        let (journal, bytes) = opened.map_err(|error| StorageProblem {
             cause: format!("specs are not stored: {error}"),
             fix: "make the file readable for the node's user, and restart the node",
         })?;
@@ -140,9 +140,9 @@ impl SpecFile {
         let (apps, flaws) = file.read(&bytes.unwrap_or_default(), network)?;
         let mut reports = Vec::new();
         if flaws > 0 {
-            file.condition = Condition::Damaged;
+            file.condition = Condition::Corrupt;
             reports.push(format!(
-                "the file of specs has {flaws} damaged records, and moves to corrupt/; {} specs \
+                "the file of specs has {flaws} corrupt records, and moves to corrupt/; {} specs \
                  are intact",
                 apps.len()
             ));
@@ -200,7 +200,7 @@ impl SpecFile {
         let rewrite = match self.condition {
             Condition::Intact => has_stale || self.journal.len() > 2 * bytes + SLACK_BYTES,
             Condition::Absent => has_new_owners || !current.is_empty(),
-            Condition::Damaged => true,
+            Condition::Corrupt => true,
         };
         Plan {
             current: current.iter().map(|spec| spec.overlay).collect(),
@@ -225,7 +225,7 @@ impl SpecFile {
     /// [`Plan::overlays`].
     ///
     /// Errors: the disk fails or is full. The records from before stay in force.
-    pub(super) fn write(&mut self, plan: &Plan, mut signed: Signed) -> Result<(), Trouble> {
+    pub(super) fn write(&mut self, plan: &Plan, mut signed: Signed) -> Result<(), StorageProblem> {
         if !self.journal.is_whole() {
             self.condition = Condition::Absent;
         }
@@ -251,7 +251,7 @@ impl SpecFile {
             if plan.missing.iter().any(|it| signed.contains_key(it)) {
                 drop(self.rewrite(plan, &signed));
             }
-            Trouble {
+            StorageProblem {
                 cause: format!("new specs are not stored: {error}"),
                 fix: "free some disk space, or: opus-node limit --disk SIZE",
             }
@@ -291,7 +291,7 @@ impl SpecFile {
         &mut self,
         bytes: &[u8],
         network: &str,
-    ) -> Result<(BTreeMap<OverlayId, App>, usize), Trouble> {
+    ) -> Result<(BTreeMap<OverlayId, App>, usize), StorageProblem> {
         let mut apps = BTreeMap::<OverlayId, App>::new();
         let mut flaws = 0;
         let mut frames = Frames::new(KIND, bytes);
@@ -299,20 +299,20 @@ impl SpecFile {
             for record in frames.by_ref() {
                 flaws += usize::from(self.take(record, network, &mut apps).is_none());
             }
-            let Some(damage) = frames.damage() else {
+            let Some(defect) = frames.defect() else {
                 break;
             };
-            if let Damage::Newer(version) = damage {
-                return Err(Trouble {
+            if let Defect::Newer(version) = defect {
+                return Err(StorageProblem {
                     cause: format!(
                         "specs are not stored: their file has the newer version {version}"
                     ),
                     fix: "run the newer release, or move the file specs away and restart the node",
                 });
             }
-            let is_last = !frames.skip_damage();
+            let is_last = !frames.skip_corrupt();
             // A crash during an append leaves a torn tail, which the next append overwrites.
-            let is_torn = is_last && damage == Damage::Length && frames.end() > 0;
+            let is_torn = is_last && defect == Defect::Length && frames.end() > 0;
             flaws += usize::from(!is_torn);
             if is_last {
                 break;
@@ -365,7 +365,7 @@ impl SpecFile {
         let specs = signed.values().map(|(_, bytes)| bytes);
         let specs = specs.chain(self.foreign_within(plan.spare_bytes));
         let frames = records(plan.owners.iter(), specs);
-        if self.condition == Condition::Damaged {
+        if self.condition == Condition::Corrupt {
             self.journal.repair(&frames)?;
         } else {
             self.journal.replace(&frames)?;
@@ -401,9 +401,9 @@ impl Plan {
     }
 
     /// The report about specs that are not stored or not loaded, if there are any.
-    pub(super) fn trouble(&self) -> Option<Trouble> {
+    pub(super) fn problem(&self) -> Option<StorageProblem> {
         if self.unloaded > 0 {
-            return Some(Trouble {
+            return Some(StorageProblem {
                 cause: format!(
                     "{} stored applications exceed limits.apps, and are not loaded",
                     self.unloaded
@@ -411,7 +411,7 @@ impl Plan {
                 fix: "raise limits.apps in the configuration, and restart the node",
             });
         }
-        (self.left_out > 0).then(|| Trouble {
+        (self.left_out > 0).then(|| StorageProblem {
             cause: format!(
                 "{} specs are not stored: specs may take a sixth of limits.disk",
                 self.left_out

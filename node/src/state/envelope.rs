@@ -27,7 +27,7 @@ pub struct FileKind {
 
 /// Why a file is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Damage {
+pub enum Defect {
     /// Not a state file, or one of another kind.
     #[error("it has the wrong file type")]
     Foreign,
@@ -70,13 +70,13 @@ impl FileKind {
     }
 
     /// Returns the payload of the first envelope in `bytes`, and the envelope's length. Errors:
-    /// [`Damage`].
-    pub(super) fn open_first<'a>(&self, bytes: &'a [u8]) -> Result<(&'a [u8], usize), Damage> {
-        let head = bytes.get(..HEAD).ok_or(Damage::Length)?;
+    /// [`Defect`].
+    pub(super) fn open_first<'a>(&self, bytes: &'a [u8]) -> Result<(&'a [u8], usize), Defect> {
+        let head = bytes.get(..HEAD).ok_or(Defect::Length)?;
         let payload = u32::from_le_bytes([head[10], head[11], head[12], head[13]]);
         let length =
             usize::try_from(payload).map_or(usize::MAX, |bytes| bytes.saturating_add(HEAD));
-        let whole = bytes.get(..length).ok_or(Damage::Length)?;
+        let whole = bytes.get(..length).ok_or(Defect::Length)?;
         Ok((self.open(whole)?, length))
     }
 
@@ -86,28 +86,28 @@ impl FileKind {
         bytes.windows(mark.len()).position(|window| window == mark)
     }
 
-    /// Validates a file and returns its payload. Errors: [`Damage`].
-    pub(crate) fn open<'a>(&self, bytes: &'a [u8]) -> Result<&'a [u8], Damage> {
-        let (head, payload) = bytes.split_at_checked(HEAD).ok_or(Damage::Length)?;
+    /// Validates a file and returns its payload. Errors: [`Defect`].
+    pub(crate) fn open<'a>(&self, bytes: &'a [u8]) -> Result<&'a [u8], Defect> {
+        let (head, payload) = bytes.split_at_checked(HEAD).ok_or(Defect::Length)?;
         let (fields, found) = head.split_at(HEAD - CHECKSUM);
         if fields[..4] != MAGIC || fields[4..8] != self.tag {
-            return Err(Damage::Foreign);
+            return Err(Defect::Foreign);
         }
         let version = u16::from_le_bytes([fields[8], fields[9]]);
         // Trust another version only if the checksum matches, since the field may be corrupt.
         if version == self.version || found == checksum(fields, payload) {
             match version.cmp(&self.version) {
-                std::cmp::Ordering::Less => return Err(Damage::Older(version)),
-                std::cmp::Ordering::Greater => return Err(Damage::Newer(version)),
+                std::cmp::Ordering::Less => return Err(Defect::Older(version)),
+                std::cmp::Ordering::Greater => return Err(Defect::Newer(version)),
                 std::cmp::Ordering::Equal => {}
             }
         }
         let length = u32::from_le_bytes([fields[10], fields[11], fields[12], fields[13]]);
         if usize::try_from(length) != Ok(payload.len()) || payload.len() > self.bytes_max {
-            return Err(Damage::Length);
+            return Err(Defect::Length);
         }
         if found != checksum(fields, payload) {
-            return Err(Damage::Checksum);
+            return Err(Defect::Checksum);
         }
         Ok(payload)
     }

@@ -10,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{BLOCK_BYTES, Damage, FileKind, Priority, StateDir, StateError, failed, read};
+use super::{BLOCK_BYTES, Defect, FileKind, Priority, StateDir, StateError, failed, read};
 
 /// An open journal.
 #[derive(Debug)]
@@ -141,7 +141,7 @@ impl Journal {
     ///
     /// Errors: [`StateError`]; the old file is in force.
     pub fn replace(&mut self, frames: &[u8]) -> Result<(), StateError> {
-        // Without room for a second copy, outdated records would stay for ever.
+        // Without room for a second copy, outdated records would stay forever.
         let with_copy = self.dir.used_bytes() + frames.len() as u64 + 8 * BLOCK_BYTES;
         let grows = frames.len() as u64 > self.bytes as u64 + BLOCK_BYTES;
         let priority = if with_copy > self.dir.limit_bytes() && !grows {
@@ -199,7 +199,7 @@ impl<'a> Frames<'a> {
     }
 
     /// The defect of the record at the current offset. `None` if it is valid, or at the end.
-    pub fn damage(&self) -> Option<Damage> {
+    pub fn defect(&self) -> Option<Defect> {
         let rest = &self.bytes[self.at..];
         (!rest.is_empty())
             .then(|| self.kind.open_first(rest).err())
@@ -207,7 +207,7 @@ impl<'a> Frames<'a> {
     }
 
     /// Skips to the next valid record. Returns `false` if there is none.
-    pub fn skip_damage(&mut self) -> bool {
+    pub fn skip_corrupt(&mut self) -> bool {
         let mut at = self.at;
         while let Some(found) = self
             .bytes

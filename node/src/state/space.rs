@@ -1,8 +1,8 @@
 //! The account of disk space, which keeps the data directory within `limits.disk`.
 //!
-//! A writer requests [`Reservation`] before it writes. If the request does not fit, the account deletes
-//! expendable files. The file `reserve` holds space for essential writes, and shrinks when one of
-//! them hits the limit or a full disk.
+//! A writer requests [`Reservation`] before it writes. If the request does not fit, the account
+//! deletes expendable files. The file `reserve` holds space for essential writes, and shrinks when
+//! one of them hits the limit or a full disk.
 //!
 //! A file counts with its length or its allocated blocks, whichever is larger.
 
@@ -38,7 +38,7 @@ const OLD_EPOCHS_FILE: &str = "ledger.previous";
 /// Entries that one scan counts. Overflow: further entries are not counted.
 const ENTRIES_MAX: usize = 200_000;
 
-/// How much a write may take when space is short.
+/// The space that a write may use when the disk or the limit is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Priority {
     /// Uses free space only.
@@ -111,7 +111,7 @@ impl Space {
         let claimed = account.claimed_bytes.min(limit_bytes / 2);
         account.claimed_bytes = claimed;
         if account.committed() > limit_bytes {
-            // A running program has a copy of its own, so the stored one goes as a last resort.
+            // A running program has a separate copy, so delete the stored one as a last resort.
             let mut files = self.expendable(&account.running);
             let programs = self.root.join(PROGRAMS_DIR);
             let running = account.running.iter().map(|name| programs.join(name));

@@ -54,7 +54,7 @@ fn corrupt_file_without_a_copy_yields_no_payload() {
         loaded,
         Loaded::Recovered {
             payload: None,
-            damage: Damage::Length,
+            defect: Defect::Length,
             ..
         }
     ));
@@ -103,9 +103,9 @@ fn every_flipped_bit_and_every_truncation_is_noticed() {
     for bit in 0..good.len() * 8 {
         let mut bytes = good.clone();
         bytes[bit / 8] ^= 1 << (bit % 8);
-        let damage = KIND.open(&bytes).unwrap_err();
+        let defect = KIND.open(&bytes).unwrap_err();
         assert!(
-            !matches!(damage, Damage::Newer(_)),
+            !matches!(defect, Defect::Newer(_)),
             "bit {bit} looks like a newer program"
         );
     }

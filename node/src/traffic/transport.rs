@@ -28,7 +28,7 @@ use opus_swarm::{
 };
 
 use super::{Payload, Traffic, Why, stream::Metered};
-use crate::tunnel;
+use crate::tunnel::PROTOCOL as TUNNEL_PROTOCOL;
 
 /// Longest write of `fetch` that is a request, and not a part of a program.
 const FETCH_REQUEST_MAX: usize = 512;
@@ -70,7 +70,7 @@ struct Substream {
     peer: Option<NodeId>,
 }
 
-/// The protocol of a substream, as far as it determines the priority.
+/// The protocol of a substream, which determines its priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum StreamKind {
     /// Not known yet.
@@ -111,7 +111,7 @@ impl StreamKind {
         };
         match str::from_utf8(protocol) {
             Ok(frames::PROTOCOL | frames::STRIPE_PROTOCOL) => Self::Frames,
-            Ok(tunnel::PROTOCOL) => Self::Tunnel,
+            Ok(TUNNEL_PROTOCOL) => Self::Tunnel,
             Ok(Fetch::PROTOCOL) => Self::Fetch,
             Ok(name) if name == circuit.as_ref() => Self::Circuit,
             Ok(name) if name == ping::PROTOCOL_NAME.as_ref() => Self::Ping,

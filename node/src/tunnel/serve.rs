@@ -27,7 +27,7 @@ use crate::{
 /// Maximum clients of all peers. Each takes one file descriptor, and together they get at most an
 /// eighth of the process's limit. Overflow: further clients wait.
 const SERVED_MAX: u64 = 1_024;
-/// How long a client waits for a permit. Its gateway has tried another replica by then.
+/// Timeout for a client to get a permit. Its gateway has tried another replica by then.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for reading the service id, and for connecting to the program.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -137,9 +137,9 @@ async fn assert_only_genuine_frames_arrive(over: Over, class: Class) {
         node.until_up(relay.id).await;
     }
     sink.until_up(other.id).await;
-    source.place(class, source.id, Edges::new(None, &[relay.id]));
-    relay.place(class, source.id, Edges::new(Some(source.id), &[sink.id]));
-    sink.place(class, source.id, Edges::new(Some(relay.id), &[]));
+    source.join_tree(class, source.id, Edges::new(None, &[relay.id]));
+    relay.join_tree(class, source.id, Edges::new(Some(source.id), &[sink.id]));
+    sink.join_tree(class, source.id, Edges::new(Some(relay.id), &[]));
     let received = sink.receive();
     tokio::time::sleep(Duration::from_secs(1)).await;
     for number in 0..FRAMES {

@@ -94,8 +94,8 @@ async fn late(clock: Clock, striped: bool) -> [f64; 2] {
     source.measured(sink.id, DELAY);
     sink.measured(source.id, DELAY);
     let class = Class::Timed { deadline: DEADLINE };
-    source.place(class, source.id, Edges::new(None, &[sink.id]));
-    sink.place(class, source.id, Edges::new(Some(source.id), &[]));
+    source.join_tree(class, source.id, Edges::new(None, &[sink.id]));
+    sink.join_tree(class, source.id, Edges::new(Some(source.id), &[]));
     let received = sink.receive();
     // Warm up until all substreams are open.
     for number in 0..500 {

@@ -118,7 +118,7 @@ impl Node {
     }
 
     /// Sets the node's position in the tree of an overlay of `class` with source `source`.
-    pub(crate) fn place(&self, class: Class, source: NodeId, edges: Edges<'_>) {
+    pub(crate) fn join_tree(&self, class: Class, source: NodeId, edges: Edges<'_>) {
         let overlay = OVERLAY;
         let open = Command::Open {
             overlay,

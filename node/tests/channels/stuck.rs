@@ -42,9 +42,9 @@ impl Star {
         let ids = [children[0].id, children[1].id];
         for child in &children {
             source.until_up(child.id).await;
-            child.place(class, source.id, Edges::new(Some(source.id), &[]));
+            child.join_tree(class, source.id, Edges::new(Some(source.id), &[]));
         }
-        source.place(class, source.id, Edges::new(None, &ids));
+        source.join_tree(class, source.id, Edges::new(None, &ids));
         let received = children[0].receive();
         children[1].receive();
         Self {

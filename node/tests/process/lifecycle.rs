@@ -27,7 +27,7 @@ async fn second_signal_exits_immediately() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_origin_of_each_value_is_shown() {
+async fn config_show_prints_the_origin_of_each_value() {
     let bench = Bench::new();
     fs::write(bench.path("more.toml"), "relay_server = true\n").unwrap();
     let mut command =

@@ -114,7 +114,7 @@ async fn reload_opens_and_closes_a_gateway_whose_bytes_are_accounted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reload_dials_a_new_bootstrap_node_and_drops_a_denied_one() {
+async fn reload_dials_new_bootstrap_and_drops_denied_peers() {
     let bench = Bench::new();
     fs::write(bench.path("b.toml"), "").unwrap();
     let a = bench.node("a", &format!("--listen {TCP}")).await;

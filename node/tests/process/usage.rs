@@ -112,7 +112,7 @@ async fn usage_survives_restart_and_corruption_is_reported() {
     node.start().await;
     let log = node.log();
     assert!(
-        log.contains("the ledger was damaged after record 6"),
+        log.contains("the ledger was corrupt after record 6"),
         "{log}"
     );
     let all = bench.json("--socket n/s usage").await;

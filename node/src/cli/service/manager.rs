@@ -30,7 +30,7 @@ const MARK: &str = "`opus-node service install`";
 #[derive(Debug)]
 pub(super) struct Manager {
     scope: Scope,
-    /// Where units are installed.
+    /// Directory in which units are installed.
     dir: PathBuf,
 }
 

@@ -8,7 +8,7 @@ const CLEAN: &str = "# Café\nsite = \"Hörsaal 1\"\nmdns = false\ncarry = \"own
                      deny = [\"203.0.113.0/24\"]\n[limits]\nup = \"8 Mbit/s\"\nconnections = 50\n\
                      [market]\nreserve = 0.5\n";
 
-fn load(bytes: impl AsRef<[u8]>) -> Result<(Config, Settled), String> {
+fn load(bytes: impl AsRef<[u8]>) -> Result<(Config, MergedConfig), String> {
     let file = tempfile::NamedTempFile::new().map_err(|error| error.to_string())?;
     fs::write(&file, bytes).map_err(|error| error.to_string())?;
     let sources = Sources {
@@ -22,7 +22,7 @@ fn load(bytes: impl AsRef<[u8]>) -> Result<(Config, Settled), String> {
 
 fn of_variables(values: &[(&str, &str)]) -> Result<Config, String> {
     let mut sources = sources();
-    sources.places.home = Some("/home/a".into());
+    sources.directories.home = Some("/home/a".into());
     sources.variables = variables(values);
     let loaded = Config::load(&sources).map_err(|error| error.to_string());
     loaded.map(|(config, _)| config)
@@ -122,7 +122,7 @@ fn unexpanded_paths_are_expanded_or_rejected() {
         }
     }
     let mut service = sources();
-    service.places.service_state = Some("/var/lib/opus\r".into());
+    service.directories.service_state = Some("/var/lib/opus\r".into());
     let error = Config::load(&service).unwrap_err().to_string();
     assert!(
         error.contains("STATE_DIRECTORY") && error.contains("line end"),

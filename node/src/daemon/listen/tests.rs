@@ -13,12 +13,12 @@ fn config(listen: &[String], psk: bool) -> Config {
     if psk {
         flags.insert("psk_file", "key".into());
     }
-    let places = BaseDirectories {
+    let directories = BaseDirectories {
         data_home: Some("/nowhere".into()),
         ..BaseDirectories::default()
     };
     let sources = Sources {
-        places,
+        directories,
         flags,
         ..Sources::default()
     };

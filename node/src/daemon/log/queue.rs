@@ -23,7 +23,7 @@ const LINE_TIMEOUT: Duration = Duration::from_millis(50);
 /// [`Queue::flush`] gives up after this time without progress.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How much a line matters.
+/// Priority of a log line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Urgency {
     /// The caller does not wait for it.

@@ -29,13 +29,13 @@ pub struct Series {
     /// Applications with their own label, which they keep until the node stops.
     labelled: BTreeSet<String>,
     /// By label and reason.
-    counters: BTreeMap<(String, String), Counts>,
+    counters: BTreeMap<(String, String), AppCounters>,
     /// Totals in the previous status, by application.
-    previous: BTreeMap<String, Counts>,
+    previous: BTreeMap<String, AppCounters>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Counts {
+pub(super) struct AppCounters {
     /// Bytes.
     pub(super) carried: u64,
     /// Frames.
@@ -44,7 +44,7 @@ pub(super) struct Counts {
 
 impl Default for Series {
     fn default() -> Self {
-        let zero = |why: &str| ((OTHER.to_owned(), why.to_owned()), Counts::default());
+        let zero = |why: &str| ((OTHER.to_owned(), why.to_owned()), AppCounters::default());
         Self {
             labelled: BTreeSet::new(),
             counters: REASONS.map(zero).into(),
@@ -66,18 +66,18 @@ impl Series {
                 self.labelled.insert(app.app.clone());
             }
             let before = previous.get(&app.app).copied().unwrap_or_default();
-            self.add(app, Counts::of(app).minus(before));
-            self.previous.insert(app.app.clone(), Counts::of(app));
+            self.add(app, AppCounters::of(app).minus(before));
+            self.previous.insert(app.app.clone(), AppCounters::of(app));
         }
         // This row absorbs rows that the counters include already, so only the rest is growth.
         if let Some(overflow) = overflow.first() {
-            let total = Counts::sum(apps.iter().map(Counts::of));
-            let counted = Counts::sum(self.counters.values().copied());
+            let total = AppCounters::sum(apps.iter().map(AppCounters::of));
+            let counted = AppCounters::sum(self.counters.values().copied());
             self.add(overflow, total.minus(counted));
         }
     }
 
-    fn add(&mut self, app: &AppTraffic, growth: Counts) {
+    fn add(&mut self, app: &AppTraffic, growth: AppCounters) {
         let label = self.labelled.get(&app.app).map_or(OTHER, String::as_str);
         let key = (label.to_owned(), app.why.clone());
         let counter = self.counters.entry(key).or_default();
@@ -90,13 +90,13 @@ impl Series {
     }
 
     /// Label, reason and counts of each series.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&str, &str, Counts)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&str, &str, AppCounters)> {
         let counters = self.counters.iter();
         counters.map(|((app, why), counts)| (app.as_str(), why.as_str(), *counts))
     }
 }
 
-impl Counts {
+impl AppCounters {
     const fn of(app: &AppTraffic) -> Self {
         Self {
             carried: app.carried,

@@ -20,14 +20,14 @@ fn open() -> (tempfile::TempDir, StateDir, SpecFile) {
 }
 
 /// One round of the node, whose only local owner has the key 1.
-fn store(file: &mut SpecFile, apps: &[App]) -> Option<Trouble> {
+fn store(file: &mut SpecFile, apps: &[App]) -> Option<StorageProblem> {
     let known = apps.iter().map(SpecSummary::of).collect();
     let plan = file.plan(known, [owner_of(&[1; 32])].into());
     let needed = plan.overlays();
     let signed = apps.iter().filter(|app| needed.contains(&app.overlay));
     let signed = signed.map(|app| (app.overlay, (app.spec.version, app.signed.encode())));
     file.write(&plan, signed.collect()).unwrap();
-    plan.trouble()
+    plan.problem()
 }
 
 fn names(contents: &Contents) -> BTreeSet<String> {
@@ -79,7 +79,7 @@ fn skips_only_corrupt_and_forged_records() {
     fs::write(dir.path().join(KIND.name), &bytes).unwrap();
     let (mut file, contents) = SpecFile::open(&dir, "main").unwrap();
     assert_eq!(contents.specs, [c]);
-    assert!(contents.reports[0].contains("1 damaged") && contents.reports[1].contains("1 stored"));
+    assert!(contents.reports[0].contains("1 corrupt") && contents.reports[1].contains("1 stored"));
     store(&mut file, &[app("c", 1, 1)]);
     assert_eq!(fs::read(dir.path().join("corrupt/specs.1")).unwrap(), bytes);
     assert_eq!(SpecFile::open(&dir, "main").unwrap().1.reports.len(), 1);
@@ -104,9 +104,9 @@ fn compaction_keeps_specs_that_this_run_cannot_load() {
     for network in ["main", "mian"] {
         let (mut file, _) = SpecFile::open(&dir, network).unwrap();
         for version in 1..=60 {
-            let trouble = store(&mut file, &[app(network, version, 1)]);
+            let problem = store(&mut file, &[app(network, version, 1)]);
             assert_eq!(
-                trouble.is_some_and(|it| it.cause.contains("limits.apps")),
+                problem.is_some_and(|it| it.cause.contains("limits.apps")),
                 network == "main"
             );
         }

@@ -14,7 +14,7 @@ use crate::bench::{Bench, eventually};
 const URL: &str = "http://127.0.0.1:4880/";
 
 /// Fields that grow all the time.
-const RISING: [&str; 4] = [
+const INCREASING: [&str; 4] = [
     "uptime_ms",
     "traffic.sent",
     "traffic.received",
@@ -82,7 +82,7 @@ async fn agreed_numbers(bench: &Bench, page: &mut Chromium) -> BTreeMap<String, 
         let differs =
             |&(id, &shown): &(&String, &f64)| match [field(&before, id), field(&after, id)] {
                 [Some(_), Some(_)] if VARYING.contains(&&**id) => false,
-                [Some(low), Some(high)] if RISING.contains(&&**id) => {
+                [Some(low), Some(high)] if INCREASING.contains(&&**id) => {
                     !(low..=high).contains(&shown)
                 }
                 [_, now] => now != Some(shown),
