@@ -23,7 +23,7 @@ struct Beside {
 }
 
 impl market::Judge for Beside {
-    fn look(&mut self, leased: market::Leased) {
+    fn submit(&mut self, leased: market::Leased) {
         // If he has failed, that shows in the end.
         self.moments.send(leased).ok();
     }
