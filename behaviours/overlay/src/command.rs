@@ -5,7 +5,7 @@ use std::time::Duration;
 use opus_core::{Contact, Hint, NodeId, OverlayId};
 use opus_model::coordinate::Coordinate;
 
-use crate::{spanner::MeshSums, wire::Rate};
+use crate::{price::Inside, sums::Sums, wire::Rate};
 
 /// A command from the local node. A failed command yields [`Event::Refused`] with the same `id`.
 #[derive(Clone, Debug, PartialEq)]
@@ -173,16 +173,6 @@ impl Capacity {
     }
 }
 
-/// A network provider with its own price for internal links.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME-PUB Inside Provider
-pub struct Inside {
-    /// Non-zero identifier, the same at all nodes of the provider.
-    pub label: u32,
-    /// Cost of an internal link relative to its RTT, in thousandths; 1 to 10,000.
-    pub permille: u32,
-}
-
 /// Topology of an overlay. All members of an overlay must use the same kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 // RENAME-PUB Kind OverlayKind
@@ -300,10 +290,8 @@ pub struct Status {
     pub branches: Vec<u32>,
     /// The ancestors, from the parent to the root.
     pub path: Vec<NodeId>,
-    /// RTT of the edge to the parent, in microseconds.
-    pub parent_rtt_us: u32,
-    /// Cost of the edge to the parent, in microseconds; see [`crate::price`].
-    pub parent_cost_us: u32,
+    /// The edge to the parent; all zero without a parent.
+    pub parent_edge: EdgeStatus,
     /// RTT to the root along the tree, in microseconds.
     pub delay_us: u32,
     /// Direct RTT to the root, in microseconds; 0 at the root, `None` until measured.
@@ -324,6 +312,15 @@ pub struct Status {
     pub mesh: Option<Mesh>,
 }
 
+/// Delay and cost of a tree edge.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct EdgeStatus {
+    /// RTT in microseconds.
+    pub rtt_us: u32,
+    /// Cost in microseconds; see [`crate::price`].
+    pub cost_us: u32,
+}
+
 /// A member's part of a spanner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 // RENAME-PUB Mesh MeshStatus
@@ -332,32 +329,4 @@ pub struct Mesh {
     pub edges: Vec<(NodeId, u32)>,
     /// Number of members reachable over the known edges, including this member.
     pub reached: usize,
-}
-
-/// Totals for a branch of the tree, aggregated by heartbeats.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-// RENAME-PUB Sums BranchSums
-pub struct Sums {
-    /// Members in the branch.
-    pub covered: u32,
-    /// Sum of the edge costs, in microseconds. Without prices, an edge costs its RTT.
-    pub cost_us: u64,
-    /// Upper bound on the possible saving: the cost minus [`Sums::floor_us`].
-    pub excess_us: u64,
-    /// Largest relative delay penalty (RDP), in thousandths.
-    pub rdp_max_milli: u32,
-    /// Sum of the RDPs, in thousandths. Divide by `attached` for the mean.
-    pub rdp_sum_milli: u64,
-    /// Members with a parent.
-    pub attached: u32,
-    /// Members over their delay bound.
-    pub violators: u32,
-    /// Parent switches in the last minute.
-    pub moves: u32,
-    /// Measurements requested in the last minute.
-    pub probes: u32,
-    /// Age of the oldest contribution, in milliseconds.
-    pub age_ms: u32,
-    /// Totals for the edges of a spanner. The other fields describe the underlying tree.
-    pub mesh: Option<MeshSums>,
 }

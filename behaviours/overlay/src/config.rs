@@ -1,64 +1,92 @@
-//! The constants of the protocol. Defaults are those the scenarios are measured with.
+//! Protocol parameters. The scenarios are measured with the defaults.
 
 use std::time::Duration;
 
-/// What one node's overlay machine may use. All bounds are per node unless it says per overlay.
+/// Configuration of the overlay machine. Limits apply per node unless stated otherwise.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Time between two ticks (gossip, probes, at most one move) of a member at rest.
+    /// Tick interval in steady state. A tick runs gossip, probes and at most one parent switch.
     pub tick: Duration,
-    /// The same while a member is new, over its bound or was just orphaned.
+    /// Tick interval of a member that is new, recently orphaned or over its bound.
     pub tick_early: Duration,
-    /// How many early ticks such a member makes.
+    /// Number of early ticks after a join or the loss of a parent.
     pub ticks_early: u8,
-    /// Time between two beats on an edge.
-    pub beat: Duration,
-    /// The same during early ticks.
-    pub beat_early: Duration,
-    /// Silent for this many beats: the other end of the edge is gone.
-    pub beats_missed_max: u32,
+    /// Maximum number of memberships. Overflow: `Join` is refused.
+    pub overlays_max: usize,
+    /// Maximum number of claims in transit, per overlay. Overflow: refused as busy.
+    pub claims_max: usize,
+    /// A new edge must weigh less than this fraction of the current edge, in thousandths. The
+    /// margin keeps measurement noise from causing switches.
+    pub gain_milli: u32,
     /// Time for surplus children to find another parent before they are dropped.
     pub evict: Duration,
-    /// Smallest and largest capacity of a view; in between it is `3 ceil(log2 members)`.
-    pub view_min: usize,
-    /// See `view_min`.
-    pub view_max: usize,
-    /// View entries not heard of for this many ticks at rest are dropped.
-    pub view_age_ticks: u32,
-    /// Unmeasured view entries that one tick may ask to be measured.
-    pub probes_per_tick: usize,
-    /// Measurements under way, above which a tick asks for no more.
-    pub probes_open_max: usize,
-    /// Candidates that one tick may ask for their present delay.
-    pub asks_per_tick: u8,
-    /// A measured round trip older than this is measured again before a move relies on it.
+    /// An RTT older than this is measured again before a switch relies on it.
     pub rtt_age: Duration,
-    /// Round trips remembered. Overflow: the oldest is forgotten.
-    pub rtts_max: usize,
-    /// Memberships. Overflow: `Join` is refused.
-    pub overlays_max: usize,
-    /// Peers held connected or being dialled. Overflow: the message is dropped, as on any network.
-    pub holds_max: usize,
-    /// How long a peer that is neither parent nor child is held after the last message to it.
-    pub hold: Duration,
-    /// Strangers remembered per overlay. Overflow: a random one is replaced.
+    /// Heartbeats on edges.
+    pub heartbeat: HeartbeatConfig,
+    /// View, gossip and probes.
+    pub discovery: DiscoveryConfig,
+    /// Search for a parent.
+    pub search: SearchConfig,
+    /// State per peer, shared by all overlays.
+    pub peers: PeerConfig,
+}
+
+/// Heartbeat intervals and failure detection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HeartbeatConfig {
+    /// Heartbeat interval in steady state.
+    pub period: Duration,
+    /// Heartbeat interval during early ticks.
+    pub period_early: Duration,
+    /// Number of missed heartbeats after which an edge closes.
+    pub missed_max: u32,
+}
+
+/// Limits on the members that one membership tracks and measures.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DiscoveryConfig {
+    /// Minimum size of each set in the view. The target size is `3 * ceil(log2(members))`.
+    pub view_min: usize,
+    /// Maximum size of each set in the view.
+    pub view_max: usize,
+    /// A view entry expires if it is not refreshed for this many steady-state ticks.
+    pub view_age_ticks: u32,
+    /// Maximum number of view entries measured per tick.
+    pub probes_per_tick: usize,
+    /// Exploration pauses while the node has this many outstanding measurements.
+    pub probes_open_max: usize,
+    /// Maximum number of candidates queried for their tree position, per tick.
+    pub queries_per_tick: u8,
+    /// Size of the random sample beyond the view. Overflow: a random entry is replaced.
     pub pool_max: usize,
-    /// Who was not heard of for this long is forgotten.
+    /// An entry of that sample expires if it is not refreshed for this time.
     pub pool_age: Duration,
-    /// Claims in transit per overlay. Overflow: refused as busy.
-    pub claims_max: usize,
-    /// First and largest wait between two rounds of a search for a parent.
-    pub search_wait_min: Duration,
-    /// See `search_wait_min`.
-    pub search_wait_max: Duration,
-    /// The largest once a quarter of an hour was in vain.
-    pub search_wait_lost: Duration,
-    /// How long a search waits for a measurement before it goes on without it.
-    pub search_measure: Duration,
-    /// A move must lower the weight below this share of the present edge, in thousandths: 0.995, so
-    /// that noise does not move anybody.
-    pub gain_milli: u32,
-    /// Messages that one peer may send within one `tick`; more are ignored and told as a flood.
+}
+
+/// Timing of the search for a parent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SearchConfig {
+    /// Pause after the first failed round. It doubles with each further round.
+    pub wait_min: Duration,
+    /// Maximum pause during the first 15 minutes.
+    pub wait_max: Duration,
+    /// Maximum pause after that.
+    pub wait_lost: Duration,
+    /// Time to wait for the measurement of a candidate.
+    pub measure_timeout: Duration,
+}
+
+/// Limits on connections, cached measurements and incoming messages.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PeerConfig {
+    /// Maximum number of cached RTTs. Overflow: the oldest is evicted.
+    pub rtts_max: usize,
+    /// Maximum number of peers held connected or being dialled. Overflow: the message is dropped.
+    pub holds_max: usize,
+    /// Time for which a connection is held when there is no edge to the peer.
+    pub hold: Duration,
+    /// Messages per tick, per peer. Overflow: ignored, and the peer is penalised for flooding.
     pub messages_per_tick_max: u32,
 }
 
@@ -68,30 +96,38 @@ impl Default for Config {
             tick: Duration::from_secs(5),
             tick_early: Duration::from_millis(500),
             ticks_early: 12,
-            beat: Duration::from_secs(2),
-            beat_early: Duration::from_millis(500),
-            beats_missed_max: 3,
-            evict: Duration::from_secs(3),
-            view_min: 8,
-            view_max: 48,
-            view_age_ticks: 12,
-            probes_per_tick: 3,
-            probes_open_max: 8,
-            asks_per_tick: 2,
-            rtt_age: Duration::from_secs(600),
-            rtts_max: 512,
             overlays_max: 64,
-            holds_max: 1_024,
-            hold: Duration::from_secs(15),
-            pool_max: 64,
-            pool_age: Duration::from_secs(600),
             claims_max: 64,
-            search_wait_min: Duration::from_secs(1),
-            search_wait_max: Duration::from_secs(8),
-            search_wait_lost: Duration::from_secs(60),
-            search_measure: Duration::from_secs(2),
             gain_milli: 995,
-            messages_per_tick_max: 500,
+            evict: Duration::from_secs(3),
+            rtt_age: Duration::from_secs(600),
+            heartbeat: HeartbeatConfig {
+                period: Duration::from_secs(2),
+                period_early: Duration::from_millis(500),
+                missed_max: 3,
+            },
+            discovery: DiscoveryConfig {
+                view_min: 8,
+                view_max: 48,
+                view_age_ticks: 12,
+                probes_per_tick: 3,
+                probes_open_max: 8,
+                queries_per_tick: 2,
+                pool_max: 64,
+                pool_age: Duration::from_secs(600),
+            },
+            search: SearchConfig {
+                wait_min: Duration::from_secs(1),
+                wait_max: Duration::from_secs(8),
+                wait_lost: Duration::from_secs(60),
+                measure_timeout: Duration::from_secs(2),
+            },
+            peers: PeerConfig {
+                rtts_max: 512,
+                holds_max: 1_024,
+                hold: Duration::from_secs(15),
+                messages_per_tick_max: 500,
+            },
         }
     }
 }

@@ -80,39 +80,37 @@
 
 #![forbid(unsafe_code)]
 
-mod attach;
-mod beat;
 mod broken;
-mod capacity;
 mod census;
-mod clip;
 mod command;
-mod commit;
 mod config;
+mod connections;
+mod crowding;
+mod ctx;
+mod discovery;
 mod drift;
-mod explore;
-mod flip;
-mod landmarks;
-mod life;
-mod links;
 mod local;
 mod machine;
 mod member;
-mod pool;
 pub mod price;
-mod room;
+mod reversal;
 mod rtt;
+mod schedule;
+mod search;
 pub mod spanner;
+mod sums;
+mod switch;
 #[cfg(test)]
 mod tests;
 mod tree;
-mod view;
 pub mod wire;
 
 pub use crate::{
-    command::{Capacity, Command, Event, Exploration, Inside, Kind, Mesh, Refusal, Status, Sums},
-    config::Config,
+    command::{Capacity, Command, EdgeStatus, Event, Exploration, Kind, Mesh, Refusal, Status},
+    config::{Config, DiscoveryConfig, HeartbeatConfig, PeerConfig, SearchConfig},
     machine::Overlay,
+    price::Inside,
     spanner::MeshSums,
+    sums::Sums,
     wire::{Message, Rate},
 };

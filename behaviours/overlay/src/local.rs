@@ -11,9 +11,9 @@ use rand::RngExt;
 
 use crate::{
     Config, Event,
-    links::{Links, Sent},
-    price::Prices,
-    rtt::Rtts,
+    connections::{Connections, SendOutcome},
+    price::LocalPrices,
+    rtt::RttCache,
     wire::{Body, Message},
 };
 
@@ -28,9 +28,9 @@ pub(crate) enum Timer {
     /// Runs gossip, probes and at most one parent switch.
     Tick(OverlayId),
     /// Sends heartbeats and closes silent edges.
-    Beat(OverlayId),
+    Heartbeat(OverlayId),
     /// Abandons the pending parent switch.
-    Pending(OverlayId),
+    Switch(OverlayId),
     /// Continues the search for a parent.
     Search(OverlayId),
     /// Sends changed link-state rows to the spanner neighbours.
@@ -50,22 +50,28 @@ pub(crate) struct Local {
     pub(crate) id: NodeId,
     pub(crate) hint: Hint,
     pub(crate) position: Option<Position>,
-    pub(crate) rtts: Rtts,
-    pub(crate) links: Links,
-    pub(crate) prices: Prices,
+    pub(crate) rtts: RttCache,
+    pub(crate) connections: Connections,
+    pub(crate) prices: LocalPrices,
     /// Overlays in which this node is a helper; at most `Config::overlays_max`. Overflow: the
     /// overlay is not marked, so parents have no extra slot for this node.
-    pub(crate) lent: BTreeSet<OverlayId>,
+    pub(crate) helped: BTreeSet<OverlayId>,
     /// Number of memberships that share the node's probe budget.
     pub(crate) overlays: usize,
-    /// Measurements requested so far, in all overlays.
-    pub(crate) asked: u32,
-    /// Peers to measure, collected during the current mutation.
-    targets: Vec<Contact>,
-    /// Peers to measure although their RTT is known.
-    doubted: Vec<Contact>,
+    probes: ProbeBatch,
     /// Messages of each connected peer since the last sweep.
     received: BTreeMap<NodeId, u32>,
+}
+
+/// The measurement requests of the current mutation.
+#[derive(Debug, Default)]
+struct ProbeBatch {
+    /// Peers for which a cached result suffices.
+    targets: Vec<Contact>,
+    /// Peers to measure although their RTT is known.
+    repeats: Vec<Contact>,
+    /// Requests since the start, in all overlays. Wraps around.
+    total: u32,
 }
 
 impl Local {
@@ -79,14 +85,12 @@ impl Local {
             id,
             hint: Hint::default(),
             position: None,
-            rtts: Rtts::new(config.rtts_max),
-            links: Links::new(config.holds_max),
-            prices: Prices::default(),
-            lent: BTreeSet::new(),
+            rtts: RttCache::new(config.peers.rtts_max),
+            connections: Connections::new(config.peers.holds_max),
+            prices: LocalPrices::default(),
+            helped: BTreeSet::new(),
             overlays: 0,
-            asked: 0,
-            targets: Vec::new(),
-            doubted: Vec::new(),
+            probes: ProbeBatch::default(),
             received: BTreeMap::new(),
             config,
         }
@@ -96,11 +100,11 @@ impl Local {
     pub(crate) fn send(&mut self, to: NodeId, message: Message) {
         self.timers
             .set_earliest(Timer::Sweep, self.now + self.config.tick);
-        let until = self.now + self.config.hold;
-        match self.links.send(to, message, until) {
-            Sent::Now(message) => self.output(to, message),
-            Sent::Later(true) => self.outputs.push_back(Output::Dial(to)),
-            Sent::Later(false) => {}
+        let until = self.now + self.config.peers.hold;
+        match self.connections.send(to, message, until) {
+            SendOutcome::Now(message) => self.output(to, message),
+            SendOutcome::Later(true) => self.outputs.push_back(Output::Dial(to)),
+            SendOutcome::Later(false) => {}
         }
     }
 
@@ -108,8 +112,8 @@ impl Local {
     pub(crate) fn hold(&mut self, peer: NodeId) {
         self.timers
             .set_earliest(Timer::Sweep, self.now + self.config.tick);
-        let until = self.now + self.config.hold;
-        if self.links.hold(peer, until) {
+        let until = self.now + self.config.peers.hold;
+        if self.connections.hold(peer, until) {
             self.outputs.push_back(Output::Dial(peer));
         }
     }
@@ -118,7 +122,7 @@ impl Local {
     pub(crate) fn admit(&mut self, from: NodeId) -> bool {
         let at = self.now + self.config.tick;
         self.timers.set_earliest(Timer::Sweep, at);
-        let max = self.config.messages_per_tick_max;
+        let max = self.config.peers.messages_per_tick_max;
         let count = self.received.entry(from).or_default();
         *count = count.saturating_add(1);
         if *count == max + 1 {
@@ -130,32 +134,34 @@ impl Local {
 
     /// Releases the peers whose hold has expired, and resets the message counters.
     pub(crate) fn sweep(&mut self, needed: impl Fn(NodeId) -> bool) {
-        for peer in self.links.sweep(self.now, needed) {
+        for peer in self.connections.sweep(self.now, needed) {
             self.outputs.push_back(Output::Release(peer));
         }
         self.received.clear();
-        if !self.links.idle() {
+        if !self.connections.idle() {
             self.timers.set(Timer::Sweep, self.now + self.config.tick);
         }
     }
 
     /// Requests a measurement of `contact`, unless one is in progress or has recently failed.
-    pub(crate) fn measure(&mut self, asker: OverlayId, contact: &Contact) {
-        let wanted = self.targets.len() < TARGETS_MAX
+    pub(crate) fn measure(&mut self, requester: OverlayId, contact: &Contact) {
+        let wanted = self.probes.targets.len() < TARGETS_MAX
             && contact.id != self.id
-            && self.rtts.open(self.now, contact.id, asker);
+            && self.rtts.begin_request(self.now, contact.id, requester);
         if wanted {
-            self.asked = self.asked.wrapping_add(1);
-            self.targets.push(contact.clone());
+            self.probes.total = self.probes.total.wrapping_add(1);
+            self.probes.targets.push(contact.clone());
         }
     }
 
     /// Like [`Self::measure`], but bypasses cached results. The minimum of several measurements is
     /// closer to the true RTT.
-    pub(crate) fn measure_again(&mut self, asker: OverlayId, contact: &Contact) {
-        if self.doubted.len() < TARGETS_MAX && self.rtts.open(self.now, contact.id, asker) {
-            self.asked = self.asked.wrapping_add(1);
-            self.doubted.push(contact.clone());
+    pub(crate) fn measure_again(&mut self, requester: OverlayId, contact: &Contact) {
+        if self.probes.repeats.len() < TARGETS_MAX
+            && self.rtts.begin_request(self.now, contact.id, requester)
+        {
+            self.probes.total = self.probes.total.wrapping_add(1);
+            self.probes.repeats.push(contact.clone());
         }
     }
 
@@ -164,15 +170,20 @@ impl Local {
         self.rtts.fresh(self.now, peer, self.config.rtt_age)
     }
 
+    /// Number of measurements requested since the start. Wraps around.
+    pub(crate) const fn probes_requested(&self) -> u32 {
+        self.probes.total
+    }
+
     pub(crate) fn event(&mut self, event: Event) {
         self.outputs.push_back(Output::Event(event));
     }
 
     /// Ends the mutation by emitting its measurement requests in batches.
     pub(crate) fn flush(&mut self) {
-        let targets = std::mem::take(&mut self.targets);
-        let doubted = std::mem::take(&mut self.doubted);
-        for (targets, age_max) in [(targets, self.config.rtt_age), (doubted, Duration::ZERO)] {
+        let targets = std::mem::take(&mut self.probes.targets);
+        let repeats = std::mem::take(&mut self.probes.repeats);
+        for (targets, age_max) in [(targets, self.config.rtt_age), (repeats, Duration::ZERO)] {
             if !targets.is_empty() {
                 self.event(Event::Measure { targets, age_max });
             }
@@ -180,15 +191,15 @@ impl Local {
     }
 
     pub(crate) fn on_connected(&mut self, peer: NodeId) {
-        self.rtts.on_heard(peer);
-        for message in self.links.on_connected(peer) {
+        self.rtts.mark_reachable(peer);
+        for message in self.connections.on_connected(peer) {
             self.output(peer, message);
         }
     }
 
     /// Ends the hold on a disconnected peer. The next message starts a new hold.
-    pub(crate) fn on_gone(&mut self, peer: NodeId) {
-        if self.links.on_gone(peer) {
+    pub(crate) fn on_disconnected(&mut self, peer: NodeId) {
+        if self.connections.on_disconnected(peer) {
             self.outputs.push_back(Output::Release(peer));
         }
     }
@@ -218,9 +229,9 @@ impl Local {
 impl Local {
     pub(crate) fn state_len(&self) -> usize {
         self.rtts.state_len()
-            + self.links.state_len()
+            + self.connections.state_len()
             + self.received.len()
-            + self.targets.len()
-            + self.doubted.len()
+            + self.probes.targets.len()
+            + self.probes.repeats.len()
     }
 }

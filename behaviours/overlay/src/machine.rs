@@ -9,9 +9,12 @@ use crate::{
     Capacity, Command, Config, Event, Kind, Message, Refusal, Status,
     local::{Local, Timer},
     member::Member,
-    price::Prices,
-    spanner,
-    wire::{ALPHA_MILLI, Answer, Beat, Body, Parting, Purpose, Reason, UNBOUNDED, Verdict},
+    price::LocalPrices,
+    spanner::MeshChannel,
+    wire::{
+        ALPHA_MILLI, Body, Heartbeat, LeaveReason, Purpose, Reason, SwitchDecision, SwitchReply,
+        UNBOUNDED,
+    },
 };
 
 /// All overlay memberships of one node. The crate documentation describes the protocol, and
@@ -84,7 +87,9 @@ impl Overlay {
                 coordinate,
             } => self.on_measured(peer, rtt_us, floor_us, coordinate.map(Position::from)),
             Command::Try { overlay, parent } => {
-                self.on_member(overlay, |member, local| member.on_promised(local, parent));
+                self.on_member(overlay, |member, local| {
+                    member.on_slot_reserved(local, parent);
+                });
             }
             Command::Lend { overlay, lends } => self.lend(overlay, lends),
             Command::Cap { overlay, capacity } => self.set_capacity(overlay, capacity),
@@ -97,7 +102,7 @@ impl Overlay {
             Command::Hint(hint) => self.local.hint = hint,
             Command::Price { half_us } => self.reprice(|it| it.set_half(half_us)),
             Command::Surcharge { half_us } => self.reprice(|it| it.set_surcharge(half_us)),
-            Command::Provider(inside) => self.reprice(|it| it.set_inside(inside)),
+            Command::Provider(provider) => self.reprice(|it| it.set_provider(provider)),
             Command::LinkCost { peer, cost_us } => self.reprice(|it| it.set_link(peer, cost_us)),
             Command::Reroot { overlay, root } => {
                 self.on_member(overlay, |member, local| member.reroot(local, root));
@@ -115,9 +120,9 @@ impl Overlay {
         }
     }
 
-    fn reprice(&mut self, change: impl FnOnce(&mut Prices)) {
+    fn reprice(&mut self, change: impl FnOnce(&mut LocalPrices)) {
         change(&mut self.local.prices);
-        self.on_members(Member::on_prices);
+        self.on_members(Member::on_prices_changed);
     }
 
     fn join(
@@ -148,27 +153,27 @@ impl Overlay {
         }
         self.members.insert(overlay, member);
         self.local.overlays = self.members.len();
-        self.on_member(overlay, Member::begin);
+        self.on_member(overlay, Member::start);
         Ok(())
     }
 
     fn lend(&mut self, overlay: OverlayId, lends: bool) {
-        let lent = &mut self.local.lent;
+        let helped = &mut self.local.helped;
         if !lends {
-            lent.remove(&overlay);
-        } else if lent.len() < self.local.config.overlays_max {
-            lent.insert(overlay);
+            helped.remove(&overlay);
+        } else if helped.len() < self.local.config.overlays_max {
+            helped.insert(overlay);
         }
     }
 
     fn leave(&mut self, overlay: OverlayId) -> Result<(), Refusal> {
         let member = self.members.remove(&overlay).ok_or(Refusal::NotMember)?;
         self.local.overlays = self.members.len();
-        member.say_goodbye(&mut self.local);
+        member.leave(&mut self.local);
         for timer in [
             Timer::Tick,
-            Timer::Beat,
-            Timer::Pending,
+            Timer::Heartbeat,
+            Timer::Switch,
             Timer::Search,
             Timer::Mesh,
         ] {
@@ -179,14 +184,14 @@ impl Overlay {
 
     fn set_knob(&mut self, overlay: OverlayId, alpha_milli: u32) -> Result<(), Refusal> {
         let member = self.members.get_mut(&overlay).ok_or(Refusal::NotMember)?;
-        if !member.is_root(&self.local) {
+        if !member.tree().is_root(&self.local) {
             return Err(Refusal::NotRoot);
         }
         if !ALPHA_MILLI.contains(&alpha_milli) {
             return Err(Refusal::Knob);
         }
-        if member.knob_milli() != alpha_milli {
-            member.turn_knob(&mut self.local, alpha_milli);
+        if member.tree().knob_milli() != alpha_milli {
+            member.set_knob(&mut self.local, alpha_milli);
         }
         Ok(())
     }
@@ -229,7 +234,7 @@ impl Overlay {
         if self.members.values().any(used) {
             // Dismiss the peer first, so that the parent search that may follow skips it.
             self.dismiss(peer);
-            self.on_gone(peer);
+            self.on_disconnected(peer);
         }
     }
 
@@ -242,13 +247,13 @@ impl Overlay {
     }
 
     fn on_message(&mut self, from: NodeId, message: Message) {
-        if !self.local.links.connected(from) {
+        if !self.local.connections.connected(from) {
             self.on_connected(from);
         }
         if !self.local.admit(from) {
             return;
         }
-        self.local.rtts.on_heard(from);
+        self.local.rtts.mark_reachable(from);
         let Message {
             overlay,
             epoch,
@@ -262,24 +267,24 @@ impl Overlay {
             Body::Gossip(gossip) => member.on_gossip(local, from, &gossip),
             Body::Offer(offer) => member.on_offer(local, from, epoch, &offer),
             Body::Claim(claim) => member.on_claim(local, from, &claim),
-            Body::Flip(flip) => member.on_flip(local, from, *flip),
-            Body::Verdict(verdict) => member.on_verdict(local, from, epoch, *verdict),
+            Body::Flip(flip) => member.on_reversal(local, from, *flip),
+            Body::Verdict(verdict) => member.on_switch_reply(local, from, epoch, *verdict),
             Body::Beat(beat) => match *beat {
-                Beat::Down(down) => member.on_down(local, from, epoch, down),
-                Beat::Up(up) => member.on_up(local, from, epoch, &up),
+                Heartbeat::Down(down) => member.on_down(local, from, epoch, down),
+                Heartbeat::Up(up) => member.on_up(local, from, epoch, &up),
             },
             Body::Leave(leave) => member.on_leave(local, from, leave),
-            Body::Mesh(words) => member.on_mesh(local, from, *words),
+            Body::Mesh(message) => member.on_mesh(local, from, *message),
         });
     }
 
     /// Answers a message for an overlay that this node has not joined.
     fn on_unknown_overlay(&mut self, from: NodeId, overlay: OverlayId, body: &Body) {
         let answer = match body {
-            Body::Offer(offer) => Body::Verdict(Box::new(Verdict {
+            Body::Offer(offer) => Body::Verdict(Box::new(SwitchReply {
                 of: from,
                 serial: offer.serial,
-                answer: Answer::Refuse {
+                answer: SwitchDecision::Refuse {
                     reason: Reason::NotMember,
                     hints: Vec::new(),
                     standing: None,
@@ -287,8 +292,8 @@ impl Overlay {
             })),
             Body::Beat(_) | Body::Claim(_) => no_edge(),
             Body::Gossip(gossip) if gossip.purpose != Purpose::Answer => no_edge(),
-            Body::Mesh(words) => {
-                spanner::refuse(&mut self.local, overlay, 0, from, words);
+            Body::Mesh(message) => {
+                MeshChannel::new(overlay, 0).refuse(&mut self.local, from, message);
                 return;
             }
             Body::Gossip(_) | Body::Verdict(_) | Body::Flip(_) | Body::Leave(_) => return,
@@ -306,17 +311,17 @@ impl Overlay {
         self.on_members(|member, local| member.on_connected(local, peer));
     }
 
-    fn on_gone(&mut self, peer: NodeId) {
-        self.local.on_gone(peer);
-        self.on_members(|member, local| member.on_gone(local, peer));
+    fn on_disconnected(&mut self, peer: NodeId) {
+        self.local.on_disconnected(peer);
+        self.on_members(|member, local| member.on_disconnected(local, peer));
     }
 
     fn on_timer(&mut self, timer: Timer) {
         match timer {
             Timer::Sweep => self.sweep(),
             Timer::Tick(overlay) => self.on_member(overlay, Member::on_tick),
-            Timer::Beat(overlay) => self.on_member(overlay, Member::on_beat_timer),
-            Timer::Pending(overlay) => self.on_member(overlay, Member::on_pending_timeout),
+            Timer::Heartbeat(overlay) => self.on_member(overlay, Member::on_heartbeat_timer),
+            Timer::Switch(overlay) => self.on_member(overlay, Member::on_switch_timeout),
             Timer::Search(overlay) => self.on_member(overlay, Member::on_search_timer),
             Timer::Mesh(overlay) => self.on_member(overlay, Member::on_mesh_timer),
         }
@@ -331,13 +336,13 @@ impl Overlay {
     /// Applies `act` to one membership, if it exists.
     fn on_member(&mut self, overlay: OverlayId, act: impl FnOnce(&mut Member, &mut Local)) {
         if let Some(member) = self.members.get_mut(&overlay) {
-            mutate(member, &mut self.local, act);
+            member.mutate(&mut self.local, act);
         }
     }
 
     fn on_members(&mut self, mut act: impl FnMut(&mut Member, &mut Local)) {
         for member in self.members.values_mut() {
-            mutate(member, &mut self.local, &mut act);
+            member.mutate(&mut self.local, &mut act);
         }
     }
 }
@@ -353,7 +358,7 @@ impl Machine for Overlay {
         match input {
             Input::Command(command) => self.on_command(command),
             Input::Connected(peer) => self.on_connected(peer),
-            Input::Disconnected(peer) | Input::DialFailed(peer) => self.on_gone(peer),
+            Input::Disconnected(peer) | Input::DialFailed(peer) => self.on_disconnected(peer),
             Input::Received { from, message } => self.on_message(from, message),
         }
         self.local.flush();
@@ -371,8 +376,8 @@ impl Machine for Overlay {
         self.local.timers.next(|timer| match timer {
             Timer::Sweep => "sweep",
             Timer::Tick(_) => "tick",
-            Timer::Beat(_) => "beat",
-            Timer::Pending(_) => "pending parent switch",
+            Timer::Heartbeat(_) => "heartbeat",
+            Timer::Switch(_) => "pending parent switch",
             Timer::Search(_) => "parent search",
             Timer::Mesh(_) => "spanner update",
         })
@@ -383,20 +388,9 @@ impl Machine for Overlay {
     }
 }
 
-/// Applies `act` to a membership, and then reports its effects.
-fn mutate(member: &mut Member, local: &mut Local, act: impl FnOnce(&mut Member, &mut Local)) {
-    let (version, asked) = (member.version, local.asked);
-    act(member, local);
-    member.enforce_capacity(local);
-    let moves = member.version.wrapping_sub(version);
-    let probes = local.asked.wrapping_sub(asked);
-    member.census.on_mutation(local.now, moves, probes);
-    member.tell_edges(local);
-}
-
 fn no_edge() -> Body {
     Body::Leave(crate::wire::Leave {
-        why: Parting::NoEdge,
+        why: LeaveReason::NoEdge,
         to: None,
     })
 }
@@ -410,7 +404,7 @@ impl Overlay {
 
     /// Costs of the edges above the parent, nearest first, according to the known path.
     pub(crate) fn path_costs_us(&self, overlay: OverlayId) -> Vec<u32> {
-        self.members[&overlay].path_costs_us()
+        self.members[&overlay].tree().path_costs_us()
     }
 
     /// Total number of entries in all collections.

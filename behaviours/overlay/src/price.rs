@@ -17,12 +17,7 @@ use std::collections::BTreeMap;
 use opus_core::{NodeId, pack, packed};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::{
-    command::Inside,
-    local::Local,
-    member::{Member, Parent},
-    wire::RTT_US_MAX,
-};
+use crate::wire::RTT_US_MAX;
 
 /// Maximum number of peers with a cost override. Overflow: the new override is ignored.
 pub const LINKS_MAX: usize = 1_024;
@@ -33,7 +28,17 @@ pub const COST_US_MAX: u32 = RTT_US_MAX;
 /// Valid weights of a link inside a provider, in thousandths.
 pub const INSIDE_PERMILLE: std::ops::RangeInclusive<u32> = 1..=10_000;
 /// Descendants learn of a changed edge cost only if it differs by more than a tenth.
-const NEWS_SHARE: u32 = 10;
+const CHANGE_DIVISOR: u32 = 10;
+
+/// A network provider with its own price for internal links.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME-PUB Inside Provider
+pub struct Inside {
+    /// Non-zero identifier, the same at all nodes of the provider.
+    pub label: u32,
+    /// Cost of an internal link relative to its RTT, in thousandths; 1 to 10,000.
+    pub permille: u32,
+}
 
 /// The prices that a node announces.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,25 +54,25 @@ pub struct Price {
 
 /// The prices of this node, for all overlays.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Prices {
+pub(crate) struct LocalPrices {
     half_us: u32,
     /// Added to `half_us` while the uplink is busy.
     surcharge_us: u32,
-    inside: Option<Inside>,
+    provider: Option<Inside>,
     /// At most [`LINKS_MAX`].
     links: BTreeMap<NodeId, u32>,
 }
 
 /// Inputs to the cost of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Link {
+struct CostInputs {
     rtt_us: u32,
     /// Weight of the RTT, in thousandths.
     weight_permille: u32,
     /// Sum of the prices of both ends.
     halves_us: u32,
     /// The larger of the two operators' overrides.
-    set_us: Option<u32>,
+    override_us: Option<u32>,
 }
 
 packed!(Price {
@@ -100,7 +105,7 @@ impl Price {
     }
 
     /// The part of the price that third parties may relay.
-    pub(crate) fn hearsay(self) -> Self {
+    pub(crate) fn relayed(self) -> Self {
         Self {
             link_us: None,
             ..self
@@ -108,12 +113,12 @@ impl Price {
     }
 
     /// The price as a message field: `None` if all values are defaults.
-    pub(crate) fn told(self) -> Option<Self> {
+    pub(crate) fn announced(self) -> Option<Self> {
         (self != Self::default()).then_some(self)
     }
 }
 
-impl Prices {
+impl LocalPrices {
     /// Sets the price of one more link at this end.
     pub(crate) fn set_half(&mut self, half_us: u32) {
         self.half_us = half_us.min(HALF_US_MAX);
@@ -130,10 +135,10 @@ impl Prices {
     }
 
     /// Sets the provider of this node.
-    pub(crate) fn set_inside(&mut self, inside: Option<Inside>) {
-        self.inside = inside.map(|inside| Inside {
-            label: inside.label.max(1),
-            permille: inside
+    pub(crate) fn set_provider(&mut self, provider: Option<Inside>) {
+        self.provider = provider.map(|provider| Inside {
+            label: provider.label.max(1),
+            permille: provider
                 .permille
                 .clamp(*INSIDE_PERMILLE.start(), *INSIDE_PERMILLE.end()),
         });
@@ -153,73 +158,25 @@ impl Prices {
     }
 
     /// The price to announce to `peer`.
-    pub(crate) fn told(&self, peer: NodeId) -> Option<Price> {
+    pub(crate) fn announced(&self, peer: NodeId) -> Option<Price> {
         let price = Price {
             half_us: self.half_us(),
-            provider: self.inside.map_or(0, |inside| inside.label),
+            provider: self.provider.map_or(0, |provider| provider.label),
             link_us: self.links.get(&peer).copied(),
         };
-        price.told()
+        price.announced()
     }
 
     /// Cost of a link with RTT `rtt_us` to `peer`, which has announced the price `theirs`.
     pub(crate) fn cost_us(&self, peer: NodeId, theirs: Price, rtt_us: u32) -> u32 {
-        let inside = self.inside.filter(|ours| ours.label == theirs.provider);
-        let link = Link {
+        let provider = self.provider.filter(|ours| ours.label == theirs.provider);
+        let link = CostInputs {
             rtt_us,
-            weight_permille: inside.map_or(1_000, |inside| inside.permille),
+            weight_permille: provider.map_or(1_000, |provider| provider.permille),
             halves_us: self.half_us() + theirs.half_us,
-            set_us: self.links.get(&peer).copied().max(theirs.link_us),
+            override_us: self.links.get(&peer).copied().max(theirs.link_us),
         };
         cost_us(link)
-    }
-}
-
-impl Parent {
-    /// What the edge to this parent costs.
-    pub(crate) fn cost_us(&self, local: &Local) -> u32 {
-        let prices = &local.prices;
-        prices.cost_us(self.contact.id, self.price, self.rtt_us)
-    }
-}
-
-impl Member {
-    /// What the edge to the parent costs, if not what its round trip says: for those below.
-    pub(crate) fn edge_told_us(&self, local: &Local) -> Option<u32> {
-        let parent = self.parent.as_ref()?;
-        Some(parent.cost_us(local)).filter(|&us| us != parent.rtt_us)
-    }
-
-    /// Takes over what the parent says of its price and of the edge above it.
-    pub(crate) fn on_parents_price(
-        &mut self,
-        local: &mut Local,
-        price: Option<Price>,
-        edge_us: Option<u32>,
-    ) {
-        let Some(parent) = &mut self.parent else {
-            return;
-        };
-        if is_news(parent.edge_us, edge_us) {
-            parent.edge_us = edge_us;
-            self.path_serial = self.path_serial.wrapping_add(1);
-        }
-        let price = price.unwrap_or_default();
-        if std::mem::replace(&mut parent.price, price) != price {
-            self.reconsider(local);
-        }
-    }
-
-    /// The prices of this node are others: those below hear at once, the others by gossip.
-    pub(crate) fn on_prices(&mut self, local: &mut Local) {
-        self.reconsider(local);
-        self.beat_children(local);
-    }
-
-    /// Some link costs more or less than before: this member looks around like one that moved.
-    fn reconsider(&mut self, local: &mut Local) {
-        self.idle = 0;
-        self.hurry(local, 0);
     }
 }
 
@@ -237,8 +194,8 @@ impl Price {
 }
 
 /// The override if there is one, otherwise the weighted RTT plus the prices of both ends.
-fn cost_us(link: Link) -> u32 {
-    if let Some(us) = link.set_us {
+fn cost_us(link: CostInputs) -> u32 {
+    if let Some(us) = link.override_us {
         return us;
     }
     let weighed_us = u64::from(link.rtt_us) * u64::from(link.weight_permille) / 1_000;
@@ -247,9 +204,9 @@ fn cost_us(link: Link) -> u32 {
 }
 
 /// Whether an edge cost has changed enough to inform the descendants.
-fn is_news(known_us: Option<u32>, us: Option<u32>) -> bool {
+pub(crate) fn is_significant_change(known_us: Option<u32>, us: Option<u32>) -> bool {
     match (known_us, us) {
-        (Some(known_us), Some(us)) => known_us.abs_diff(us) > known_us / NEWS_SHARE,
+        (Some(known_us), Some(us)) => known_us.abs_diff(us) > known_us / CHANGE_DIVISOR,
         (None, None) => false,
         (Some(_), None) | (None, Some(_)) => true,
     }
@@ -261,24 +218,24 @@ mod tests {
 
     const PEER: u32 = 7;
 
-    fn cost(prices: &Prices, theirs: Price, rtt_us: u32) -> u32 {
+    fn cost(prices: &LocalPrices, theirs: Price, rtt_us: u32) -> u32 {
         prices.cost_us(NodeId::from_index(PEER), theirs, rtt_us)
     }
 
     #[test]
     fn link_costs_its_rtt_without_prices() {
-        let prices = Prices::default();
+        let prices = LocalPrices::default();
         for rtt_us in [1, 999, RTT_US_MAX] {
             assert_eq!(cost(&prices, Price::default(), rtt_us), rtt_us);
         }
-        assert_eq!(prices.told(NodeId::from_index(PEER)), None);
+        assert_eq!(prices.announced(NodeId::from_index(PEER)), None);
     }
 
     #[test]
     fn cost_adds_both_prices_and_applies_provider_weight() {
-        let mut prices = Prices::default();
+        let mut prices = LocalPrices::default();
         prices.set_half(500);
-        prices.set_inside(Some(Inside {
+        prices.set_provider(Some(Inside {
             label: 9,
             permille: 300,
         }));
@@ -289,13 +246,13 @@ mod tests {
         };
         assert_eq!(cost(&prices, theirs(8), 10_000), 10_570);
         assert_eq!(cost(&prices, theirs(9), 10_000), 3_570);
-        prices.set_inside(None);
+        prices.set_provider(None);
         assert_eq!(cost(&prices, theirs(0), 10_000), 10_570);
     }
 
     #[test]
     fn larger_override_replaces_the_computed_cost() {
-        let mut prices = Prices::default();
+        let mut prices = LocalPrices::default();
         prices.set_half(500);
         let theirs = Price {
             link_us: Some(40),
@@ -304,16 +261,16 @@ mod tests {
         assert_eq!(cost(&prices, theirs, 10_000), 40);
         prices.set_link(NodeId::from_index(PEER), Some(90));
         assert_eq!(cost(&prices, theirs, 10_000), 90);
-        assert_eq!(cost(&prices, theirs.hearsay(), 10_000), 90);
+        assert_eq!(cost(&prices, theirs.relayed(), 10_000), 90);
         prices.set_link(NodeId::from_index(PEER), None);
         assert_eq!(cost(&prices, Price::default(), 10_000), 10_500);
     }
 
     #[test]
     fn clamps_prices_and_bounds_the_override_table() {
-        let mut prices = Prices::default();
+        let mut prices = LocalPrices::default();
         prices.set_half(u32::MAX);
-        prices.set_inside(Some(Inside {
+        prices.set_provider(Some(Inside {
             label: 0,
             permille: u32::MAX,
         }));
@@ -324,8 +281,8 @@ mod tests {
         };
         let theirs = theirs.clamped();
         assert_eq!(cost(&prices, theirs, 1), 1);
-        assert_eq!(cost(&prices, theirs.hearsay(), RTT_US_MAX), COST_US_MAX);
-        assert_eq!(cost(&prices, theirs.hearsay(), 1), 2 * HALF_US_MAX + 10);
+        assert_eq!(cost(&prices, theirs.relayed(), RTT_US_MAX), COST_US_MAX);
+        assert_eq!(cost(&prices, theirs.relayed(), 1), 2 * HALF_US_MAX + 10);
         for index in 0..2_000 {
             prices.set_link(NodeId::from_index(index), Some(5));
         }
@@ -336,9 +293,9 @@ mod tests {
 
     #[test]
     fn ignores_cost_changes_up_to_a_tenth() {
-        assert!(!is_news(None, None));
-        assert!(!is_news(Some(100), Some(110)));
-        assert!(is_news(Some(100), Some(111)));
-        assert!(is_news(Some(100), None));
+        assert!(!is_significant_change(None, None));
+        assert!(!is_significant_change(Some(100), Some(110)));
+        assert!(is_significant_change(Some(100), Some(111)));
+        assert!(is_significant_change(Some(100), None));
     }
 }

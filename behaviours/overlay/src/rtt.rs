@@ -9,43 +9,43 @@ use opus_core::{NodeId, OverlayId, Time};
 use opus_model::Position;
 
 /// An unanswered request may be repeated after this time. The probe's own timeout is shorter.
-const OPEN: Duration = Duration::from_secs(15);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// An unreachable peer is not measured again for this time.
-const UNREACHABLE: Duration = Duration::from_secs(60);
+const UNREACHABLE_FOR: Duration = Duration::from_secs(60);
 
 /// Minimum interval between two measurements that count as independent samples of a path.
-pub(crate) const APART: Duration = Duration::from_secs(60);
+pub(crate) const SAMPLE_GAP: Duration = Duration::from_secs(60);
 
 /// After a pause of this length the route may have changed, and the sample count restarts.
-const SERIES: Duration = Duration::from_secs(600);
+const SERIES_GAP: Duration = Duration::from_secs(600);
 
 /// Measured RTTs and outstanding measurement requests.
 #[derive(Debug)]
-pub(crate) struct Rtts {
+pub(crate) struct RttCache {
     max: usize,
-    known: BTreeMap<NodeId, Path>,
+    known: BTreeMap<NodeId, Measurement>,
     /// Outstanding requests, with their start time and the requesting overlay.
-    open: BTreeMap<NodeId, (Time, OverlayId)>,
+    requests: BTreeMap<NodeId, (Time, OverlayId)>,
 }
 
 #[derive(Debug)]
-struct Path {
+struct Measurement {
     rtt_us: Option<u32>,
     position: Option<Position>,
     at: Time,
     /// The overlay that requested the measurement; `None` if the peer reported the RTT.
-    asker: Option<OverlayId>,
+    requester: Option<OverlayId>,
     /// Number of independent samples in the current series.
-    checks: u8,
+    samples: u8,
 }
 
-impl Rtts {
+impl RttCache {
     /// Creates a cache for at most `max` peers. Overflow: the oldest entry is evicted.
     pub(crate) fn new(max: usize) -> Self {
         Self {
             max,
             known: BTreeMap::new(),
-            open: BTreeMap::new(),
+            requests: BTreeMap::new(),
         }
     }
 
@@ -57,7 +57,7 @@ impl Rtts {
         rtt_us: Option<u32>,
         position: Option<Position>,
     ) {
-        let asker = self.open.remove(&peer).map(|(_, asker)| asker);
+        let requester = self.requests.remove(&peer).map(|(_, requester)| requester);
         if self.known.len() >= self.max && !self.known.contains_key(&peer) {
             let oldest = self.known.iter().min_by_key(|(_, rtt)| rtt.at);
             if let Some(oldest) = oldest.map(|(&id, _)| id) {
@@ -65,21 +65,21 @@ impl Rtts {
             }
         }
         let before = self.known.get(&peer);
-        let apart = before.is_none_or(|before| before.at + APART <= now);
-        let lately = before.filter(|before| before.at + SERIES > now);
-        let checks = lately.map_or(0, |before| before.checks);
-        let path = Path {
+        let is_independent = before.is_none_or(|before| before.at + SAMPLE_GAP <= now);
+        let in_series = before.filter(|before| before.at + SERIES_GAP > now);
+        let samples = in_series.map_or(0, |before| before.samples);
+        let measurement = Measurement {
             rtt_us,
             position: position.or_else(|| before?.position),
             at: now,
-            asker: before.and_then(|before| before.asker).or(asker),
-            checks: checks.saturating_add(u8::from(apart)),
+            requester: before.and_then(|before| before.requester).or(requester),
+            samples: samples.saturating_add(u8::from(is_independent)),
         };
-        self.known.insert(peer, path);
+        self.known.insert(peer, measurement);
     }
 
     /// Stores an RTT that the peer has measured. It never replaces or evicts a local measurement.
-    pub(crate) fn on_told(&mut self, now: Time, peer: NodeId, rtt_us: u32) {
+    pub(crate) fn on_reported(&mut self, now: Time, peer: NodeId, rtt_us: u32) {
         let full = self.known.len() >= self.max && !self.known.contains_key(&peer);
         if full {
             return;
@@ -87,7 +87,7 @@ impl Rtts {
         if self
             .known
             .get(&peer)
-            .is_none_or(|path| path.rtt_us.is_none())
+            .is_none_or(|measurement| measurement.rtt_us.is_none())
         {
             self.on_measured(now, peer, Some(rtt_us), None);
         }
@@ -95,17 +95,18 @@ impl Rtts {
 
     /// Records a request to measure `peer`. Returns `false` if one is outstanding, the peer was
     /// recently unreachable, or the table is full.
-    pub(crate) fn open(&mut self, now: Time, peer: NodeId, asker: OverlayId) -> bool {
-        self.open.retain(|_, &mut (since, _)| since + OPEN > now);
-        if self.unreachable(now, peer) || self.open.contains_key(&peer) {
+    pub(crate) fn begin_request(&mut self, now: Time, peer: NodeId, requester: OverlayId) -> bool {
+        self.requests
+            .retain(|_, &mut (since, _)| since + REQUEST_TIMEOUT > now);
+        if self.unreachable(now, peer) || self.requests.contains_key(&peer) {
             return false;
         }
-        self.open.len() < self.max && self.open.insert(peer, (now, asker)).is_none()
+        self.requests.len() < self.max && self.requests.insert(peer, (now, requester)).is_none()
     }
 
     /// Number of outstanding requests.
-    pub(crate) fn open_len(&self) -> usize {
-        self.open.len()
+    pub(crate) fn outstanding(&self) -> usize {
+        self.requests.len()
     }
 
     /// The last measured RTT, regardless of its age.
@@ -120,15 +121,20 @@ impl Rtts {
     }
 
     /// Whether `peer` was measured at the request of an overlay other than `overlay`.
-    pub(crate) fn is_gift(&self, peer: NodeId, overlay: OverlayId) -> bool {
-        let asker = self.known.get(&peer).and_then(|path| path.asker);
-        asker.is_some_and(|asker| asker != overlay)
+    pub(crate) fn is_shared(&self, peer: NodeId, overlay: OverlayId) -> bool {
+        let requester = self
+            .known
+            .get(&peer)
+            .and_then(|measurement| measurement.requester);
+        requester.is_some_and(|requester| requester != overlay)
     }
 
     /// Number of independent samples of `peer`, and the time of the last measurement.
-    pub(crate) fn checks(&self, peer: NodeId) -> (u8, Time) {
-        let path = self.known.get(&peer);
-        path.map_or((0, Time::ZERO), |path| (path.checks, path.at))
+    pub(crate) fn samples(&self, peer: NodeId) -> (u8, Time) {
+        let measurement = self.known.get(&peer);
+        measurement.map_or((0, Time::ZERO), |measurement| {
+            (measurement.samples, measurement.at)
+        })
     }
 
     /// The peer's last known network coordinate.
@@ -140,11 +146,11 @@ impl Rtts {
     pub(crate) fn unreachable(&self, now: Time, peer: NodeId) -> bool {
         self.known
             .get(&peer)
-            .is_some_and(|rtt| rtt.rtt_us.is_none() && rtt.at + UNREACHABLE > now)
+            .is_some_and(|rtt| rtt.rtt_us.is_none() && rtt.at + UNREACHABLE_FOR > now)
     }
 
     /// Clears the unreachable mark of a peer that has connected or sent a message.
-    pub(crate) fn on_heard(&mut self, peer: NodeId) {
+    pub(crate) fn mark_reachable(&mut self, peer: NodeId) {
         if self
             .known
             .get(&peer)
@@ -156,9 +162,9 @@ impl Rtts {
 }
 
 #[cfg(test)]
-impl Rtts {
+impl RttCache {
     pub(crate) fn state_len(&self) -> usize {
-        self.known.len() + self.open.len()
+        self.known.len() + self.requests.len()
     }
 }
 
@@ -168,7 +174,7 @@ mod tests {
 
     #[test]
     fn evicts_oldest_rtt_when_full() {
-        let mut rtts = Rtts::new(2);
+        let mut rtts = RttCache::new(2);
         for index in 0..3 {
             let peer = NodeId::from_index(index);
             rtts.on_measured(Time::from_secs(index.into()), peer, Some(index), None);
@@ -181,41 +187,41 @@ mod tests {
     #[test]
     fn only_measurements_by_other_overlays_count_as_shared() {
         let [measured, reported] = [1, 2].map(NodeId::from_index);
-        let mut rtts = Rtts::new(8);
-        assert!(rtts.open(Time::ZERO, measured, OverlayId(1)));
+        let mut rtts = RttCache::new(8);
+        assert!(rtts.begin_request(Time::ZERO, measured, OverlayId(1)));
         rtts.on_measured(Time::ZERO, measured, Some(5), None);
-        rtts.on_told(Time::ZERO, reported, 5);
-        assert!(rtts.is_gift(measured, OverlayId(2)) && !rtts.is_gift(measured, OverlayId(1)));
-        assert!(!rtts.is_gift(reported, OverlayId(2)));
+        rtts.on_reported(Time::ZERO, reported, 5);
+        assert!(rtts.is_shared(measured, OverlayId(2)) && !rtts.is_shared(measured, OverlayId(1)));
+        assert!(!rtts.is_shared(reported, OverlayId(2)));
     }
 
     #[test]
     fn close_measurements_count_as_one_sample() {
         let peer = NodeId::from_index(1);
-        let mut rtts = Rtts::new(8);
+        let mut rtts = RttCache::new(8);
         for second in [0, 1, 2, 70] {
             rtts.on_measured(Time::from_secs(second), peer, Some(5), None);
         }
-        assert_eq!(rtts.checks(peer), (2, Time::from_secs(70)));
+        assert_eq!(rtts.samples(peer), (2, Time::from_secs(70)));
     }
 
     #[test]
     fn allows_one_outstanding_request_per_peer() {
         let peer = NodeId::from_index(1);
-        let mut rtts = Rtts::new(8);
-        assert!(rtts.open(Time::ZERO, peer, OverlayId(1)));
-        assert!(!rtts.open(Time::from_secs(1), peer, OverlayId(1)));
+        let mut rtts = RttCache::new(8);
+        assert!(rtts.begin_request(Time::ZERO, peer, OverlayId(1)));
+        assert!(!rtts.begin_request(Time::from_secs(1), peer, OverlayId(1)));
         rtts.on_measured(Time::from_secs(1), peer, Some(5), None);
-        assert!(rtts.open(Time::from_secs(1), peer, OverlayId(1)));
+        assert!(rtts.begin_request(Time::from_secs(1), peer, OverlayId(1)));
     }
 
     #[test]
     fn skips_unreachable_peer_until_it_connects() {
         let peer = NodeId::from_index(1);
-        let mut rtts = Rtts::new(8);
+        let mut rtts = RttCache::new(8);
         rtts.on_measured(Time::ZERO, peer, None, None);
-        assert!(!rtts.open(Time::from_secs(59), peer, OverlayId(1)));
-        rtts.on_heard(peer);
-        assert!(rtts.open(Time::from_secs(59), peer, OverlayId(1)));
+        assert!(!rtts.begin_request(Time::from_secs(59), peer, OverlayId(1)));
+        rtts.mark_reachable(peer);
+        assert!(rtts.begin_request(Time::from_secs(59), peer, OverlayId(1)));
     }
 }

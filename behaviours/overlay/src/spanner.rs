@@ -1,547 +1,384 @@
-//! The local k-spanner: edges of an overlay in which every member sends to every other.
+//! The distributed k-spanner, for overlays in which every member sends to every other.
 //!
-//! Each pair of members is to be within `k` times its round trip and 5 ms, over few and short
-//! edges. The drift tree runs beneath, without a bound: it carries the knob and the sums, names
-//! members, and its edges come first, so that the mesh is connected from the start.
+//! The *mesh* connects each pair of members within `k` times its RTT plus 5 ms, using few and short
+//! edges. A tree without a delay bound runs underneath. It carries the knob and the sums, discovers
+//! members, and provides the first edges, so the mesh is connected from the start.
 //!
-//! *A pair needs an edge if no way over shorter edges is within its bound.* That is the greedy
-//! algorithm's rule, and it holds for each pair alone: what is right for a pair depends on shorter
-//! edges only, so the mesh settles from the shortest edges up, in whatever order members act, and
-//! no two edges can each be kept because of the other.
+//! A pair needs an edge if no path *over shorter edges* satisfies its bound. This is the rule of
+//! the greedy algorithm, applied to each pair separately. The answer for a pair depends only on
+//! shorter edges. The mesh therefore converges from the shortest edges up, in whatever order
+//! members act.
 //!
-//! - *Table.* Each member says which edges it has, under a rising number; neighbours pass on the
-//!   rows of the 256 members nearest over the mesh, as changes. So each member reckons all ways
-//!   itself, over a graph that it knows (`table.rs`, `graph.rs`).
-//! - *Add.* The shortest measured pair that needs an edge offers itself; the other end looks with
-//!   both tables, beyond them with the distances to 16 landmarks, and accepts or tells the detour
-//!   (`edges.rs`, `marks.rs`).
-//! - *Bar.* At first only very short edges may be added, then longer ones: what would be dropped
-//!   again is not added (`rule.rs`).
-//! - *Drop.* The longest edge that has a detour over shorter ones goes, once a message has walked
-//!   that detour and pinned each of its edges (`drops.rs`).
-//! - *Meet.* Whom coordinates make out to need an edge is asked to measure the pair (`meet.rs`).
+//! - **Link state** (`table.rs`, `graph.rs`). Each member publishes its edges as a row, and keeps
+//!   the rows of the 256 nearest members. It computes all paths itself.
+//! - **Adding** (`add.rs`). A member offers an edge to the closest measured peer that needs one.
+//!   The peer searches both tables and the landmark distances for a detour, and accepts if there is
+//!   none.
+//! - **Threshold** (`rule.rs`). At first only very short edges may be added, then longer ones.
+//! - **Dropping** (`drop.rs`). The longest redundant edge is dropped once its detour is pinned.
+//! - **Probing** (`probing.rs`). Coordinates suggest which unmeasured pairs may need an edge.
 //!
-//! Weaknesses: a pair that nobody measured may be late: coordinates err. Rows of others are taken
-//! on trust, so a liar makes ways that are none. Delays that are no metric, or differ by direction,
-//! only cost edges.
+//! Weaknesses: an unmeasured pair can exceed the bound, because coordinates are imprecise. Rows are
+//! not signed, so a malicious member can invent paths. Asymmetric or non-metric delays only cost
+//! extra edges.
 //!
 //! Source: Opus 3.1; Althöfer et al. 1993, "On sparse spanners of weighted graphs".
 
-use std::{collections::BTreeMap, time::Duration};
-
-use opus_core::{NodeId, OverlayId, Time};
-use rand::RngExt;
-
-use crate::{
-    local::{Local, Timer},
-    member::Member,
-    view::KNOWN_TICKS,
-    wire::{Body, Message},
-};
-
-mod alone;
-mod drops;
-mod edges;
+mod add;
+mod channel;
+mod drop;
 mod graph;
-mod marks;
-mod meet;
+mod landmarks;
+mod measured;
+mod neighbours;
+mod probe_requests;
+mod probing;
+mod request;
 mod rule;
 mod sums;
 mod table;
-pub mod words;
+#[cfg(test)]
+mod tests;
+pub mod wire;
 
+use opus_core::{NodeId, Time};
+
+pub(crate) use self::channel::MeshChannel;
 pub use self::sums::MeshSums;
 use self::{
-    marks::Marks,
-    table::Table,
-    words::{Far, Mesh as Words, Short},
+    graph::{Rank, ShortestPaths},
+    landmarks::LandmarkTable,
+    measured::MeasuredPeers,
+    neighbours::MeshNeighbours,
+    probe_requests::ProbeRequests,
+    request::{RequestKind, RequestSlot},
+    table::LinkStateTable,
+    wire::{Distance, MeshMessage, ROWS_MAX, ShortId, TableUpdate},
+};
+use crate::{
+    ctx::Ctx,
+    discovery::{Discovery, KNOWN_TICKS},
+    local::Local,
 };
 
-/// Edges of one member. Overflow: offers are refused as full.
-pub(crate) const LINKS_MAX: usize = 64;
-/// Measured members remembered. Overflow: the one measured first is forgotten.
-const KNOWN_MAX: usize = 192;
-/// Changes wait so long for others before they are told.
-const FLUSH: Duration = Duration::from_millis(200);
-/// Offers and drops that a tick may begin, one after the other.
+/// Maximum number of offers and of drops per tick. They run one after the other.
 const OFFERS_PER_TICK: u8 = 8;
 const DROPS_PER_TICK: u8 = 4;
-/// A random member is measured each tick at first, then each tenth.
-const SAMPLE_TICKS: u32 = 24;
-const SAMPLE_EACH: u32 = 10;
-/// A measured member is remembered for so many times the age up to which a move relies on it.
-const STALE_AGES: u32 = 3;
 
-/// This member's part of the mesh.
+/// A measurement is kept for this multiple of `Config::rtt_age`.
+const RTT_AGES_MAX: u32 = 3;
+
+/// One member's part of the spanner.
 #[derive(Debug)]
-pub(crate) struct Mesh {
-    /// The knob, thousandths.
-    pub(crate) k_milli: u32,
-    me: Short,
-    /// Since when the bar rises.
-    began: Time,
+pub(crate) struct Spanner {
+    /// The knob, in thousandths.
+    k_milli: u32,
+    me: ShortId,
+    /// The time from which the length threshold grows.
+    threshold_start: Time,
     ticks: u32,
-    links: BTreeMap<NodeId, Link>,
-    had_edges: bool,
-    table: Table,
-    marks: Marks,
-    pending: Option<Pending>,
-    /// Of the last offer, question or walk.
-    serial: u32,
-    known: BTreeMap<NodeId, Known>,
-    /// The parent in the tree: until there is a way to it, its edge needs no bar.
-    anchor: Option<NodeId>,
-    /// The only members that may be neighbours, while the owner's limits restrict this one.
-    only: Option<Vec<NodeId>>,
-    offers: u8,
-    drops: u8,
-    /// Wishes of others to be measured that this tick still grants.
-    meets: u8,
-    /// Members that were asked to measure this one, or asked for it, and are not measured: those of
-    /// ten minutes, two and four a tick. Overflow: the limits of a tick hold them back.
-    met: BTreeMap<Short, meet::Asked>,
-    /// The table's shape when nobody was left to be met, and the tick.
-    met_all: (u64, u32),
-    /// What the last tick found of the measured pairs; of edges nothing.
-    measured: MeshSums,
+    neighbours: MeshNeighbours,
+    table: LinkStateTable,
+    landmarks: LandmarkTable,
+    measured: MeasuredPeers,
+    request: RequestSlot,
+    probe_requests: ProbeRequests,
+    /// The parent in the tree. While there is no path to it, its edge is exempt from the threshold.
+    tree_parent: Option<NodeId>,
+    offers_left: u8,
+    drops_left: u8,
+    /// Stretch of the measured pairs at the last tick. The fields for edges are unused.
+    stretch: MeshSums,
 }
 
-/// An edge of the mesh.
-#[derive(Clone, Debug)]
-struct Link {
-    rtt_us: u32,
-    heard: Time,
-    /// A walk has counted on it: it may not be dropped before.
-    pinned: Time,
-    /// A drop was in vain: no other before.
-    rests: Time,
-    /// Changes of the own table: told, confirmed, and when last told.
-    told: u64,
-    confirmed: u64,
-    told_at: Time,
-    /// When distances to landmarks were last told.
-    marks_at: Time,
-    /// Changes of the other's table that are known here.
-    learned: u64,
-}
-
-/// A measured member.
-#[derive(Clone, Copy, Debug)]
-struct Known {
-    rtt_us: u32,
-    at: Time,
-    /// No offer before.
-    not_before: Time,
-    /// Refusals in a row.
-    vain: u32,
-    /// The table's shape in which there was a way within the bound.
-    fine: Option<u64>,
-}
-
-/// What is under way; one thing at a time.
-#[derive(Clone, Copy, Debug)]
-struct Pending {
-    aim: Aim,
-    target: NodeId,
-    serial: u32,
-    until: Time,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Aim {
-    Add,
-    Ask,
-    Drop,
-}
-
-/// How messages of one overlay begin.
-#[derive(Clone, Copy, Debug)]
-struct Voice {
-    overlay: OverlayId,
-    epoch: u32,
-}
-
-impl Voice {
-    /// Changes are told in a moment.
-    fn flush_soon(self, local: &mut Local) {
-        let at = local.now + local.jittered(FLUSH);
-        local.timers.set_earliest(Timer::Mesh(self.overlay), at);
-    }
-
-    fn say(self, local: &mut Local, to: NodeId, words: Words) {
-        let message = Message {
-            overlay: self.overlay,
-            epoch: self.epoch,
-            body: Body::Mesh(Box::new(words)),
-        };
-        local.send(to, message);
-    }
-}
-
-impl Mesh {
-    /// A member without edges.
+impl Spanner {
+    /// Creates a member without edges.
     pub(crate) fn new(local: &Local, k_milli: u32) -> Self {
         let me = local.id.folded();
         Self {
             k_milli,
             me,
-            began: local.now,
+            threshold_start: local.now,
             ticks: 0,
-            links: BTreeMap::new(),
-            had_edges: false,
-            table: Table::new(me, local.now),
-            marks: Marks::new(me),
-            pending: None,
-            serial: 0,
-            known: BTreeMap::new(),
-            anchor: None,
-            only: None,
-            offers: 0,
-            drops: 0,
-            meets: 0,
-            met: BTreeMap::new(),
-            met_all: (0, 0),
-            measured: MeshSums::default(),
+            neighbours: MeshNeighbours::default(),
+            table: LinkStateTable::new(me, local.now),
+            landmarks: LandmarkTable::new(me),
+            measured: MeasuredPeers::default(),
+            request: RequestSlot::default(),
+            probe_requests: ProbeRequests::default(),
+            tree_parent: None,
+            offers_left: 0,
+            drops_left: 0,
+            stretch: MeshSums::default(),
         }
     }
 
-    /// The other ends, rising, with the round trip in microseconds.
-    pub(crate) fn links(&self) -> impl Iterator<Item = (NodeId, u32)> {
-        self.links.iter().map(|(&id, link)| (id, link.rtt_us))
+    /// Runs with each tick of the tree. `is_early`: the member is still in its early ticks.
+    pub(crate) fn on_tick(&mut self, cx: &mut Ctx<'_>, known: &Discovery, is_early: bool) {
+        if cx.tree.limited_cap().is_none() && !is_early {
+            self.probe(cx, known);
+        }
+        let channel = MeshChannel::of(cx.tree);
+        let (now, rtt_age) = (cx.local.now, cx.local.config.rtt_age);
+        // A new member changes its parent too often for the mesh to follow.
+        self.tree_parent = cx.tree.parent_id().filter(|_| !is_early);
+        if let Some(parent) = cx
+            .tree
+            .parent()
+            .filter(|p| !self.measured.contains(p.contact.id))
+        {
+            self.record_rtt(now, parent.contact.id, parent.rtt_us.max(1));
+        }
+        self.ticks = self.ticks.saturating_add(1);
+        self.offers_left = OFFERS_PER_TICK;
+        self.drops_left = DROPS_PER_TICK;
+        self.probe_requests.on_tick();
+        self.table.prune(now);
+        self.landmarks.tick(now);
+        self.measured.expire(now, rtt_age * RTT_AGES_MAX);
+        self.publish(cx.local, channel);
+        self.stretch = self
+            .measured
+            .stretch(now, rtt_age, self.k_milli, self.table.paths());
+        self.request_probes(cx.local, channel);
+        self.step(cx.local, channel);
+        self.probe_if_isolated(cx, known);
     }
 
-    /// What the node may see.
-    pub(crate) fn status(&self) -> crate::Mesh {
-        crate::Mesh {
-            edges: self.links().collect(),
-            reached: self.table.reached(),
+    /// Closes silent edges, and sends a heartbeat on the others.
+    pub(crate) fn on_heartbeat_timer(&mut self, cx: &mut Ctx<'_>) {
+        let channel = MeshChannel::of(cx.tree);
+        for peer in self.neighbours.silent(cx.local) {
+            self.remove_edge(cx.local, channel, peer);
+        }
+        self.flush(cx.local, channel, true);
+    }
+
+    /// Sends the table changes that have been collected.
+    pub(crate) fn on_flush_timer(&mut self, cx: &mut Ctx<'_>) {
+        self.table.prune_if_full(cx.local.now);
+        self.flush(cx.local, MeshChannel::of(cx.tree), false);
+    }
+
+    /// Handles a message from another member of the spanner.
+    pub(crate) fn dispatch(
+        &mut self,
+        local: &mut Local,
+        channel: MeshChannel,
+        from: NodeId,
+        message: MeshMessage,
+    ) {
+        match message {
+            MeshMessage::Offer(offer) => self.on_offer(local, channel, from, &offer),
+            MeshMessage::Verdict(reply) => self.on_offer_reply(local, channel, from, reply),
+            MeshMessage::News(update) => self.on_update(local, channel, from, update),
+            MeshMessage::Ask(query) => self.on_detour_query(local, channel, from, &query),
+            MeshMessage::Way(reply) => self.on_detour_reply(local, channel, from, reply),
+            MeshMessage::Drop(walk) => self.on_walk(local, channel, from, walk),
+            MeshMessage::Clear { serial } => self.on_walk_arrived(local, channel, from, serial),
+            MeshMessage::Meet(request) => self.on_probe_request(local, channel, from, request),
+            MeshMessage::Gone => self.remove_edge(local, channel, from),
         }
     }
 
-    /// Whether there is an edge to `peer`, or one under way.
-    pub(crate) fn has(&self, peer: NodeId) -> bool {
-        self.links.contains_key(&peer) || self.pending.is_some_and(|p| p.target == peer)
+    /// Records the RTT to `peer`, measured by either end.
+    pub(crate) fn on_rtt(&mut self, cx: &mut Ctx<'_>, peer: NodeId, rtt_us: u32) {
+        let channel = MeshChannel::of(cx.tree);
+        if self.record_rtt(cx.local.now, peer, rtt_us) {
+            self.publish(cx.local, channel);
+        }
+        if self.neighbours.is_isolated() {
+            self.step(cx.local, channel);
+        }
     }
 
-    /// Whether the owner's limits allow an edge to `peer`.
-    fn allows(&self, peer: NodeId) -> bool {
-        self.only.as_ref().is_none_or(|only| only.contains(&peer))
+    /// Pauses offers to `peer`, whose reduced capacity would make it refuse them.
+    pub(crate) fn on_peer_limited(&mut self, local: &Local, peer: NodeId) {
+        self.measured
+            .defer(peer, local.now + local.config.tick * KNOWN_TICKS);
     }
 
-    /// The knob has another value. A lowered one needs edges, short ones first.
-    pub(crate) fn turn(&mut self, now: Time, k_milli: u32) {
+    /// Closes the edge to `peer`, and drops its measurement if the peer may have failed. A
+    /// connection that served only a measurement closes routinely, so that measurement stays.
+    pub(crate) fn on_disconnected(&mut self, cx: &mut Ctx<'_>, known: &Discovery, peer: NodeId) {
+        let had_request = self.request.cancel_for(peer);
+        let is_down = cx.local.rtts.unreachable(cx.local.now, peer);
+        if is_down || had_request || self.neighbours.contains(peer) {
+            self.measured.remove(peer);
+        }
+        self.remove_edge(cx.local, MeshChannel::of(cx.tree), peer);
+        self.probe_if_isolated(cx, known);
+    }
+
+    /// Sets the knob. A lower k needs more edges, so the threshold starts again with short ones.
+    pub(crate) fn set_k(&mut self, now: Time, k_milli: u32) {
         if k_milli < self.k_milli {
-            self.began = now;
+            self.threshold_start = now;
         }
         self.k_milli = k_milli;
-        for known in self.known.values_mut() {
-            known.not_before = Time::ZERO;
-            known.vain = 0;
-            known.fine = None;
-        }
-    }
-
-    /// A round trip, measured here or at the other end.
-    fn on_rtt(&mut self, local: &mut Local, peer: NodeId, rtt_us: u32) -> bool {
-        if self.known.len() >= KNOWN_MAX && !self.known.contains_key(&peer) {
-            let oldest = self.known.iter().min_by_key(|(_, known)| known.at);
-            if let Some(oldest) = oldest.map(|(&id, _)| id) {
-                self.known.remove(&oldest);
-            }
-        }
-        let known = self.known.entry(peer).or_insert(Known {
-            rtt_us,
-            at: local.now,
-            not_before: Time::ZERO,
-            vain: 0,
-            fine: None,
-        });
-        known.fine = known.fine.filter(|_| known.rtt_us == rtt_us);
-        known.rtt_us = rtt_us;
-        known.at = local.now;
-        match self.links.get_mut(&peer) {
-            Some(link) if link.rtt_us.abs_diff(rtt_us) > link.rtt_us / 20 + 100 => {
-                link.rtt_us = rtt_us;
-                true
-            }
-            Some(_) | None => false,
-        }
-    }
-
-    /// Longest edge that may be added at present, microseconds.
-    fn bar_us(&self, local: &Local) -> u32 {
-        if self.is_alone() {
-            return u32::MAX;
-        }
-        let diameter = self.known.values().map(|known| known.rtt_us).max();
-        let after = local.now.since(self.began);
-        rule::bar_us(after, local.config.tick, diameter.unwrap_or(0)).unwrap_or(u32::MAX)
-    }
-
-    /// Own edges changed, or must be told anew.
-    fn publish(&mut self, local: &mut Local, voice: Voice) {
-        let edges = self.links.iter();
-        let edges = edges.map(|(id, link)| Far(id.folded(), link.rtt_us));
-        let edges = edges.collect();
-        if self.table.set_own(local.now, edges, local.position) {
-            voice.flush_soon(local);
-        }
-    }
-
-    fn unlink(&mut self, local: &mut Local, voice: Voice, peer: NodeId) {
-        if self.links.remove(&peer).is_some() {
-            self.publish(local, voice);
-        }
-        if self.is_alone() {
-            self.forget_refusals();
-        }
-    }
-
-    /// One thing at a time: adds what is needed, then drops what is not.
-    fn step(&mut self, local: &mut Local, voice: Voice) {
-        self.pending.take_if(|pending| pending.until <= local.now);
-        if self.pending.is_some() || self.add(local, voice) {
-            return;
-        }
-        self.drop_longest(local, voice);
-    }
-
-    fn tick(&mut self, local: &mut Local, voice: Voice) {
-        self.ticks = self.ticks.saturating_add(1);
-        self.offers = OFFERS_PER_TICK;
-        self.drops = DROPS_PER_TICK;
-        self.meets = meet::GRANTS_PER_TICK;
-        self.table.prune(local.now);
-        self.marks.tick(local.now);
-        let stale = local.config.rtt_age * STALE_AGES;
-        self.known.retain(|_, known| known.at + stale > local.now);
-        self.publish(local, voice);
-        self.look_at_pairs(local.now, local.config.rtt_age);
-        self.meet(local, voice);
-        self.step(local, voice);
-    }
-
-    /// Tells all neighbours what they have not heard; `beat`: even if that is nothing.
-    fn flush(&mut self, local: &mut Local, voice: Voice, beat: bool) {
-        let version = self.table.version();
-        let patience = local.config.beat * 2;
-        let mut more = false;
-        for (&peer, link) in &mut self.links {
-            let lost = link.told > link.confirmed && link.told_at + patience <= local.now;
-            if beat && lost {
-                link.told = link.confirmed;
-            }
-            let mut news = self.table.news(peer.folded(), link.told);
-            if link.told != news.upto && !news.rows.is_empty() {
-                link.told_at = local.now;
-            }
-            link.told = news.upto;
-            more |= news.upto < version;
-            if beat || !news.rows.is_empty() {
-                news.heard = link.learned;
-                news.marks = self.marks.news(link.marks_at);
-                link.marks_at = local.now;
-                voice.say(local, peer, Words::News(news));
-            }
-        }
-        if more {
-            voice.flush_soon(local);
-        }
-    }
-
-    fn hear(&mut self, local: &mut Local, voice: Voice, from: NodeId, words: Words) {
-        match words {
-            Words::Offer(offer) => self.on_offer(local, voice, from, &offer),
-            Words::Verdict(verdict) => self.on_verdict(local, voice, from, verdict),
-            Words::News(news) => self.on_news(local, voice, from, news),
-            Words::Ask(ask) => self.on_ask(local, voice, from, &ask),
-            Words::Way(way) => self.on_way(local, voice, from, way),
-            Words::Drop(walk) => self.on_walk(local, voice, from, walk),
-            Words::Clear { serial } => self.on_clear(local, voice, from, serial),
-            Words::Meet(meet) => self.on_meet(local, voice, from, meet),
-            Words::Gone => self.unlink(local, voice, from),
-        }
-    }
-
-    #[cfg(test)]
-    pub(crate) fn state_len(&self) -> usize {
-        self.links.len() + self.known.len() + self.met.len() + self.table.len() + self.marks.len()
-    }
-}
-
-impl Member {
-    fn voice(&self) -> Voice {
-        Voice {
-            overlay: self.overlay,
-            epoch: self.epoch,
-        }
+        self.measured.reset_decisions();
     }
 
     /// Restricts the mesh to the edges of the tree while the capacity is reduced. The number of
     /// children then bounds the copies that this member sends of each frame.
-    pub(crate) fn mesh_restrict(&mut self, local: &mut Local) {
-        if self.mesh.is_none() {
-            return;
-        }
-        let voice = self.voice();
-        let only = self.limited_cap().map(|_| {
-            let children = self.live_children().map(|(id, _)| id);
-            self.path().take(1).chain(children).collect()
+    pub(crate) fn apply_capacity(&mut self, cx: &mut Ctx<'_>) {
+        let allowed = cx.tree.limited_cap().map(|_| {
+            let children = cx.tree.live_children().map(|(id, _)| id);
+            cx.tree.parent_id().into_iter().chain(children).collect()
         });
-        let Some(mesh) = self.mesh.as_mut().filter(|mesh| mesh.only != only) else {
-            return;
-        };
-        mesh.only = only;
-        let barred = mesh.links.keys().filter(|&&peer| !mesh.allows(peer));
-        for peer in barred.copied().collect::<Vec<_>>() {
-            voice.say(local, peer, Words::Gone);
-            mesh.unlink(local, voice, peer);
+        let channel = MeshChannel::of(cx.tree);
+        for peer in self.neighbours.restrict(allowed) {
+            channel.send(cx.local, peer, MeshMessage::Gone);
+            self.remove_edge(cx.local, channel, peer);
         }
     }
 
-    /// Sends no offers to `peer` for a while: it announced that it would refuse them.
-    pub(crate) fn mesh_spare(&mut self, local: &Local, peer: NodeId) {
-        let known = self
-            .mesh
-            .as_mut()
-            .and_then(|mesh| mesh.known.get_mut(&peer));
-        if let Some(known) = known {
-            known.not_before = local.now + local.config.tick * KNOWN_TICKS;
+    /// Notifies all neighbours that their edges are closed.
+    pub(crate) fn leave(&self, cx: &mut Ctx<'_>) {
+        for peer in self.neighbours() {
+            MeshChannel::of(cx.tree).send(cx.local, peer, MeshMessage::Gone);
         }
     }
 
-    /// Beside each tick of the tree.
-    pub(crate) fn mesh_tick(&mut self, local: &mut Local) {
-        let voice = self.voice();
-        if self.mesh.is_some() && self.limited_cap().is_none() {
-            self.mesh_probe(local);
-        }
-        let Some(mesh) = &mut self.mesh else {
-            return;
-        };
-        let parent = self.parent.as_ref();
-        // A newcomer's parent changes too often to be followed.
-        let settled = parent.filter(|_| self.haste == 0);
-        mesh.anchor = settled.map(|parent| parent.contact.id);
-        if let Some(parent) = parent.filter(|p| !mesh.known.contains_key(&p.contact.id)) {
-            mesh.on_rtt(local, parent.contact.id, parent.rtt_us.max(1));
-        }
-        mesh.tick(local, voice);
-        self.mesh_return(local);
+    /// The neighbours, in ascending order.
+    pub(crate) fn neighbours(&self) -> impl Iterator<Item = NodeId> {
+        self.neighbours.iter().map(|(id, _)| id)
     }
 
-    /// Has members measured that look as if an edge were needed, and now and then any.
-    fn mesh_probe(&mut self, local: &mut Local) {
-        let Some(mesh) = &mut self.mesh else {
-            return;
-        };
-        if local.rtts.open_len() >= local.config.probes_open_max || self.haste > 0 {
-            return;
+    /// Whether there is an edge to `peer`, or a pending request.
+    pub(crate) fn involves(&self, peer: NodeId) -> bool {
+        self.neighbours.contains(peer) || self.request.target() == Some(peer)
+    }
+
+    pub(crate) fn status(&self) -> crate::Mesh {
+        crate::Mesh {
+            edges: self.neighbours.iter().collect(),
+            reached: self.table.reached(),
         }
-        let sampling = mesh.ticks < SAMPLE_TICKS || mesh.ticks.is_multiple_of(SAMPLE_EACH);
-        if sampling
-            && let Some(stranger) = self.pool.draw(&mut local.rng)
-            && !mesh.known.contains_key(&stranger.id)
-        {
-            local.measure(self.overlay, stranger);
-        }
-        let bar_us = mesh.bar_us(local);
-        let ranked = self.view.ranked(local, &self.place);
-        let reach = mesh.table.reach();
-        let suspect = ranked
+    }
+
+    /// This member's contribution to the branch sums.
+    pub(crate) fn sums(&self) -> MeshSums {
+        let counted = self
+            .neighbours
             .iter()
-            .filter(|ranked| !ranked.measured && !mesh.known.contains_key(&ranked.id))
-            .find(|ranked| ranked.rtt_us <= bar_us && reach.us(ranked.id.folded()).is_none());
-        if let Some(peer) = suspect.and_then(|ranked| self.view.get(ranked.id)) {
-            local.measure(self.overlay, &peer.contact);
+            .filter(|(id, _)| self.me < id.folded());
+        let (edges, cost_us) = counted.fold((0, 0), |(edges, cost_us), (_, rtt_us)| {
+            (edges + 1, cost_us + u64::from(rtt_us))
+        });
+        MeshSums {
+            edges,
+            cost_us,
+            degree_max: sums::saturating_u32(self.neighbours.len()),
+            ..self.stretch
         }
     }
 
-    /// Beside each beat of the tree: life signs, silent edges end.
-    pub(crate) fn mesh_beat(&mut self, local: &mut Local) {
-        let voice = self.voice();
-        let Some(mesh) = &mut self.mesh else {
+    /// Starts the next request, if none is pending. Adding edges takes precedence over dropping.
+    fn step(&mut self, local: &mut Local, channel: MeshChannel) {
+        self.request.expire(local.now);
+        if self.request.target().is_none() && !self.offer_edge(local, channel) {
+            self.drop_longest(local, channel);
+        }
+    }
+
+    fn on_update(
+        &mut self,
+        local: &mut Local,
+        channel: MeshChannel,
+        from: NodeId,
+        update: TableUpdate,
+    ) {
+        let Some(edge_us) = self.neighbours.on_update(local.now, from, &update) else {
+            // Only the sender has this edge. Unless it has just accepted an offer, correct that.
+            if !self.request.is(RequestKind::Add) || self.request.target() != Some(from) {
+                channel.send(local, from, MeshMessage::Gone);
+            }
             return;
         };
-        let silent = local.config.beat * local.config.beats_missed_max;
-        let gone = |link: &Link| link.heard + silent <= local.now;
-        let silent: Vec<NodeId> = mesh
-            .links
+        for distance in update.marks {
+            self.landmarks.learn(local.now, edge_us, distance);
+        }
+        let mut has_changed = false;
+        for row in update.rows {
+            has_changed |= self.table.learn(local.now, from.folded(), row);
+        }
+        if has_changed {
+            channel.schedule_flush(local);
+        }
+    }
+
+    /// Stores an RTT. Returns whether it has changed the weight of an edge.
+    fn record_rtt(&mut self, now: Time, peer: NodeId, rtt_us: u32) -> bool {
+        self.measured.insert(now, peer, rtt_us);
+        self.neighbours.update_rtt(peer, rtt_us)
+    }
+
+    fn add_edge(&mut self, local: &mut Local, channel: MeshChannel, peer: NodeId, rtt_us: u32) {
+        self.neighbours.insert(local, peer, rtt_us);
+        local.hold(peer);
+        self.publish(local, channel);
+    }
+
+    fn remove_edge(&mut self, local: &mut Local, channel: MeshChannel, peer: NodeId) {
+        if self.neighbours.remove(peer) {
+            self.publish(local, channel);
+        }
+        if self.neighbours.is_isolated() {
+            // All earlier refusals were based on paths that no longer exist.
+            self.measured.reset_decisions();
+        }
+    }
+
+    /// Updates the own row, and schedules its distribution if necessary.
+    fn publish(&mut self, local: &mut Local, channel: MeshChannel) {
+        let edges = self
+            .neighbours
             .iter()
-            .filter_map(|(&id, link)| gone(link).then_some(id))
-            .collect();
-        for peer in silent {
-            mesh.unlink(local, voice, peer);
-        }
-        mesh.flush(local, voice, true);
-    }
-
-    /// Changes have waited for long enough.
-    pub(crate) fn on_mesh_timer(&mut self, local: &mut Local) {
-        let voice = self.voice();
-        if let Some(mesh) = &mut self.mesh {
-            mesh.table.prune_if_full(local.now);
-            mesh.flush(local, voice, false);
-        }
-    }
-
-    /// A round trip to `peer`, measured here or there.
-    pub(crate) fn mesh_rtt(&mut self, local: &mut Local, peer: NodeId, rtt_us: u32) {
-        let voice = self.voice();
-        if let Some(mesh) = &mut self.mesh
-            && mesh.on_rtt(local, peer, rtt_us)
+            .map(|(id, rtt_us)| Distance(id.folded(), rtt_us));
+        if self
+            .table
+            .set_own(local.now, edges.collect(), local.position)
         {
-            mesh.publish(local, voice);
-        }
-        if let Some(mesh) = self.mesh.as_mut().filter(|mesh| mesh.is_alone()) {
-            mesh.step(local, voice);
+            channel.schedule_flush(local);
         }
     }
 
-    /// The connection to `peer` is gone: its edge ends, and with it what was measured. Who was
-    /// connected for a measurement alone is as far away as before.
-    pub(crate) fn mesh_gone(&mut self, local: &mut Local, peer: NodeId) {
-        let voice = self.voice();
-        if let Some(mesh) = &mut self.mesh {
-            let offered = mesh.pending.take_if(|pending| pending.target == peer);
-            let dead = local.rtts.unreachable(local.now, peer);
-            if dead || offered.is_some() || mesh.links.contains_key(&peer) {
-                mesh.known.remove(&peer);
-            }
-            mesh.unlink(local, voice, peer);
-        }
-        self.mesh_return(local);
+    fn flush(&mut self, local: &mut Local, channel: MeshChannel, is_heartbeat: bool) {
+        self.neighbours
+            .send_updates(local, channel, &self.table, &self.landmarks, is_heartbeat);
     }
 
-    /// The last words: all edges end.
-    pub(crate) fn mesh_goodbye(&self, local: &mut Local) {
-        let voice = self.voice();
-        if let Some(mesh) = &self.mesh {
-            for &peer in mesh.links.keys() {
-                voice.say(local, peer, Words::Gone);
-            }
+    /// Maximum RTT of a new edge, in microseconds.
+    fn threshold_us(&self, local: &Local) -> u32 {
+        if self.neighbours.is_isolated() {
+            return u32::MAX;
         }
+        let elapsed = local.now.since(self.threshold_start);
+        rule::threshold_us(elapsed, local.config.tick, self.measured.diameter_us())
+            .unwrap_or(u32::MAX)
     }
 
-    /// What another member of the mesh says.
-    pub(crate) fn on_mesh(&mut self, local: &mut Local, from: NodeId, words: Words) {
-        let voice = self.voice();
-        let Some(mesh) = &mut self.mesh else {
-            refuse(local, voice.overlay, voice.epoch, from, &words);
-            return;
-        };
-        mesh.hear(local, voice, from, words);
+    /// The paths that could be part of a detour around a direct edge of `rtt_us` to `peer`.
+    fn detour_paths(&mut self, peer: NodeId, rtt_us: u32) -> ShortestPaths {
+        let allowed_us = rule::allowed_us(self.k_milli, rtt_us);
+        self.table
+            .paths_below(Rank::of(rtt_us, self.me, peer.folded()), allowed_us)
+    }
+
+    /// The shortest of the [`Self::detour_paths`], as distances for a message to `peer`.
+    fn detour_distances(&mut self, peer: NodeId, rtt_us: u32) -> Vec<Distance> {
+        let paths = self.detour_paths(peer, rtt_us);
+        let mut distances: Vec<Distance> = paths.iter().map(|(id, us)| Distance(id, us)).collect();
+        distances.sort_unstable_by_key(|&Distance(id, us)| (us, id));
+        distances.truncate(ROWS_MAX);
+        distances
+    }
+
+    #[cfg(test)]
+    pub(crate) fn state_len(&self) -> usize {
+        let peers =
+            self.neighbours.len() + self.measured.iter().count() + self.probe_requests.len();
+        peers + self.table.len() + self.landmarks.len()
     }
 }
-
-/// After how long a member is offered an edge again that did not need one.
-fn patience(local: &mut Local, vain: u32) -> Duration {
-    let ticks = local.rng.random_range(10..=14);
-    local.config.tick * (ticks << vain.min(4))
-}
-
-/// Who is no member answers so.
-pub(crate) use self::edges::refuse;
-
-#[cfg(test)]
-mod tests;

@@ -1,15 +1,16 @@
 //! Test harness: overlay machines on a delay matrix in virtual time, with a stand-in for the probe.
 
+mod arbitrary;
 mod broken;
 mod build;
 mod census;
-mod commit;
 mod faults;
 mod hostile;
-mod mesh;
 mod price;
 mod refusals;
 mod retire;
+mod spanner;
+mod switch;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,321 +1,426 @@
-//! Parent choice: the rule by which a member improves its position in the tree.
+//! A member's position in the tree: root, knob, parent, children and delays.
 //!
-//! Each member drifts to the cheapest known parent that keeps its whole branch within the delay
-//! bound. Together, the members build a LAST from partial knowledge.
-//!
-//! Source: Opus 3.1; Khuller, Raghavachari, Young 1995.
+//! All parts of a membership read this state, and change it only through its methods. The methods
+//! for heartbeats, child slots and capacity limits are in the submodules of those names.
 
-use opus_core::NodeId;
+mod bound;
+mod capacity;
+mod edges;
+mod heartbeat;
+mod landmark_set;
+mod slots;
 
+use std::collections::BTreeMap;
+
+use opus_core::{Contact, NodeId, OverlayId, Time};
+use opus_model::Bearings;
+
+use self::landmark_set::{LandmarkSet, bearing_key};
+pub(crate) use self::{
+    bound::{Vantage, bound_us},
+    edges::{Child, Parent},
+    heartbeat::PathUpdate,
+};
 use crate::{
-    broken::{self, Rule},
-    wire::OfferKind,
+    Exploration, Kind,
+    local::Local,
+    wire::{
+        ALPHA_MILLI, Body, HOPS_MAX, Leave, LeaveReason, Message, Rate, SLACK_US_MAX, TreePosition,
+        UNBOUNDED,
+    },
 };
 
-/// The weight of an edge is its cost plus the resulting tree delay divided by this number.
-///
-/// Among edges of similar cost, this prefers the shorter path. That leaves slack for the
-/// descendants, so more of their cheap edges satisfy the bound. On ten networks of 200 members at
-/// alpha 1.5, the tree cost 0.968 of the central LAST without the term, and 0.959 with 6 %. With 3,
-/// 10, 15 and 20 % it cost 0.964 to 0.969.
-const DELAY_PART: u64 = 16;
+/// Number of initial measurements of the root whose minimum gives the direct delay. A single
+/// measurement during congestion would make the delay bound too loose.
+pub(crate) const DIRECT_SAMPLES: u8 = 3;
 
-/// A member's current attachment to the tree. Delays are RTTs in microseconds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Seat {
+/// The state that all parts of a membership share.
+#[derive(Debug)]
+pub(crate) struct TreeState {
+    overlay: OverlayId,
+    root: Contact,
+    /// The topology, with the current knob.
+    kind: Kind,
+    epoch: u32,
     /// Direct RTT to the root.
-    pub(crate) direct_us: u32,
-    /// RTT to the root along the tree.
-    pub(crate) delay_us: u32,
-    /// Cost of the edge to the parent.
-    pub(crate) cost_us: u32,
-    /// Extra delay that the branch tolerates.
-    pub(crate) slack_us: i64,
-    /// The knob.
-    pub(crate) alpha_milli: u32,
-    /// A new edge must weigh less than this fraction of the current edge, in thousandths.
-    pub(crate) gain_milli: u32,
-    /// Whether delay counts in the weight, so that a costlier edge can win with a shorter path.
-    pub(crate) may_rise: bool,
-    /// Whether the parent needs the slot for a closer member, at any cost to this one.
-    pub(crate) must_go: bool,
+    direct_us: Option<u32>,
+    /// RTT to the root along the tree. An orphan keeps its last value.
+    delay_us: u32,
+    parent: Option<Parent>,
+    /// Children and reservations, bounded by `limits`. Overflow: offers are refused as full.
+    children: BTreeMap<NodeId, Child>,
+    /// Number of parent switches. Wraps around.
+    version: u32,
+    /// Incremented whenever the path that is sent to the children changes.
+    path_serial: u32,
+    limits: ChildLimits,
+    /// Size of the overlay as counted by the root; 0 until known.
+    members: u32,
+    landmarks: LandmarkSet,
+    /// Snapshot for ranking the view, taken when the view is pruned.
+    vantage: Vantage,
 }
 
-/// A member that might become the parent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Candidate {
-    pub(crate) id: NodeId,
-    /// Measured RTT to the candidate.
-    pub(crate) rtt_us: u32,
-    /// Cost of an edge to the candidate.
-    pub(crate) cost_us: u32,
-    /// The candidate's tree delay, or a lower bound if it is unknown.
-    pub(crate) delay_us: u32,
-    /// Whether its tree position is recent enough for an offer.
-    pub(crate) fresh: bool,
-    /// Whether it has a free slot outside the reserve.
-    pub(crate) roomy: bool,
+/// Limits on the children of a member; see [`crate::Capacity`].
+#[derive(Debug)]
+struct ChildLimits {
+    /// Current maximum number of children.
+    cap: u8,
+    /// Maximum number of children without the owner's restrictions.
+    cap_max: u8,
+    keep: u8,
+    leaf: bool,
+    exploration: Exploration,
+    /// The time at which the number of children rose above `keep`.
+    surplus_since: Option<Time>,
+    /// The rate that the root announces.
+    rate: Option<Rate>,
 }
 
-/// Result of [`choose`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Choice {
-    /// No candidate is better than the current parent.
-    Stay,
-    /// The member is over its bound, and no candidate improves that.
-    Stuck,
-    /// This candidate looks best, but its tree position must be refreshed first.
-    Ask(NodeId),
-    /// Send an offer to this candidate.
-    Offer(NodeId, OfferKind),
-}
-
-/// The delay that `alpha` allows a node `direct_us` away from the root.
-pub(crate) fn bound_us(alpha_milli: u32, direct_us: u32) -> u32 {
-    let bound = u64::from(alpha_milli) * u64::from(direct_us) / 1_000;
-    u32::try_from(bound).unwrap_or(u32::MAX)
-}
-
-impl Seat {
-    /// Weight of an edge that costs `cost_us` and results in a tree delay of `delay_us`.
-    fn weight_us(&self, cost_us: u32, delay_us: u32) -> u64 {
-        let part = if self.may_rise {
-            u64::from(delay_us) / DELAY_PART
-        } else {
-            0
-        };
-        u64::from(cost_us) + part
-    }
-}
-
-/// Chooses the lightest candidate that meets three conditions:
-///
-/// 1. The member stays within its own delay bound.
-/// 2. The new edge is lighter than the current edge.
-/// 3. The delay rises by no more than the slack of the branch.
-///
-/// A member over its bound ignores the second condition, and falls back to any shorter path. A
-/// member that must go falls back to the shortest path with a free slot. The caller excludes
-/// candidates that would close a loop.
-pub(crate) fn choose(seat: &Seat, candidates: &[Candidate]) -> Choice {
-    let violates = seat.delay_us > bound_us(seat.alpha_milli, seat.direct_us);
-    let delay = |c: &Candidate| c.delay_us.saturating_add(c.rtt_us);
-    let best = candidates
-        .iter()
-        .filter(|c| fits(seat, c, violates))
-        .min_by_key(|c| (seat.weight_us(c.cost_us, delay(c)), delay(c), c.id));
-    let fallback = || {
-        candidates
-            .iter()
-            .filter(|c| seat.must_go && c.roomy || violates && delay(c) < seat.delay_us)
-            .min_by_key(|c| (delay(c), c.id))
-    };
-    let kind = if violates {
-        OfferKind::Violator
-    } else {
-        OfferKind::Cheaper
-    };
-    match best.or_else(fallback) {
-        Some(candidate) if candidate.fresh => Choice::Offer(candidate.id, kind),
-        Some(candidate) => Choice::Ask(candidate.id),
-        None if violates => Choice::Stuck,
-        None => Choice::Stay,
-    }
-}
-
-fn fits(seat: &Seat, candidate: &Candidate, violates: bool) -> bool {
-    let delay_us = candidate.delay_us.saturating_add(candidate.rtt_us);
-    let rise_us = i64::from(delay_us) - i64::from(seat.delay_us);
-    let within = delay_us <= bound_us(seat.alpha_milli, seat.direct_us);
-    let harmless = rise_us <= 0 || rise_us <= seat.slack_us || broken::is_broken(Rule::Slack);
-    let most_us = seat.weight_us(seat.cost_us, seat.delay_us) * u64::from(seat.gain_milli) / 1_000;
-    let cheaper = candidate.roomy && seat.weight_us(candidate.cost_us, delay_us) < most_us;
-    within && harmless && (violates || cheaper)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const SEAT: Seat = Seat {
-        direct_us: 100,
-        delay_us: 120,
-        cost_us: 60,
-        slack_us: 30,
-        alpha_milli: 1_500,
-        gain_milli: 995,
-        may_rise: true,
-        must_go: false,
-    };
-
-    fn candidate(index: u32, rtt_us: u32, delay_us: u32) -> Candidate {
-        Candidate {
-            id: NodeId::from_index(index),
-            rtt_us,
-            cost_us: rtt_us,
-            delay_us,
-            fresh: true,
-            roomy: true,
+impl TreeState {
+    /// Creates the state of a member without edges.
+    pub(crate) fn new(
+        local: &Local,
+        overlay: OverlayId,
+        root: Contact,
+        kind: Kind,
+        cap: u8,
+    ) -> Self {
+        let is_root = root.id == local.id;
+        let direct_us = if is_root { Some(0) } else { local.rtt(root.id) };
+        let cap = cap.clamp(1, 64);
+        Self {
+            overlay,
+            root,
+            kind,
+            epoch: u32::from(is_root),
+            direct_us,
+            delay_us: 0,
+            parent: None,
+            children: BTreeMap::new(),
+            version: 0,
+            path_serial: 1,
+            limits: ChildLimits {
+                cap,
+                cap_max: cap,
+                keep: u8::MAX,
+                leaf: false,
+                exploration: Exploration::Full,
+                surplus_since: None,
+                rate: None,
+            },
+            members: 0,
+            landmarks: LandmarkSet::default(),
+            vantage: Vantage {
+                direct_us,
+                alpha_milli: alpha_milli(kind),
+                bearings: Bearings::default(),
+            },
         }
     }
 
-    fn offer(index: u32, kind: OfferKind) -> Choice {
-        Choice::Offer(NodeId::from_index(index), kind)
+    /// Replaces the parent, and returns the previous one.
+    pub(crate) fn attach(&mut self, parent: Parent) -> Option<NodeId> {
+        self.version = self.version.wrapping_add(1);
+        self.invalidate_path();
+        self.parent.replace(parent).map(|old| old.contact.id)
     }
 
-    #[test]
-    fn chooses_cheapest_candidate_within_the_bound() {
-        let candidates = [
-            candidate(1, 20, 140),
-            candidate(2, 40, 100),
-            candidate(3, 50, 50),
-        ];
-        assert_eq!(choose(&SEAT, &candidates), offer(2, OfferKind::Cheaper));
+    /// Removes the parent, and returns its former ancestors, nearest first.
+    pub(crate) fn detach(&mut self) -> Vec<Contact> {
+        self.invalidate_path();
+        let hops = self
+            .parent
+            .take()
+            .into_iter()
+            .flat_map(|parent| parent.path);
+        hops.map(|hop| hop.contact).collect()
     }
 
-    #[test]
-    fn ranks_by_cost_and_filters_by_delay() {
-        let priced = |index, rtt_us, cost_us| Candidate {
-            cost_us,
-            ..candidate(index, rtt_us, 100)
-        };
-        let cheap_but_late = priced(1, 60, 1);
-        let cheap = priced(2, 50, 20);
-        let near = priced(3, 10, 30);
-        let near_but_costly = priced(4, 5, 60);
-        let all = [cheap_but_late, near, near_but_costly, cheap];
-        assert_eq!(choose(&SEAT, &all), offer(2, OfferKind::Cheaper));
-        assert_eq!(choose(&SEAT, &all[..3]), offer(3, OfferKind::Cheaper));
-        assert_eq!(
-            choose(&SEAT, &[cheap_but_late, near_but_costly]),
-            Choice::Stay
-        );
+    /// Replaces the root. If it is this node, the member leaves its parent and starts a new epoch.
+    pub(crate) fn set_root(&mut self, local: &mut Local, root: Contact) {
+        if std::mem::replace(&mut self.root, root).id == self.root.id {
+            return;
+        }
+        if self.is_root(local) {
+            if let Some(parent) = self.parent.take() {
+                self.send_leave(local, parent.contact.id, LeaveReason::Moved, None);
+            }
+            self.direct_us = Some(0);
+            self.delay_us = 0;
+            self.epoch = self.epoch.wrapping_add(1);
+            self.invalidate_path();
+        } else {
+            self.direct_us = local.rtt(self.root.id);
+            if self.direct_us.is_none() {
+                local.measure(self.overlay, &self.root);
+            }
+        }
     }
 
-    #[test]
-    fn violator_prefers_the_bound_to_a_low_cost() {
-        let seat = Seat {
-            delay_us: 200,
-            ..SEAT
-        };
-        let within = Candidate {
-            cost_us: 900,
-            ..candidate(1, 50, 100)
-        };
-        let beyond = Candidate {
-            cost_us: 1,
-            ..candidate(2, 60, 100)
-        };
-        assert_eq!(
-            choose(&seat, &[beyond, within]),
-            offer(1, OfferKind::Violator)
-        );
+    /// Sets the knob and its epoch.
+    pub(crate) fn set_knob(&mut self, epoch: u32, milli: u32) {
+        self.epoch = epoch;
+        match &mut self.kind {
+            Kind::Last { alpha_milli } => *alpha_milli = milli,
+            Kind::Spanner { k_milli } => *k_milli = milli.min(*ALPHA_MILLI.end()),
+        }
     }
 
-    #[test]
-    fn rejects_delay_increase_beyond_the_branch_slack() {
-        let rising = [candidate(1, 20, 129)];
-        assert_eq!(choose(&SEAT, &rising), offer(1, OfferKind::Cheaper));
-        let tight = Seat {
-            slack_us: 28,
-            ..SEAT
-        };
-        assert_eq!(choose(&tight, &rising), Choice::Stay);
-        let falling = [candidate(1, 20, 99)];
-        let broken = Seat {
-            slack_us: -5,
-            ..SEAT
-        };
-        assert_eq!(choose(&broken, &falling), offer(1, OfferKind::Cheaper));
+    pub(crate) const fn set_members(&mut self, members: u32) {
+        self.members = members;
     }
 
-    #[test]
-    fn prefers_shorter_path_at_similar_cost() {
-        let seat = Seat {
-            delay_us: 140,
-            ..SEAT
-        };
-        let shorter = candidate(1, 60, 10);
-        assert_eq!(choose(&seat, &[shorter]), offer(1, OfferKind::Cheaper));
-        let longer = candidate(2, 60, 79);
-        assert_eq!(choose(&seat, &[longer]), Choice::Stay);
-        let costlier = candidate(3, 62, 10);
-        assert_eq!(choose(&seat, &[costlier]), offer(3, OfferKind::Cheaper));
-        let settled = Seat {
-            may_rise: false,
-            ..seat
-        };
-        assert_eq!(choose(&settled, &[shorter, costlier]), Choice::Stay);
+    pub(crate) fn set_landmarks(&mut self, contacts: Vec<Contact>) {
+        self.landmarks = LandmarkSet::new(contacts);
     }
 
-    #[test]
-    fn ignores_gains_within_the_noise() {
-        let seat = Seat {
-            cost_us: 1_000,
-            ..SEAT
-        };
-        let hardly_cheaper = Candidate {
-            cost_us: 999,
-            ..candidate(1, 20, 100)
-        };
-        assert_eq!(choose(&seat, &[hardly_cheaper]), Choice::Stay);
+    /// Updates the direct delay. The minimum of the first [`DIRECT_SAMPLES`] samples counts. Later
+    /// samples replace it, because the route may have changed.
+    pub(crate) fn on_root_measured(&mut self, local: &Local, floor_us: u32) {
+        let (samples, _) = local.rtts.samples(self.root.id);
+        let is_initial = (2..=DIRECT_SAMPLES).contains(&samples);
+        let before_us = self.direct_us.filter(|_| is_initial);
+        self.direct_us = Some(before_us.map_or(floor_us, |before_us| before_us.min(floor_us)));
     }
 
-    #[test]
-    fn violator_accepts_costlier_edge_or_any_shorter_path() {
-        let seat = Seat {
-            delay_us: 200,
-            slack_us: -50,
-            ..SEAT
-        };
-        let costly = [candidate(1, 90, 50)];
-        assert_eq!(choose(&seat, &costly), offer(1, OfferKind::Violator));
-        let long = [candidate(1, 90, 100), candidate(2, 90, 90)];
-        assert_eq!(choose(&seat, &long), offer(2, OfferKind::Violator));
-        assert_eq!(choose(&seat, &[candidate(1, 90, 110)]), Choice::Stuck);
+    pub(crate) const fn on_parent_measured(&mut self, rtt_us: u32) {
+        if let Some(parent) = &mut self.parent {
+            parent.rtt_us = rtt_us;
+        }
     }
 
-    #[test]
-    fn forced_switch_takes_shortest_path_with_a_free_slot() {
-        let seat = Seat {
-            must_go: true,
-            cost_us: u32::MAX,
-            slack_us: i64::MAX,
-            ..SEAT
+    /// Recomputes the bearings, and takes a new snapshot for ranking the view.
+    pub(crate) fn update_vantage(&mut self, local: &Local) {
+        let root = self
+            .direct_us
+            .map(|direct_us| (bearing_key(self.root.id), direct_us));
+        let landmarks = self.landmarks.contacts().iter().filter_map(|landmark| {
+            let rtt_us = if landmark.id == local.id {
+                Some(0)
+            } else {
+                local.rtts.get(landmark.id)
+            };
+            Some((bearing_key(landmark.id), rtt_us?))
+        });
+        self.vantage = Vantage {
+            direct_us: self.direct_us,
+            alpha_milli: self.alpha_milli(),
+            bearings: Bearings::new(root.into_iter().chain(landmarks)),
         };
-        let full = Candidate {
-            roomy: false,
-            ..candidate(4, 20, 140)
-        };
-        let beyond = [candidate(1, 20, 190), candidate(2, 90, 100), full];
-        assert_eq!(choose(&SEAT, &beyond), Choice::Stay);
-        assert_eq!(choose(&seat, &beyond), offer(2, OfferKind::Cheaper));
-        let within = [beyond[0], candidate(3, 80, 60)];
-        assert_eq!(choose(&seat, &within), offer(3, OfferKind::Cheaper));
     }
 
-    #[test]
-    fn queries_candidate_with_unknown_position_first() {
-        let unknown = Candidate {
-            fresh: false,
-            ..candidate(1, 20, 80)
+    /// Sends a message of this overlay.
+    pub(crate) fn send(&self, local: &mut Local, to: NodeId, body: Body) {
+        let message = Message {
+            overlay: self.overlay,
+            epoch: self.epoch,
+            body,
         };
-        let known = candidate(2, 30, 80);
-        let asked = Choice::Ask(NodeId::from_index(1));
-        assert_eq!(choose(&SEAT, &[unknown, known]), asked);
+        local.send(to, message);
     }
 
-    #[test]
-    fn only_violators_offer_to_a_full_candidate() {
-        let full = Candidate {
-            roomy: false,
-            ..candidate(1, 20, 80)
+    /// Notifies `to` that its edge is closed, if it is connected. `next` suggests a new parent.
+    pub(crate) fn send_leave(
+        &self,
+        local: &mut Local,
+        to: NodeId,
+        why: LeaveReason,
+        next: Option<Contact>,
+    ) {
+        if local.connections.connected(to) {
+            self.send(local, to, Body::Leave(Leave { why, to: next }));
+        }
+    }
+
+    /// Closes all edges, and refers the children to the parent.
+    pub(crate) fn send_goodbyes(&self, local: &mut Local) {
+        let next = self.parent.as_ref().map(|parent| parent.contact.clone());
+        for &child in self.children.keys() {
+            self.send_leave(local, child, LeaveReason::Goodbye, next.clone());
+        }
+        if let Some(parent) = next {
+            self.send_leave(local, parent.id, LeaveReason::Goodbye, None);
+        }
+    }
+
+    pub(crate) const fn overlay(&self) -> OverlayId {
+        self.overlay
+    }
+
+    pub(crate) const fn root(&self) -> &Contact {
+        &self.root
+    }
+
+    pub(crate) fn is_root(&self, local: &Local) -> bool {
+        self.root.id == local.id
+    }
+
+    /// Whether this member is the root, or its chain of ancestors reaches the root.
+    pub(crate) fn is_rooted(&self, local: &Local) -> bool {
+        self.is_root(local) || self.parent.as_ref().is_some_and(|parent| parent.rooted)
+    }
+
+    pub(crate) const fn is_spanner(&self) -> bool {
+        matches!(self.kind, Kind::Spanner { .. })
+    }
+
+    /// The knob in thousandths: alpha of a LAST, or k of a spanner.
+    pub(crate) const fn knob_milli(&self) -> u32 {
+        let (Kind::Last { alpha_milli: milli } | Kind::Spanner { k_milli: milli }) = self.kind;
+        milli
+    }
+
+    /// The factor of the tree's delay bound, in thousandths.
+    pub(crate) const fn alpha_milli(&self) -> u32 {
+        alpha_milli(self.kind)
+    }
+
+    pub(crate) const fn epoch(&self) -> u32 {
+        self.epoch
+    }
+
+    pub(crate) const fn direct_us(&self) -> Option<u32> {
+        self.direct_us
+    }
+
+    pub(crate) const fn delay_us(&self) -> u32 {
+        self.delay_us
+    }
+
+    pub(crate) const fn version(&self) -> u32 {
+        self.version
+    }
+
+    pub(crate) const fn path_serial(&self) -> u32 {
+        self.path_serial
+    }
+
+    pub(crate) const fn members(&self) -> u32 {
+        self.members
+    }
+
+    pub(crate) const fn landmarks(&self) -> &LandmarkSet {
+        &self.landmarks
+    }
+
+    pub(crate) const fn vantage(&self) -> &Vantage {
+        &self.vantage
+    }
+
+    pub(crate) const fn parent(&self) -> Option<&Parent> {
+        self.parent.as_ref()
+    }
+
+    pub(crate) fn parent_id(&self) -> Option<NodeId> {
+        self.parent.as_ref().map(|parent| parent.contact.id)
+    }
+
+    pub(crate) fn grandparent(&self) -> Option<&Contact> {
+        Some(&self.parent.as_ref()?.path.first()?.contact)
+    }
+
+    /// The ancestors, from the parent to the root.
+    pub(crate) fn path(&self) -> impl Iterator<Item = NodeId> {
+        self.parent.iter().flat_map(|parent| {
+            std::iter::once(parent.contact.id).chain(parent.path.iter().map(|hop| hop.contact.id))
+        })
+    }
+
+    pub(crate) fn has_ancestor(&self, id: NodeId) -> bool {
+        self.path().any(|ancestor| ancestor == id)
+    }
+
+    /// Costs of the edges above the parent, nearest first.
+    pub(crate) fn path_costs_us(&self) -> Vec<u32> {
+        let Some(parent) = &self.parent else {
+            return Vec::new();
         };
-        assert_eq!(choose(&SEAT, &[full]), Choice::Stay);
-        let seat = Seat {
-            delay_us: 200,
-            ..SEAT
+        let first = (parent.delay_us, parent.edge_us);
+        let path = parent.path.iter().map(|hop| (hop.delay_us, hop.cost_us));
+        let hops: Vec<_> = std::iter::once(first).chain(path).collect();
+        hops.windows(2)
+            .map(|pair| {
+                let ((below_us, cost_us), (above_us, _)) = (pair[0], pair[1]);
+                cost_us.unwrap_or_else(|| below_us.saturating_sub(above_us))
+            })
+            .collect()
+    }
+
+    /// This member's maximum tree delay; `None` until the root is measured.
+    pub(crate) fn bound_us(&self) -> Option<u32> {
+        Some(bound_us(self.alpha_milli(), self.direct_us?))
+    }
+
+    /// Whether this member is over its delay bound. A child of the root never is, regardless of
+    /// measurement noise.
+    pub(crate) fn violates(&self) -> bool {
+        let indirect = self
+            .parent_id()
+            .is_some_and(|parent| parent != self.root.id);
+        indirect
+            && self
+                .bound_us()
+                .is_some_and(|bound_us| self.delay_us > bound_us)
+    }
+
+    /// Extra delay that this member's branch tolerates.
+    pub(crate) fn slack_us(&self, local: &Local) -> i64 {
+        self.slack_without_us(local, None)
+    }
+
+    /// The slack without the branch of `child`. A slack from another epoch counts as at most 0,
+    /// because the knob may have been lowered since.
+    pub(crate) fn slack_without_us(&self, local: &Local, child: Option<NodeId>) -> i64 {
+        let own = match self.bound_us() {
+            _ if self.is_root(local) => SLACK_US_MAX,
+            Some(bound_us) => i64::from(bound_us) - i64::from(self.delay_us),
+            None => 0,
         };
-        assert_eq!(choose(&seat, &[full]), offer(1, OfferKind::Violator));
+        let others = self.children.iter().filter(|&(&id, _)| Some(id) != child);
+        let below = others.map(|(_, child)| {
+            if child.epoch == self.epoch {
+                child.slack_us
+            } else {
+                child.slack_us.min(0)
+            }
+        });
+        below.fold(own, i64::min)
+    }
+
+    /// This member's tree position, as reported to `to`.
+    pub(crate) fn position(&self, local: &Local, to: NodeId) -> TreePosition {
+        TreePosition {
+            hint: local.hint.clone(),
+            position: local.position,
+            bearings: (!self.landmarks.is_empty()).then(|| self.vantage.bearings.clone()),
+            direct_us: self.direct_us,
+            delay_us: self.delay_us,
+            rooted: self.is_rooted(local),
+            slots: self.advertised_slots(local),
+            version: self.version,
+            path: self.path().take(HOPS_MAX).map(|id| id.folded()).collect(),
+            price: local.prices.announced(to),
+            cap: self.limited_cap(),
+            leaf: self.limits.leaf,
+        }
+    }
+
+    /// Makes the next heartbeats to the children carry the path again.
+    const fn invalidate_path(&mut self) {
+        self.path_serial = self.path_serial.wrapping_add(1);
+    }
+
+    #[cfg(test)]
+    pub(crate) fn state_len(&self) -> usize {
+        self.children.len() + self.path().count()
+    }
+}
+
+/// The tree that underlies a spanner has no delay bound.
+const fn alpha_milli(kind: Kind) -> u32 {
+    match kind {
+        Kind::Last { alpha_milli } => alpha_milli,
+        Kind::Spanner { .. } => UNBOUNDED,
     }
 }

@@ -8,33 +8,14 @@ use opus_core::{Contact, Hint, NodeId, OverlayId};
 use opus_model::{Bearings, Position};
 use serde::{Deserialize, Serialize};
 
-use crate::{command::Sums, price::Price, spanner::words::Mesh};
+pub use self::limits::{
+    ALPHA_MILLI, COVERED_MAX, DELAY_US_MAX, ENTRIES_MAX, HINTED_HOPS, HINTS_MAX, HOPS_FLIPPED_MAX,
+    HOPS_MAX, RTT_US_MAX, SLACK_US_MAX, UNBOUNDED,
+};
+use crate::{price::Price, spanner::wire::MeshMessage, sums::Sums};
 
 mod check;
-
-/// Maximum number of nodes on a path to the root.
-pub const HOPS_MAX: usize = 64;
-/// Number of ancestors whose address hints travel with a path. An orphan tries them before the
-/// root.
-pub const HINTED_HOPS: usize = 6;
-/// Maximum number of ancestors in one edge reversal.
-pub const HOPS_FLIPPED_MAX: usize = 40;
-/// Maximum number of view entries in one gossip message.
-pub const ENTRIES_MAX: usize = 16;
-/// Maximum number of alternative parents in a refusal.
-pub const HINTS_MAX: usize = 4;
-/// Maximum RTT. A link slower than one minute is unusable.
-pub const RTT_US_MAX: u32 = 60_000_000;
-/// Maximum tree delay: about 64 hops of 15 s. Adding an RTT cannot overflow.
-pub const DELAY_US_MAX: u32 = 1_000_000_000;
-/// Maximum magnitude of a slack: the largest knob times the largest delay.
-pub const SLACK_US_MAX: i64 = 16 * DELAY_US_MAX as i64;
-/// Valid knob values, in thousandths.
-pub const ALPHA_MILLI: std::ops::RangeInclusive<u32> = 1_000..=16_000;
-/// Knob value of a tree without a delay bound, such as the tree that underlies a spanner.
-pub const UNBOUNDED: u32 = u32::MAX;
-/// Maximum number of members that branch sums can cover.
-pub const COVERED_MAX: u32 = 1_000_000;
+mod limits;
 
 /// A message for one overlay.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,19 +34,19 @@ pub enum Body {
     /// Exchanges tree positions and view entries between any two members.
     Gossip(Box<Gossip>),
     /// Asks the receiver to become the sender's parent.
-    Offer(Box<Offer>),
+    Offer(Box<ParentOffer>),
     /// Checks a parent switch hop by hop, from the new parent up to the root.
-    Claim(Claim),
+    Claim(SwitchClaim),
     /// Answers an offer or a claim.
-    Verdict(Box<Verdict>),
+    Verdict(Box<SwitchReply>),
     /// Prepares or performs an edge reversal.
-    Flip(Box<Flip>),
+    Flip(Box<Reversal>),
     /// Heartbeat on a tree edge.
-    Beat(Box<Beat>),
+    Beat(Box<Heartbeat>),
     /// Closes a tree edge.
     Leave(Leave),
     /// Message of the spanner protocol.
-    Mesh(Box<Mesh>),
+    Mesh(Box<MeshMessage>),
 }
 
 /// Role of a gossip message.
@@ -87,14 +68,14 @@ pub struct Gossip {
     /// RTT between sender and receiver, as measured by the sender.
     pub rtt_us: Option<u32>,
     /// The sender's tree position.
-    pub me: Standing,
+    pub me: TreePosition,
     /// At most [`ENTRIES_MAX`].
-    pub entries: Vec<Entry>,
+    pub entries: Vec<GossipEntry>,
 }
 
 /// A member's position in the tree, as reported by that member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Standing {
+pub struct TreePosition {
     /// Its address hint.
     pub hint: Hint,
     /// Its network coordinate.
@@ -126,7 +107,7 @@ pub struct Standing {
 
 /// A third member, as known to the sender of a gossip message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
+pub struct GossipEntry {
     /// Its id and address hint.
     pub contact: Contact,
     /// The sender's measured RTT to it.
@@ -159,7 +140,7 @@ pub enum OfferKind {
 /// A request to become the receiver's child.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(clippy::struct_excessive_bools, reason = "independent wire fields")]
-pub struct Offer {
+pub struct ParentOffer {
     /// Serial number, echoed in the reply.
     pub serial: u32,
     /// The reason for the offer.
@@ -192,7 +173,7 @@ pub struct Offer {
 
 /// A request that an ancestor of the new parent approve a parent switch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Claim {
+pub struct SwitchClaim {
     /// The member that switches its parent.
     pub of: NodeId,
     /// Serial number of its offer.
@@ -205,7 +186,7 @@ pub struct Claim {
 
 /// A message of the edge reversal protocol.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Flip {
+pub enum Reversal {
     /// From child to parent: checks whether the parent could become a child of the sender.
     Climb(Climb),
     /// From parent to child: returns the result of that check.
@@ -255,18 +236,18 @@ pub struct Turn {
 
 /// The reply to an offer or a claim.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Verdict {
+pub struct SwitchReply {
     /// The member that sent the offer.
     pub of: NodeId,
     /// Serial number of the offer.
     pub serial: u32,
     /// The decision.
-    pub answer: Answer,
+    pub answer: SwitchDecision,
 }
 
 /// The decision on an offer or a claim.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Answer {
+pub enum SwitchDecision {
     /// Accepts an offer. The receiver is now a child, and this is its first heartbeat.
     Accept(Box<Down>),
     /// Approves a claim: no ancestor up to the root objects.
@@ -278,7 +259,7 @@ pub enum Answer {
         /// With [`Reason::Full`]: children that may have a free slot; at most [`HINTS_MAX`].
         hints: Vec<Contact>,
         /// Tree position of the refusing member.
-        standing: Option<Box<Standing>>,
+        standing: Option<Box<TreePosition>>,
     },
 }
 
@@ -303,7 +284,7 @@ pub enum Reason {
 
 /// A heartbeat on a tree edge.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Beat {
+pub enum Heartbeat {
     /// From parent to child.
     Down(Down),
     /// From child to parent.
@@ -423,14 +404,14 @@ pub struct Up {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Leave {
     /// The cause.
-    pub why: Parting,
+    pub why: LeaveReason,
     /// The member that an orphaned child should try first.
     pub to: Option<Contact>,
 }
 
 /// Reason for closing a tree edge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Parting {
+pub enum LeaveReason {
     /// The sender has another parent.
     Moved,
     /// The sender leaves the overlay.

@@ -183,7 +183,7 @@ fn edges(core: &Core, status: &Status) -> Vec<Edge> {
     let up = status
         .parent
         .iter()
-        .map(|parent| edge(parent, &me, status.parent_rtt_us));
+        .map(|parent| edge(parent, &me, status.parent_edge.rtt_us));
     let down = status
         .children
         .iter()

@@ -118,7 +118,7 @@ fn place(status: &Status) -> Place {
     let children = status.children.iter().zip(&status.branches);
     Place {
         path: status.path.iter().map(name).collect(),
-        rtt_ms: status.parent.map(|_| ms(status.parent_rtt_us)),
+        rtt_ms: status.parent.map(|_| ms(status.parent_edge.rtt_us)),
         delay_ms: stands.then(|| ms(status.delay_us)),
         direct_ms: status.direct_us.map(ms),
         rdp: direct

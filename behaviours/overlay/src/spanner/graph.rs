@@ -2,13 +2,13 @@
 
 use std::{cmp::Reverse, collections::BinaryHeap, sync::Arc};
 
-use super::words::Short;
+use super::wire::ShortId;
 
 /// An undirected graph in compressed adjacency form. Nodes are sorted by id; weights are RTTs in
 /// microseconds.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Graph {
-    ids: Arc<[Short]>,
+    ids: Arc<[ShortId]>,
     /// Adjacency lists of all nodes, concatenated. Each list is sorted by weight.
     edges: Vec<(usize, u32)>,
     /// Start of each node's list in `edges`, followed by the total length.
@@ -17,10 +17,10 @@ pub(crate) struct Graph {
 
 /// Distances from one node, and the predecessor of each reached node.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Reach {
-    ids: Arc<[Short]>,
+pub(crate) struct ShortestPaths {
+    ids: Arc<[ShortId]>,
     us: Vec<u32>,
-    before: Vec<usize>,
+    predecessors: Vec<usize>,
 }
 
 /// Position of a pair in the order of the greedy algorithm: by RTT, then by ids.
@@ -30,8 +30,8 @@ pub(crate) struct Reach {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Rank {
     us: u32,
-    low: Short,
-    high: Short,
+    low: ShortId,
+    high: ShortId,
 }
 
 impl Rank {
@@ -39,7 +39,7 @@ impl Rank {
     pub(crate) const LAST: Self = Self::before(u32::MAX);
 
     /// Rank of the pair `a`, `b` with RTT `us`.
-    pub(crate) fn of(us: u32, a: Short, b: Short) -> Self {
+    pub(crate) fn of(us: u32, a: ShortId, b: ShortId) -> Self {
         let (low, high) = (a.min(b), a.max(b));
         Self { us, low, high }
     }
@@ -59,40 +59,40 @@ impl Graph {
     /// edges.
     ///
     /// An edge exists if both ends list it. If one end has no row, the other end's entry suffices.
-    pub(crate) fn new<'a, E>(rows: impl Iterator<Item = (Short, E)> + Clone) -> Self
+    pub(crate) fn new<'a, E>(rows: impl Iterator<Item = (ShortId, E)> + Clone) -> Self
     where
-        E: Iterator<Item = (Short, u32)> + 'a,
+        E: Iterator<Item = (ShortId, u32)> + 'a,
     {
-        let mut ids: Vec<Short> = Vec::new();
+        let mut ids: Vec<ShortId> = Vec::new();
         for (id, edges) in rows.clone() {
             ids.push(id);
             ids.extend(edges.map(|(other, _)| other));
         }
         ids.sort_unstable();
         ids.dedup();
-        let index = |id: Short| {
+        let index = |id: ShortId| {
             ids.binary_search(&id)
                 .expect("ids contains every node of the rows")
         };
         let mut has_row = vec![false; ids.len()];
-        let mut claims: Vec<(usize, usize, u32)> = Vec::new();
+        let mut listed: Vec<(usize, usize, u32)> = Vec::new();
         for (id, edges) in rows {
             let at = index(id);
             has_row[at] = true;
             let others = edges.map(|(other, us)| (at, index(other), us));
-            claims.extend(others.filter(|&(at, other, _)| at != other));
+            listed.extend(others.filter(|&(at, other, _)| at != other));
         }
-        claims.sort_unstable();
-        claims.dedup_by_key(|&mut (at, other, _)| (at, other));
-        let claimed = |at: usize, other: usize| {
-            let found = claims.binary_search_by_key(&(at, other), |&(at, other, _)| (at, other));
-            found.ok().map(|index| claims[index].2)
+        listed.sort_unstable();
+        listed.dedup_by_key(|&mut (at, other, _)| (at, other));
+        let listed_us = |at: usize, other: usize| {
+            let found = listed.binary_search_by_key(&(at, other), |&(at, other, _)| (at, other));
+            found.ok().map(|index| listed[index].2)
         };
-        let mut edges: Vec<(usize, u32, usize)> = Vec::with_capacity(claims.len());
-        for &(at, other, us) in &claims {
+        let mut edges: Vec<(usize, u32, usize)> = Vec::with_capacity(listed.len());
+        for &(at, other, us) in &listed {
             if !has_row[other] {
                 edges.extend([(at, us, other), (other, us, at)]);
-            } else if let Some(back_us) = claimed(other, at) {
+            } else if let Some(back_us) = listed_us(other, at) {
                 edges.push((at, us.max(back_us), other));
             }
         }
@@ -115,19 +115,25 @@ impl Graph {
     }
 
     /// Distances from `from`, up to `most_us`, over edges that rank before `below`.
-    pub(crate) fn reach(&self, from: Short, below: Rank, most_us: u32) -> Reach {
+    pub(crate) fn paths(&self, from: ShortId, below: Rank, most_us: u32) -> ShortestPaths {
         self.search(from, None, below, most_us)
     }
 
     /// Whether `to` is within `most_us` of `from` over edges that rank before `below`.
-    pub(crate) fn has_way(&self, from: Short, to: Short, below: Rank, most_us: u32) -> bool {
+    pub(crate) fn has_path(&self, from: ShortId, to: ShortId, below: Rank, most_us: u32) -> bool {
         self.search(from, Some(to), below, most_us).us(to).is_some()
     }
 
-    fn search(&self, from: Short, to: Option<Short>, below: Rank, most_us: u32) -> Reach {
-        let index = |id: Short| self.ids.binary_search(&id).ok();
+    fn search(
+        &self,
+        from: ShortId,
+        to: Option<ShortId>,
+        below: Rank,
+        most_us: u32,
+    ) -> ShortestPaths {
+        let index = |id: ShortId| self.ids.binary_search(&id).ok();
         let mut us = vec![UNREACHABLE; self.ids.len()];
-        let mut before = vec![usize::MAX; self.ids.len()];
+        let mut predecessors = vec![usize::MAX; self.ids.len()];
         let mut heap = BinaryHeap::new();
         let end = to.and_then(index);
         if let Some(start) = index(from) {
@@ -152,34 +158,34 @@ impl Graph {
                 let there = so_far.saturating_add(weight);
                 if there < us[next] && there <= most_us {
                     us[next] = there;
-                    before[next] = at;
+                    predecessors[next] = at;
                     heap.push(Reverse((there, next)));
                 }
             }
         }
-        Reach {
+        ShortestPaths {
             ids: Arc::clone(&self.ids),
             us,
-            before,
+            predecessors,
         }
     }
 }
 
-impl Reach {
+impl ShortestPaths {
     /// Distance to `id` in microseconds, or `None` if it is unreachable.
-    pub(crate) fn us(&self, id: Short) -> Option<u32> {
+    pub(crate) fn us(&self, id: ShortId) -> Option<u32> {
         let at = self.ids.binary_search(&id).ok()?;
         (self.us[at] < UNREACHABLE).then_some(self.us[at])
     }
 
     /// The reachable nodes with their distances.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (Short, u32)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (ShortId, u32)> {
         let both = self.ids.iter().copied().zip(self.us.iter().copied());
         both.filter(|&(_, us)| us < UNREACHABLE)
     }
 
     /// The path to `id`, including both ends. Empty if `id` is unreachable.
-    pub(crate) fn route(&self, id: Short) -> Vec<Short> {
+    pub(crate) fn route(&self, id: ShortId) -> Vec<ShortId> {
         let Some(mut at) = self.ids.binary_search(&id).ok() else {
             return Vec::new();
         };
@@ -187,8 +193,8 @@ impl Reach {
             return Vec::new();
         }
         let mut route = vec![self.ids[at]];
-        while let Some(&id) = self.ids.get(self.before[at]) {
-            at = self.before[at];
+        while let Some(&id) = self.ids.get(self.predecessors[at]) {
+            at = self.predecessors[at];
             route.push(id);
         }
         route.reverse();

@@ -9,11 +9,11 @@ use std::time::Duration;
 /// Additive allowance on top of the factor k, in microseconds. A smaller gain is not worth an edge.
 pub(crate) const DELTA_US: u32 = 5_000;
 /// Initial threshold, in millionths of the diameter.
-const BAR_PPM_MIN: u64 = 3_000;
+const THRESHOLD_PPM_MIN: u64 = 3_000;
 /// Ticks until the threshold reaches the diameter.
-const BAR_TICKS: u32 = 24;
+const THRESHOLD_TICKS: u32 = 24;
 /// Growth of the threshold per tick, in units of 1/65,536: (1 / 0.003)^(1/24).
-const BAR_STEP: u64 = 83_481;
+const THRESHOLD_STEP: u64 = 83_481;
 
 /// Maximum path length for a pair with RTT `rtt_us`.
 pub(crate) fn allowed_us(k_milli: u32, rtt_us: u32) -> u32 {
@@ -21,9 +21,9 @@ pub(crate) fn allowed_us(k_milli: u32, rtt_us: u32) -> u32 {
     u32::try_from(allowed).unwrap_or(u32::MAX)
 }
 
-/// The smallest k, in thousandths, that allows a path of `way_us` for a pair with RTT `rtt_us`.
-pub(crate) fn stretch_milli(way_us: u32, rtt_us: u32) -> u32 {
-    let beyond_us = u64::from(way_us.saturating_sub(DELTA_US));
+/// The smallest k, in thousandths, that allows a path of `path_us` for a pair with RTT `rtt_us`.
+pub(crate) fn stretch_milli(path_us: u32, rtt_us: u32) -> u32 {
+    let beyond_us = u64::from(path_us.saturating_sub(DELTA_US));
     let milli = (beyond_us * 1_000).div_ceil(u64::from(rtt_us.max(1)));
     u32::try_from(milli).unwrap_or(u32::MAX)
 }
@@ -33,16 +33,16 @@ pub(crate) fn stretch_milli(way_us: u32, rtt_us: u32) -> u32 {
 ///
 /// Adding short edges first mimics the order of the central greedy algorithm. Otherwise members
 /// would add long edges that their neighbours' short edges soon make redundant.
-pub(crate) fn bar_us(after: Duration, tick: Duration, diameter_us: u32) -> Option<u32> {
+pub(crate) fn threshold_us(after: Duration, tick: Duration, diameter_us: u32) -> Option<u32> {
     let ticks = after.as_micros() / tick.as_micros().max(1);
-    if ticks >= u128::from(BAR_TICKS) {
+    if ticks >= u128::from(THRESHOLD_TICKS) {
         return None;
     }
-    let mut bar = u64::from(diameter_us) * BAR_PPM_MIN / 1_000_000;
+    let mut threshold = u64::from(diameter_us) * THRESHOLD_PPM_MIN / 1_000_000;
     for _ in 0..ticks {
-        bar = (bar * BAR_STEP) >> 16;
+        threshold = (threshold * THRESHOLD_STEP) >> 16;
     }
-    Some(u32::try_from(bar).unwrap_or(u32::MAX))
+    Some(u32::try_from(threshold).unwrap_or(u32::MAX))
 }
 
 #[cfg(test)]
@@ -66,11 +66,11 @@ mod tests {
     #[test]
     fn threshold_grows_to_the_diameter_in_24_ticks() {
         let tick = Duration::from_secs(5);
-        let bar = |ticks| bar_us(tick * ticks, tick, 100_000);
-        assert_eq!(bar(0), Some(300));
-        let last = bar(23).unwrap();
+        let threshold = |ticks| threshold_us(tick * ticks, tick, 100_000);
+        assert_eq!(threshold(0), Some(300));
+        let last = threshold(23).unwrap();
         assert!((75_000..100_000).contains(&last), "{last}");
-        assert_eq!(bar(24), None);
-        assert!((0..23).all(|ticks| bar(ticks) < bar(ticks + 1)));
+        assert_eq!(threshold(24), None);
+        assert!((0..23).all(|ticks| threshold(ticks) < threshold(ticks + 1)));
     }
 }

@@ -4,11 +4,9 @@
 //! measured pairs: each member compares their RTTs with the paths in its own table. Members measure
 //! the peers that seem close, and those pairs are the most likely to exceed the bound.
 
-use std::time::Duration;
+use opus_core::packed;
 
-use opus_core::{Time, packed};
-
-use super::{KNOWN_MAX, LINKS_MAX, Mesh, rule};
+use super::wire::{EDGES_MAX, MEASURED_MAX};
 use crate::wire::{COVERED_MAX, RTT_US_MAX};
 
 /// Maximum reported stretch, in thousandths.
@@ -33,38 +31,6 @@ pub struct MeshSums {
     pub stretch_max_milli: u32,
 }
 
-impl Mesh {
-    /// Looks at the pairs measured within the age up to which a move relies on a round trip.
-    pub(super) fn look_at_pairs(&mut self, now: Time, age: Duration) {
-        let mut pairs = MeshSums::default();
-        let reach = self.table.reach();
-        for (id, known) in self.known.iter().filter(|(_, known)| known.at + age > now) {
-            let Some(way_us) = reach.us(id.folded()) else {
-                continue;
-            };
-            pairs.pairs += 1;
-            pairs.late += u32::from(way_us > rule::allowed_us(self.k_milli, known.rtt_us));
-            let stretch_milli = rule::stretch_milli(way_us, known.rtt_us);
-            pairs.stretch_max_milli = pairs.stretch_max_milli.max(stretch_milli);
-        }
-        self.measured = pairs;
-    }
-
-    /// This member's own part.
-    pub(crate) fn sums(&self) -> MeshSums {
-        let counted = self.links.iter().filter(|(id, _)| self.me < id.folded());
-        let (edges, cost_us) = counted.fold((0, 0), |(edges, cost_us), (_, link)| {
-            (edges + 1, cost_us + u64::from(link.rtt_us))
-        });
-        MeshSums {
-            edges,
-            cost_us,
-            degree_max: whole(self.links.len()),
-            ..self.measured
-        }
-    }
-}
-
 impl MeshSums {
     /// Adds the totals of a child's branch.
     pub(crate) fn add(&mut self, branch: &Self) {
@@ -78,13 +44,17 @@ impl MeshSums {
 
     /// Clamps the values to the maximum that `covered` members can produce.
     pub(crate) fn clamp(&mut self, covered: u32) {
-        let all = |each: usize| covered.min(COVERED_MAX).saturating_mul(whole(each));
-        self.edges = self.edges.min(all(LINKS_MAX));
+        let all = |each: usize| {
+            covered
+                .min(COVERED_MAX)
+                .saturating_mul(saturating_u32(each))
+        };
+        self.edges = self.edges.min(all(EDGES_MAX));
         self.cost_us = self
             .cost_us
             .min(u64::from(self.edges) * u64::from(RTT_US_MAX));
-        self.degree_max = self.degree_max.min(whole(LINKS_MAX));
-        self.pairs = self.pairs.min(all(KNOWN_MAX));
+        self.degree_max = self.degree_max.min(saturating_u32(EDGES_MAX));
+        self.pairs = self.pairs.min(all(MEASURED_MAX));
         self.late = self.late.min(self.pairs);
         self.stretch_max_milli = self.stretch_max_milli.min(STRETCH_MILLI_MAX);
     }
@@ -99,6 +69,6 @@ packed!(MeshSums {
     stretch_max_milli,
 });
 
-fn whole(count: usize) -> u32 {
+pub(super) fn saturating_u32(count: usize) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
 }

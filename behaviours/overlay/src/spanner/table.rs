@@ -10,8 +10,11 @@ use opus_core::Time;
 use opus_model::Position;
 
 use super::{
-    graph::{Graph, Rank, Reach},
-    words::{Far, NEWS_EDGES_MAX, NEWS_ROWS_MAX, News, ROW_EDGES_MAX, ROWS_MAX, Row, Short},
+    graph::{Graph, Rank, ShortestPaths},
+    wire::{
+        Distance, LinkStateRow, NEWS_EDGES_MAX, NEWS_ROWS_MAX, ROW_EDGES_MAX, ROWS_MAX, ShortId,
+        TableUpdate,
+    },
 };
 
 /// Grace period for an unreachable row, because the rows that connect it may still be in transit.
@@ -27,11 +30,11 @@ const EXPIRED: Duration = Duration::from_secs(1_000);
 
 /// One member's link-state table.
 #[derive(Debug)]
-pub(crate) struct Table {
-    me: Short,
+pub(crate) struct LinkStateTable {
+    me: ShortId,
     /// At most [`ROWS_MAX`] after pruning; in between, a quarter more plus one message. Overflow:
     /// the rows farthest over the mesh are evicted.
-    rows: BTreeMap<Short, Known>,
+    rows: BTreeMap<ShortId, StoredRow>,
     /// Incremented whenever a row is stored.
     version: u64,
     /// Whether rows were evicted for lack of space.
@@ -40,24 +43,24 @@ pub(crate) struct Table {
     shape: u64,
     /// Cached, like `reach`, until an edge changes.
     graph: Option<Graph>,
-    reach: Option<Reach>,
+    paths: Option<ShortestPaths>,
 }
 
 #[derive(Clone, Debug)]
-struct Known {
+struct StoredRow {
     seq: u32,
-    edges: Vec<Far>,
+    edges: Vec<Distance>,
     position: Option<Position>,
     at: Time,
     version: u64,
     /// The neighbour that sent the row.
-    from: Short,
+    from: ShortId,
 }
 
-impl Table {
+impl LinkStateTable {
     /// Creates the table of a member without edges.
-    pub(crate) fn new(me: Short, now: Time) -> Self {
-        let own = Known {
+    pub(crate) fn new(me: ShortId, now: Time) -> Self {
+        let own = StoredRow {
             seq: 0,
             edges: Vec::new(),
             position: None,
@@ -72,7 +75,7 @@ impl Table {
             partial: false,
             shape: 0,
             graph: None,
-            reach: None,
+            paths: None,
         }
     }
 
@@ -83,7 +86,7 @@ impl Table {
 
     /// Number of reachable members including this one, as last computed.
     pub(crate) fn reached(&self) -> usize {
-        self.reach.as_ref().map_or(1, |reach| reach.iter().count())
+        self.paths.as_ref().map_or(1, |paths| paths.iter().count())
     }
 
     /// The change counter. Neighbours acknowledge updates by this number.
@@ -95,10 +98,10 @@ impl Table {
     pub(crate) fn set_own(
         &mut self,
         now: Time,
-        mut edges: Vec<Far>,
+        mut edges: Vec<Distance>,
         position: Option<Position>,
     ) -> bool {
-        edges.sort_unstable_by_key(|&Far(id, us)| (us, id));
+        edges.sort_unstable_by_key(|&Distance(id, us)| (us, id));
         edges.truncate(ROW_EDGES_MAX);
         let me = self.me;
         let own = self
@@ -109,7 +112,7 @@ impl Table {
         if own.edges == edges && own.at + REFRESH_INTERVAL > now && !moved {
             return false;
         }
-        let row = Row {
+        let row = LinkStateRow {
             id: me,
             seq: own.seq.wrapping_add(1),
             edges,
@@ -120,13 +123,13 @@ impl Table {
     }
 
     /// Stores a row received from `from`. Returns whether the table changed.
-    pub(crate) fn learn(&mut self, now: Time, from: Short, row: Row) -> bool {
-        let newer = |known: &Known| row.seq.wrapping_sub(known.seq).cast_signed() > 0;
+    pub(crate) fn learn(&mut self, now: Time, from: ShortId, row: LinkStateRow) -> bool {
+        let newer = |known: &StoredRow| row.seq.wrapping_sub(known.seq).cast_signed() > 0;
         match self.rows.get(&row.id) {
             // The own row, from before a restart or forged: supersede it with a higher number.
             Some(own) if row.id == self.me => {
                 if row.seq == own.seq || newer(own) {
-                    let own = Row {
+                    let own = LinkStateRow {
                         id: row.id,
                         seq: row.seq.wrapping_add(1),
                         edges: own.edges.clone(),
@@ -154,16 +157,16 @@ impl Table {
 
     /// Removes expired, unreachable and surplus rows.
     pub(crate) fn prune(&mut self, now: Time) {
-        let reach = self.reach().clone();
+        let paths = self.paths().clone();
         let me = self.me;
         let before = self.rows.len();
         self.rows.retain(|&id, known| {
-            let reached = reach.us(id).is_some() || known.at + UNREACHABLE_GRACE > now;
+            let reached = paths.us(id).is_some() || known.at + UNREACHABLE_GRACE > now;
             id == me || (reached && known.at + EXPIRED > now)
         });
         if self.rows.len() > ROWS_MAX {
-            let rank = |id: Short| (reach.us(id).unwrap_or(u32::MAX), id);
-            let mut ranked: Vec<(u32, Short)> = self.rows.keys().map(|&id| rank(id)).collect();
+            let rank = |id: ShortId| (paths.us(id).unwrap_or(u32::MAX), id);
+            let mut ranked: Vec<(u32, ShortId)> = self.rows.keys().map(|&id| rank(id)).collect();
             ranked.sort_unstable();
             for (_, id) in ranked.split_off(ROWS_MAX) {
                 self.rows.remove(&id);
@@ -178,38 +181,38 @@ impl Table {
     }
 
     /// The coordinate in a member's row.
-    pub(crate) fn position(&self, id: Short) -> Option<Position> {
+    pub(crate) fn position(&self, id: ShortId) -> Option<Position> {
         self.rows.get(&id)?.position
     }
 
     /// A member and its neighbours.
-    pub(crate) fn around(&self, id: Short) -> impl Iterator<Item = Short> {
+    pub(crate) fn neighbourhood(&self, id: ShortId) -> impl Iterator<Item = ShortId> {
         let ends = self.rows.get(&id).map(|known| known.edges.iter());
-        let ends = ends.into_iter().flatten().map(|&Far(other, _)| other);
+        let ends = ends.into_iter().flatten().map(|&Distance(other, _)| other);
         std::iter::once(id).chain(ends)
     }
 
     /// Distances from this member.
-    pub(crate) fn reach(&mut self) -> &Reach {
-        if self.reach.is_none() {
+    pub(crate) fn paths(&mut self) -> &ShortestPaths {
+        if self.paths.is_none() {
             let me = self.me;
-            let reach = self.graph().reach(me, Rank::LAST, u32::MAX);
-            self.reach = Some(reach);
+            let paths = self.graph().paths(me, Rank::LAST, u32::MAX);
+            self.paths = Some(paths);
         }
-        self.reach.as_ref().expect("computed above")
+        self.paths.as_ref().expect("computed above")
     }
 
     /// Distances from this member, up to `most_us`, over edges that rank before `below`.
-    pub(crate) fn reach_below(&mut self, below: Rank, most_us: u32) -> Reach {
+    pub(crate) fn paths_below(&mut self, below: Rank, most_us: u32) -> ShortestPaths {
         let me = self.me;
-        self.graph().reach(me, below, most_us)
+        self.graph().paths(me, below, most_us)
     }
 
     /// Whether `to` is within `most_us` over edges that rank before the direct edge of `rtt_us`.
-    pub(crate) fn has_way(&mut self, to: Short, rtt_us: u32, most_us: u32) -> bool {
+    pub(crate) fn has_path(&mut self, to: ShortId, rtt_us: u32, most_us: u32) -> bool {
         let me = self.me;
         let below = Rank::of(rtt_us, me, to);
-        self.graph().has_way(me, to, below, most_us)
+        self.graph().has_path(me, to, below, most_us)
     }
 
     /// A counter of edge changes. Paths stay valid while it is unchanged.
@@ -219,9 +222,9 @@ impl Table {
 
     /// The rows changed after version `since`, for the neighbour `to`, as far as they fit into one
     /// message.
-    pub(crate) fn news(&self, to: Short, since: u64) -> News {
+    pub(crate) fn update_for(&self, to: ShortId, since: u64) -> TableUpdate {
         let is_current = since >= self.version;
-        let mut fresh: Vec<(u64, Short)> = self
+        let mut fresh: Vec<(u64, ShortId)> = self
             .rows
             .iter()
             .take_while(|_| !is_current)
@@ -239,7 +242,7 @@ impl Table {
                     upto = covered;
                     break;
                 }
-                rows.push(Row {
+                rows.push(LinkStateRow {
                     id,
                     seq: known.seq,
                     edges: known.edges.clone(),
@@ -248,7 +251,7 @@ impl Table {
             }
             covered = version;
         }
-        News {
+        TableUpdate {
             since,
             upto,
             heard: 0,
@@ -257,10 +260,10 @@ impl Table {
         }
     }
 
-    fn put(&mut self, now: Time, from: Short, row: Row) {
+    fn put(&mut self, now: Time, from: ShortId, row: LinkStateRow) {
         let id = row.id;
         self.version += 1;
-        let known = Known {
+        let known = StoredRow {
             seq: row.seq,
             edges: row.edges,
             position: row.position,
@@ -278,36 +281,42 @@ impl Table {
     fn reshape(&mut self) {
         self.shape += 1;
         self.graph = None;
-        self.reach = None;
+        self.paths = None;
     }
 
     fn graph(&mut self) -> &Graph {
         self.graph.get_or_insert_with(|| {
-            Graph::new(
-                self.rows.iter().map(|(&id, known)| {
-                    (id, known.edges.iter().map(|&Far(other, us)| (other, us)))
-                }),
-            )
+            Graph::new(self.rows.iter().map(|(&id, known)| {
+                (
+                    id,
+                    known.edges.iter().map(|&Distance(other, us)| (other, us)),
+                )
+            }))
         })
     }
 }
 
 /// Caches one shortest-path computation across queries with similar RTT limits.
 #[derive(Debug, Default)]
-pub(crate) struct Ways {
+pub(crate) struct PathCache {
     below_us: u32,
-    reach: Reach,
+    paths: ShortestPaths,
 }
 
-impl Ways {
+impl PathCache {
     /// Length of a path to `to` over edges shorter than `below_us`, or than a limit up to a tenth
     /// lower. Callers must pass `below_us` in ascending order.
-    pub(crate) fn us(&mut self, table: &mut Table, to: Short, below_us: u32) -> Option<u32> {
+    pub(crate) fn us(
+        &mut self,
+        table: &mut LinkStateTable,
+        to: ShortId,
+        below_us: u32,
+    ) -> Option<u32> {
         if below_us > self.below_us + self.below_us / STEP {
             self.below_us = below_us;
-            self.reach = table.reach_below(Rank::before(below_us), u32::MAX);
+            self.paths = table.paths_below(Rank::before(below_us), u32::MAX);
         }
-        self.reach.us(to)
+        self.paths.us(to)
     }
 }
 
@@ -326,7 +335,7 @@ fn moved(old: Option<Position>, new: Option<Position>) -> bool {
 }
 
 #[cfg(test)]
-impl Table {
+impl LinkStateTable {
     pub(crate) fn len(&self) -> usize {
         self.rows.values().map(|known| 1 + known.edges.len()).sum()
     }

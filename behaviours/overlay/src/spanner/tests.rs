@@ -15,23 +15,21 @@ use proptest::prelude::*;
 use rand::RngExt;
 
 use super::{
-    Aim, Mesh, Voice, drops,
+    MeshChannel, Spanner, drop,
     graph::{Graph, Rank},
+    request::RequestKind,
     rule,
-    table::Table,
-    words::{Ask, Far, Mesh as Words, News, Row, Walk},
+    table::LinkStateTable,
+    wire::{DetourQuery, Distance, DropWalk, LinkStateRow, MeshMessage, TableUpdate},
 };
 use crate::{Config, local::Local, wire::Body};
 
-const VOICE: Voice = Voice {
-    overlay: OverlayId(7),
-    epoch: 1,
-};
+const CHANNEL: MeshChannel = MeshChannel::new(OverlayId(7), 1);
 
 /// The members, and the messages in flight between them.
 struct TestMesh {
-    parts: BTreeMap<NodeId, (Local, Mesh)>,
-    in_flight: VecDeque<(NodeId, NodeId, Words)>,
+    parts: BTreeMap<NodeId, (Local, Spanner)>,
+    in_flight: VecDeque<(NodeId, NodeId, MeshMessage)>,
 }
 
 fn id(index: u32) -> NodeId {
@@ -49,8 +47,8 @@ impl TestMesh {
             for &other in ids.iter().filter(|&&other| other != index) {
                 local.on_connected(id(other));
             }
-            let mut mesh = Mesh::new(&local, k_milli);
-            mesh.began = Time::ZERO;
+            let mut mesh = Spanner::new(&local, k_milli);
+            mesh.threshold_start = Time::ZERO;
             (id(index), (local, mesh))
         };
         let mut net = Self {
@@ -60,14 +58,14 @@ impl TestMesh {
         for &(a, b, us) in edges {
             for (one, other) in [(a, b), (b, a)] {
                 net.act(one, |mesh, local| {
-                    mesh.on_rtt(local, id(other), us);
-                    mesh.link(local, VOICE, id(other), us);
+                    mesh.record_rtt(local.now, id(other), us);
+                    mesh.add_edge(local, CHANNEL, id(other), us);
                 });
             }
         }
         for _ in 0..edges.len() {
             for &index in &ids {
-                net.act(index, |mesh, local| mesh.flush(local, VOICE, true));
+                net.act(index, |mesh, local| mesh.flush(local, CHANNEL, true));
             }
             net.settle();
         }
@@ -78,25 +76,25 @@ impl TestMesh {
         net
     }
 
-    fn act(&mut self, index: u32, act: impl FnOnce(&mut Mesh, &mut Local)) {
+    fn act(&mut self, index: u32, act: impl FnOnce(&mut Spanner, &mut Local)) {
         let (local, mesh) = self.parts.get_mut(&id(index)).expect("a part");
         act(mesh, local);
         while let Some(output) = local.outputs.pop_front() {
             if let Output::Send { to, message, .. } = output
-                && let Body::Mesh(words) = message.body
+                && let Body::Mesh(message) = message.body
             {
-                self.in_flight.push_back((id(index), to, *words));
+                self.in_flight.push_back((id(index), to, *message));
             }
         }
     }
 
     /// Delivers the oldest message. Returns `false` if there is none in flight.
     fn deliver(&mut self) -> bool {
-        let Some((from, to, words)) = self.in_flight.pop_front() else {
+        let Some((from, to, message)) = self.in_flight.pop_front() else {
             return false;
         };
         self.act(to.index(), |mesh, local| {
-            mesh.hear(local, VOICE, from, words);
+            mesh.dispatch(local, CHANNEL, from, message);
         });
         true
     }
@@ -106,18 +104,21 @@ impl TestMesh {
     }
 
     /// Length of the shortest path over edges that both ends list.
-    fn way_us(&self, from: u32, to: u32) -> Option<u32> {
+    fn path_us(&self, from: u32, to: u32) -> Option<u32> {
         let rows: Vec<(u64, Vec<(u64, u32)>)> = self
             .parts
             .iter()
             .map(|(id, (_, mesh))| {
-                let links = mesh.links().map(|(other, us)| (other.folded(), us));
+                let links = mesh
+                    .neighbours
+                    .iter()
+                    .map(|(other, us)| (other.folded(), us));
                 (id.folded(), links.collect())
             })
             .collect();
         let graph = Graph::new(rows.iter().map(|(id, edges)| (*id, edges.iter().copied())));
         graph
-            .reach(id(from).folded(), Rank::LAST, u32::MAX)
+            .paths(id(from).folded(), Rank::LAST, u32::MAX)
             .us(id(to).folded())
     }
 }
@@ -138,8 +139,8 @@ fn concurrent_drops() -> TestMesh {
     );
     for index in [2, 1] {
         net.act(index, |mesh, local| {
-            mesh.drops = 1;
-            mesh.drop_longest(local, VOICE);
+            mesh.drops_left = 1;
+            mesh.drop_longest(local, CHANNEL);
         });
     }
     assert_eq!(net.in_flight.len(), 2, "two walks are in flight");
@@ -150,13 +151,13 @@ fn concurrent_drops() -> TestMesh {
 fn drops_edge_with_a_detour_at_both_ends() {
     let mut net = TestMesh::new(2_000, &[(1, 2, 50_000), (2, 3, 50_000), (1, 3, 90_000)]);
     net.act(1, |mesh, local| {
-        mesh.drops = 1;
-        mesh.drop_longest(local, VOICE);
+        mesh.drops_left = 1;
+        mesh.drop_longest(local, CHANNEL);
     });
     net.settle();
-    assert_eq!(net.way_us(1, 3), Some(100_000));
-    assert!(!net.parts[&id(3)].1.has(id(1)));
-    assert!(!net.parts[&id(1)].1.has(id(3)));
+    assert_eq!(net.path_us(1, 3), Some(100_000));
+    assert!(!net.parts[&id(3)].1.involves(id(1)));
+    assert!(!net.parts[&id(1)].1.involves(id(3)));
 }
 
 #[test]
@@ -165,21 +166,25 @@ fn breaks_ties_between_pairs_with_equal_rtt() {
     let mut net = TestMesh::new(2_000, &[(1, 2, 40_000), (2, 3, 40_000), (1, 3, 40_000)]);
     for index in [1, 2, 3, 1, 2, 3] {
         net.act(index, |mesh, local| {
-            mesh.drops = 4;
-            mesh.drop_longest(local, VOICE);
+            mesh.drops_left = 4;
+            mesh.drop_longest(local, CHANNEL);
         });
         net.settle();
     }
-    let edges: usize = net.parts.values().map(|(_, mesh)| mesh.links.len()).sum();
+    let edges: usize = net
+        .parts
+        .values()
+        .map(|(_, mesh)| mesh.neighbours.len())
+        .sum();
     assert_eq!(edges / 2, 2);
     for (one, other) in [(1, 2), (2, 3), (1, 3)] {
-        assert!(net.way_us(one, other).is_some_and(|us| us <= 80_000));
+        assert!(net.path_us(one, other).is_some_and(|us| us <= 80_000));
     }
     // The dropped edge is not added again.
     for index in [1, 2, 3] {
         net.act(index, |mesh, local| {
-            mesh.offers = 4;
-            assert!(!mesh.add(local, VOICE));
+            mesh.offers_left = 4;
+            assert!(!mesh.offer_edge(local, CHANNEL));
         });
     }
 }
@@ -188,11 +193,11 @@ fn breaks_ties_between_pairs_with_equal_rtt() {
 fn keeps_edge_without_a_detour() {
     let mut net = TestMesh::new(1_050, &[(1, 2, 50_000), (2, 3, 50_000), (1, 3, 90_000)]);
     net.act(1, |mesh, local| {
-        mesh.drops = 4;
-        mesh.drop_longest(local, VOICE);
+        mesh.drops_left = 4;
+        mesh.drop_longest(local, CHANNEL);
     });
     assert!(net.in_flight.is_empty());
-    assert_eq!(net.way_us(1, 3), Some(90_000));
+    assert_eq!(net.path_us(1, 3), Some(90_000));
 }
 
 #[test]
@@ -205,25 +210,28 @@ fn drops_edge_when_each_end_knows_half_the_detour() {
     ];
     let mut net = TestMesh::new(2_000, &edges);
     net.act(1, |mesh, local| {
-        let serial = mesh.begin(local, Aim::Ask, id(4), 90_000);
+        let serial = mesh.request.begin(local, RequestKind::Query, id(4), 90_000);
         // Pretend that the table of member 1 ends at member 2.
-        let ball = vec![Far(id(1).folded(), 0), Far(id(2).folded(), 40_000)];
+        let ball = vec![
+            Distance(id(1).folded(), 0),
+            Distance(id(2).folded(), 40_000),
+        ];
         let rtt_us = 90_000;
-        let ask = Ask {
+        let ask = DetourQuery {
             serial,
             rtt_us,
             ball,
         };
-        VOICE.say(local, id(4), Words::Ask(ask));
+        CHANNEL.send(local, id(4), MeshMessage::Ask(ask));
     });
     net.settle();
-    assert_eq!(net.way_us(1, 4), Some(120_000));
+    assert_eq!(net.path_us(1, 4), Some(120_000));
 }
 
 #[test]
 fn forged_walk_drops_no_edge() {
     let mut net = TestMesh::new(2_000, &[(1, 2, 50_000), (2, 3, 50_000), (1, 3, 90_000)]);
-    let walk = Walk {
+    let walk = DropWalk {
         serial: 1,
         route: [1, 2, 3].map(|index| id(index).folded()).to_vec(),
         at: 2,
@@ -231,28 +239,28 @@ fn forged_walk_drops_no_edge() {
         failed: false,
     };
     net.act(3, |mesh, local| {
-        mesh.hear(local, VOICE, id(2), Words::Drop(walk));
+        mesh.dispatch(local, CHANNEL, id(2), MeshMessage::Drop(walk));
     });
     net.settle();
-    assert_eq!(net.way_us(1, 3), Some(90_000));
+    assert_eq!(net.path_us(1, 3), Some(90_000));
 }
 
 #[test]
 fn concurrent_drops_keep_every_pair_within_the_bound() {
     let mut net = concurrent_drops();
     while net.deliver() {
-        assert!(net.way_us(2, 3).unwrap() <= rule::allowed_us(1_300, 100_000));
-        assert!(net.way_us(1, 2).unwrap() <= rule::allowed_us(1_300, 60_000));
+        assert!(net.path_us(2, 3).unwrap() <= rule::allowed_us(1_300, 100_000));
+        assert!(net.path_us(1, 2).unwrap() <= rule::allowed_us(1_300, 60_000));
     }
 }
 
 #[test]
 fn concurrent_drops_break_the_bound_without_pins() {
     let mut net = concurrent_drops();
-    drops::CARELESS.set(true);
+    drop::IGNORE_PINS.set(true);
     net.settle();
-    drops::CARELESS.set(false);
-    assert!(net.way_us(2, 3).unwrap() > rule::allowed_us(1_300, 100_000));
+    drop::IGNORE_PINS.set(false);
+    assert!(net.path_us(2, 3).unwrap() > rule::allowed_us(1_300, 100_000));
 }
 
 #[test]
@@ -260,18 +268,18 @@ fn adds_edge_only_for_pair_without_a_short_path() {
     let mut net = TestMesh::new(2_000, &[(1, 2, 50_000), (2, 3, 50_000), (4, 5, 9_000)]);
     for (one, other, us) in [(1, 3, 90_000), (1, 4, 80_000)] {
         net.act(one, |mesh, local| {
-            mesh.on_rtt(local, id(other), us);
-            mesh.offers = 4;
+            mesh.record_rtt(local.now, id(other), us);
+            mesh.offers_left = 4;
         });
     }
-    net.act(1, |mesh, local| assert!(mesh.add(local, VOICE)));
+    net.act(1, |mesh, local| assert!(mesh.offer_edge(local, CHANNEL)));
     net.settle();
     assert!(
-        net.parts[&id(4)].1.has(id(1)),
+        net.parts[&id(4)].1.involves(id(1)),
         "a pair without a path gets an edge"
     );
     assert!(
-        !net.parts[&id(3)].1.has(id(1)),
+        !net.parts[&id(3)].1.involves(id(1)),
         "a path within the bound exists"
     );
 }
@@ -284,12 +292,12 @@ fn placed(ms: &[i32]) -> TestMesh {
     for (index, &ms) in (1..).zip(ms) {
         net.act(index, |mesh, local| {
             local.position = Some(Position([ms * 1_000, 0, 0], 500, 100));
-            mesh.publish(local, VOICE);
+            mesh.publish(local, CHANNEL);
         });
     }
     for _ in 0..nodes {
         for index in 1..=nodes {
-            net.act(index, |mesh, local| mesh.flush(local, VOICE, true));
+            net.act(index, |mesh, local| mesh.flush(local, CHANNEL, true));
             net.settle();
         }
     }
@@ -297,18 +305,18 @@ fn placed(ms: &[i32]) -> TestMesh {
 }
 
 fn measures(net: &TestMesh, index: u32) -> usize {
-    net.parts[&id(index)].0.rtts.open_len()
+    net.parts[&id(index)].0.rtts.outstanding()
 }
 
 #[test]
 fn requests_probe_from_close_member_with_long_path() {
     let mut net = placed(&[0, 40, 50, 10]);
     net.act(1, |mesh, local| {
-        mesh.meets = 1;
-        mesh.meet(local, VOICE);
+        mesh.probe_requests.on_tick();
+        mesh.request_probes(local, CHANNEL);
     });
     for index in 1..=4 {
-        net.act(index, |mesh, _| mesh.meets = 4);
+        net.act(index, |mesh, _| mesh.probe_requests.on_tick());
     }
     net.settle();
     let asked: Vec<usize> = (1..=4).map(|index| measures(&net, index)).collect();
@@ -317,7 +325,7 @@ fn requests_probe_from_close_member_with_long_path() {
         [0, 0, 0, 1],
         "120 ms over the mesh, 10 ms by coordinates"
     );
-    net.act(1, |mesh, local| mesh.meet(local, VOICE));
+    net.act(1, |mesh, local| mesh.request_probes(local, CHANNEL));
     assert!(
         net.in_flight.is_empty(),
         "the request is not repeated at once"
@@ -331,7 +339,7 @@ fn repeats_lost_probe_request_with_backoff() {
     for second in 0..100 {
         net.act(1, |mesh, local| {
             mesh.ticks += 1;
-            mesh.meet(local, VOICE);
+            mesh.request_probes(local, CHANNEL);
             local.now = local.now + Duration::from_secs(1);
         });
         if !net.in_flight.is_empty() {
@@ -350,12 +358,12 @@ fn repeats_lost_probe_request_with_backoff() {
 fn skips_probe_when_a_neighbouring_pair_is_shorter() {
     // By coordinates, 1 and 5 are 20 ms apart, but their neighbours 2 and 4 only 10 ms.
     let mut net = placed(&[0, 5, 60, 15, 20]);
-    net.act(1, |mesh, local| mesh.meet(local, VOICE));
+    net.act(1, |mesh, local| mesh.request_probes(local, CHANNEL));
     let wanted = net
         .in_flight
         .iter()
-        .filter_map(|(_, _, words)| match words {
-            Words::Meet(request) => request.route.last().copied(),
+        .filter_map(|(_, _, message)| match message {
+            MeshMessage::Meet(request) => request.route.last().copied(),
             _ => None,
         });
     let wanted: Vec<u64> = wanted.collect();
@@ -371,26 +379,26 @@ fn paths_use_only_mutual_edges_below_the_rank_limit() {
         (4, vec![]),
     ];
     let graph = Graph::new(rows.iter().map(|(id, edges)| (*id, edges.iter().copied())));
-    let reach = graph.reach(1, Rank::LAST, u32::MAX);
-    assert_eq!(reach.us(2), Some(12), "the larger of the two reported RTTs");
-    assert_eq!(reach.us(3), Some(22), "only one end lists the edge of 50");
-    assert_eq!(reach.us(4), None);
+    let paths = graph.paths(1, Rank::LAST, u32::MAX);
+    assert_eq!(paths.us(2), Some(12), "the larger of the two reported RTTs");
+    assert_eq!(paths.us(3), Some(22), "only one end lists the edge of 50");
+    assert_eq!(paths.us(4), None);
     assert_eq!(
-        reach.us(9),
+        paths.us(9),
         Some(5),
         "one end suffices if the other has no row"
     );
-    assert_eq!(reach.route(3), [1, 2, 3]);
-    assert_eq!(graph.reach(1, Rank::before(12), u32::MAX).us(3), None);
-    assert_eq!(graph.reach(1, Rank::LAST, 20).us(3), None);
-    assert!(graph.has_way(1, 3, Rank::before(13), 22));
+    assert_eq!(paths.route(3), [1, 2, 3]);
+    assert_eq!(graph.paths(1, Rank::before(12), u32::MAX).us(3), None);
+    assert_eq!(graph.paths(1, Rank::LAST, 20).us(3), None);
+    assert!(graph.has_path(1, 3, Rank::before(13), 22));
 }
 
-fn row(id: u64, seq: u32, edges: &[(u64, u32)]) -> Row {
-    Row {
+fn row(id: u64, seq: u32, edges: &[(u64, u32)]) -> LinkStateRow {
+    LinkStateRow {
         id,
         seq,
-        edges: edges.iter().map(|&(id, us)| Far(id, us)).collect(),
+        edges: edges.iter().map(|&(id, us)| Distance(id, us)).collect(),
         position: None,
     }
 }
@@ -398,19 +406,19 @@ fn row(id: u64, seq: u32, edges: &[(u64, u32)]) -> Row {
 #[test]
 fn row_with_highest_sequence_number_wins() {
     let now = Time::from_secs(1);
-    let mut table = Table::new(1, now);
-    table.set_own(now, vec![Far(2, 10)], None);
+    let mut table = LinkStateTable::new(1, now);
+    table.set_own(now, vec![Distance(2, 10)], None);
     assert!(table.learn(now, 2, row(2, 5, &[(1, 10), (3, 10)])));
     assert!(!table.learn(now, 2, row(2, 5, &[(1, 99)])));
     assert!(!table.learn(now, 2, row(2, 4, &[(1, 99)])));
-    assert_eq!(table.reach().us(3), Some(20));
+    assert_eq!(table.paths().us(3), Some(20));
     assert!(
         table.learn(now, 2, row(1, 400, &[])),
         "the own row from before a restart has a higher number"
     );
     assert_eq!(
         table
-            .news(9, 0)
+            .update_for(9, 0)
             .rows
             .iter()
             .find(|r| r.id == 1)
@@ -418,24 +426,24 @@ fn row_with_highest_sequence_number_wins() {
             .seq,
         401
     );
-    assert_eq!(table.reach().us(3), Some(20));
+    assert_eq!(table.paths().us(3), Some(20));
 }
 
 #[test]
 fn evicts_farthest_rows_and_splits_large_updates() {
     let now = Time::from_secs(1);
-    let mut table = Table::new(0, now);
-    table.set_own(now, vec![Far(1, 1)], None);
+    let mut table = LinkStateTable::new(0, now);
+    table.set_own(now, vec![Distance(1, 1)], None);
     for id in 1..400 {
         table.learn(now, 1, row(id, 1, &[(id - 1, 1), (id + 1, 1)]));
     }
     table.prune(now);
     assert!(table.is_partial());
-    assert_eq!(table.reach().us(256), Some(256));
-    assert_eq!(table.reach().us(257), None);
+    assert_eq!(table.paths().us(256), Some(256));
+    assert_eq!(table.paths().us(257), None);
     let (mut sent, mut rows) = (0, 0);
     loop {
-        let news = table.news(999, sent);
+        let news = table.update_for(999, sent);
         assert_eq!(news.since, sent);
         rows += news.rows.len();
         sent = news.upto;
@@ -448,7 +456,7 @@ fn evicts_farthest_rows_and_splits_large_updates() {
 
 /// Tables on a random graph, which exchange updates in any order.
 struct Flooding {
-    tables: Vec<Table>,
+    tables: Vec<LinkStateTable>,
     edges: Vec<(usize, usize, u32)>,
     sent: BTreeMap<(usize, usize), u64>,
 }
@@ -456,8 +464,8 @@ struct Flooding {
 impl Flooding {
     fn publish(&mut self, node: usize, now: Time) {
         let ends = self.edges.iter().filter_map(|&(a, b, us)| match node {
-            _ if node == a => Some(Far(b as u64, us)),
-            _ if node == b => Some(Far(a as u64, us)),
+            _ if node == a => Some(Distance(b as u64, us)),
+            _ if node == b => Some(Distance(a as u64, us)),
             _ => None,
         });
         let ends = ends.collect();
@@ -466,7 +474,7 @@ impl Flooding {
 
     fn send(&mut self, from: usize, to: usize, now: Time) {
         let since = self.sent.get(&(from, to)).copied().unwrap_or(0);
-        let News { rows, upto, .. } = self.tables[from].news(to as u64, since);
+        let TableUpdate { rows, upto, .. } = self.tables[from].update_for(to as u64, since);
         self.sent.insert((from, to), upto);
         for row in rows {
             self.tables[to].learn(now, from as u64, row);
@@ -502,13 +510,13 @@ proptest! {
             })
             .collect();
         edges.push((0, half, 50));
-        let tables = (0..nodes).map(|node| Table::new(node as u64, now)).collect();
+        let tables = (0..nodes).map(|node| LinkStateTable::new(node as u64, now)).collect();
         let mut sent = Flooding { tables, edges, sent: BTreeMap::new() };
         for node in 0..nodes {
             sent.publish(node, now);
         }
         sent.settle(now);
-        let far = sent.tables[half - 1].reach().us(nodes as u64 - 1);
+        let far = sent.tables[half - 1].paths().us(nodes as u64 - 1);
         prop_assert!(far.is_some(), "connected");
         sent.edges.pop();
         sent.publish(0, now);
@@ -520,13 +528,13 @@ proptest! {
                 sent.send(from, to, now);
             }
             // During convergence, the distance is either the old one or unknown.
-            let present = sent.tables[half - 1].reach().us(nodes as u64 - 1);
+            let present = sent.tables[half - 1].paths().us(nodes as u64 - 1);
             prop_assert!(present.is_none() || present == far, "{present:?} {far:?}");
         }
         sent.settle(now);
         for (node, table) in sent.tables.iter_mut().enumerate() {
             for other in 0..nodes {
-                let reached = table.reach().us(other as u64).is_some();
+                let reached = table.paths().us(other as u64).is_some();
                 prop_assert_eq!(reached, (node < half) == (other < half), "{} {}", node, other);
             }
         }

@@ -9,7 +9,7 @@ use super::{OVERLAY, World, contact, feed, id, machine};
 use crate::{
     Command, Inside, Kind, Message,
     price::{COST_US_MAX, HALF_US_MAX, Price},
-    wire::{Beat, Body, Entry},
+    wire::{Body, GossipEntry, Heartbeat},
 };
 
 /// Number of providers. Nodes are assigned to them in turn.
@@ -115,8 +115,11 @@ fn paths_carry_the_costs_of_ancestor_edges() {
         assert_eq!(costs.len(), above.len().saturating_sub(1));
         for (cost_us, ancestor) in costs.iter().zip(&above) {
             let status = world.status(ancestor.index() as usize).unwrap();
-            let off_us = status.parent_cost_us.abs_diff(*cost_us);
-            assert!(off_us <= status.parent_cost_us / 8, "{cost_us} {status:?}");
+            let off_us = status.parent_edge.cost_us.abs_diff(*cost_us);
+            assert!(
+                off_us <= status.parent_edge.cost_us / 8,
+                "{cost_us} {status:?}"
+            );
             edges += 1;
         }
     }
@@ -135,12 +138,12 @@ fn both_ends_apply_an_override_from_either_end() {
         };
         world.net.command(id(setter), set(Some(77)));
         world.run_secs(5);
-        assert_eq!(world.status(1).unwrap().parent_cost_us, 77);
+        assert_eq!(world.status(1).unwrap().parent_edge.cost_us, 77);
         assert_eq!(world.status(0).unwrap().sums.cost_us, 77);
         world.net.command(id(setter), set(None));
         world.run_secs(5);
         let status = world.status(1).unwrap();
-        assert_eq!(status.parent_cost_us, status.parent_rtt_us);
+        assert_eq!(status.parent_edge.cost_us, status.parent_edge.rtt_us);
     }
 }
 
@@ -171,11 +174,11 @@ fn clamps_received_prices_and_strips_relayed_overrides() {
         provider: 3,
         link_us: Some(0),
     };
-    let Body::Gossip(mut gossip) = super::commit::gossip(5_000, &[0]) else {
+    let Body::Gossip(mut gossip) = super::switch::gossip(5_000, &[0]) else {
         panic!("expected gossip");
     };
     gossip.me.price = Some(wild);
-    gossip.entries = vec![Entry {
+    gossip.entries = vec![GossipEntry {
         contact: contact(2),
         rtt_us: None,
         direct_us: None,
@@ -201,13 +204,13 @@ fn clamps_received_prices_and_strips_relayed_overrides() {
         link_us: Some(1),
     };
     assert_eq!(gossip.me.price, Some(clamped));
-    assert_eq!(gossip.entries[0].price, Some(clamped.hearsay()));
-    let mut down = super::commit::down(0, &[1]);
+    assert_eq!(gossip.entries[0].price, Some(clamped.relayed()));
+    let mut down = super::switch::down(0, &[1]);
     (down.price, down.edge_us) = (Some(wild), Some(u32::MAX));
-    let Body::Beat(beat) = checked(Body::Beat(Box::new(Beat::Down(down)))) else {
+    let Body::Beat(beat) = checked(Body::Beat(Box::new(Heartbeat::Down(down)))) else {
         panic!("expected a heartbeat");
     };
-    let Beat::Down(down) = *beat else {
+    let Heartbeat::Down(down) = *beat else {
         panic!("expected a downward heartbeat");
     };
     assert_eq!(
@@ -233,5 +236,5 @@ fn accepts_prices_before_the_first_join() {
         feed(&mut machine, now, Input::Command(command));
     }
     assert!(machine.poll_timeout().is_some());
-    assert_eq!(machine.status(OVERLAY).unwrap().parent_cost_us, 0);
+    assert_eq!(machine.status(OVERLAY).unwrap().parent_edge.cost_us, 0);
 }

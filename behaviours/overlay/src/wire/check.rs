@@ -4,14 +4,11 @@ use opus_core::{Contact, Hint, Malformed, Wire};
 use opus_model::{Position, bearings::LANDMARKS_MAX};
 
 use super::{
-    ALPHA_MILLI, Answer, Beat, Body, COVERED_MAX, DELAY_US_MAX, Down, ENTRIES_MAX, Flip, Gossip,
-    HINTS_MAX, HOPS_FLIPPED_MAX, HOPS_MAX, Message, RTT_US_MAX, SLACK_US_MAX, Standing, UNBOUNDED,
-    Up, Verdict,
+    ALPHA_MILLI, Body, COVERED_MAX, DELAY_US_MAX, Down, ENTRIES_MAX, Gossip, HINTS_MAX,
+    HOPS_FLIPPED_MAX, HOPS_MAX, Heartbeat, Message, RTT_US_MAX, Reversal, SLACK_US_MAX,
+    SwitchDecision, SwitchReply, TreePosition, UNBOUNDED, Up,
 };
-use crate::{
-    command::Sums,
-    price::{COST_US_MAX, Price},
-};
+use crate::price::{COST_US_MAX, Price};
 
 impl Wire for Message {
     fn check(&mut self) -> Result<(), Malformed> {
@@ -32,8 +29,8 @@ impl Wire for Message {
             Body::Verdict(verdict) => verdict.check(),
             Body::Flip(flip) => flip.check(),
             Body::Beat(beat) => match &mut **beat {
-                Beat::Down(down) => down.check(),
-                Beat::Up(up) => {
+                Heartbeat::Down(down) => down.check(),
+                Heartbeat::Up(up) => {
                     up.check();
                     Ok(())
                 }
@@ -44,7 +41,7 @@ impl Wire for Message {
     }
 }
 
-impl Flip {
+impl Reversal {
     fn check(&mut self) -> Result<(), Malformed> {
         match self {
             Self::Climb(climb) => {
@@ -68,7 +65,7 @@ impl Gossip {
             clamp_rtt(&mut entry.rtt_us);
             clamp_direct(&mut entry.direct_us);
             clamp_position(&mut entry.position);
-            entry.price = entry.price.map(|price| price.clamped().hearsay());
+            entry.price = entry.price.map(|price| price.clamped().relayed());
             entry.contact.check()?;
         }
         clamp_rtt(&mut self.rtt_us);
@@ -76,7 +73,7 @@ impl Gossip {
     }
 }
 
-impl Standing {
+impl TreePosition {
     fn check(&mut self) -> Result<(), Malformed> {
         clamp_position(&mut self.position);
         clamp_direct(&mut self.direct_us);
@@ -87,12 +84,12 @@ impl Standing {
     }
 }
 
-impl Verdict {
+impl SwitchReply {
     fn check(&mut self) -> Result<(), Malformed> {
         match &mut self.answer {
-            Answer::Accept(down) => down.check(),
-            Answer::Clear => Ok(()),
-            Answer::Refuse {
+            SwitchDecision::Accept(down) => down.check(),
+            SwitchDecision::Clear => Ok(()),
+            SwitchDecision::Refuse {
                 hints, standing, ..
             } => {
                 at_most(hints.len(), HINTS_MAX, "too many hints")?;
@@ -144,30 +141,6 @@ impl Up {
         clamp_cost(&mut self.next_best_us);
         clamp_position(&mut self.position);
         self.sums.clamp();
-    }
-}
-
-impl Sums {
-    /// Clamps the values to the ranges that a message allows.
-    pub(crate) fn clamp(&mut self) {
-        const RDP_MILLI_MAX: u32 = 1_000_000;
-        /// 100 events per member and second.
-        const MINUTE_MAX: u32 = 6_000;
-        self.covered = self.covered.min(COVERED_MAX);
-        self.attached = self.attached.min(self.covered);
-        self.violators = self.violators.min(self.covered);
-        let covered = u64::from(self.covered);
-        self.cost_us = self.cost_us.min(covered * u64::from(COST_US_MAX));
-        self.excess_us = self.excess_us.min(self.cost_us);
-        let often = self.covered.saturating_mul(MINUTE_MAX);
-        self.moves = self.moves.min(often);
-        self.probes = self.probes.min(often);
-        self.rdp_max_milli = self.rdp_max_milli.min(RDP_MILLI_MAX);
-        self.rdp_sum_milli = self.rdp_sum_milli.min(covered * u64::from(RDP_MILLI_MAX));
-        self.age_ms = self.age_ms.min(86_400_000);
-        if let Some(mesh) = &mut self.mesh {
-            mesh.clamp(self.covered);
-        }
     }
 }
 

@@ -5,13 +5,14 @@ use opus_model::{Bearings, bearings::LANDMARKS_MAX};
 use opus_overlay::{
     MeshSums, Message, Sums,
     price::Price,
-    spanner::words::{
-        self as mesh, Far, MARKS_MAX, Mesh, NEWS_ROWS_MAX, ROUTE_MAX, ROW_EDGES_MAX, ROWS_MAX,
+    spanner::wire::{
+        self as mesh, Distance, MARKS_MAX, MeshMessage, NEWS_ROWS_MAX, ROUTE_MAX, ROW_EDGES_MAX,
+        ROWS_MAX,
     },
     wire::{
-        Answer, Beat, Body, Claim, Climb, Down, ENTRIES_MAX, Entry, Fall, Flip, Gossip, HINTS_MAX,
-        HOPS_FLIPPED_MAX, HOPS_MAX, Hop, Leave, Offer, OfferKind, Parting, Pressure, Purpose,
-        Reason, Standing, Turn, Up, Verdict,
+        Body, Climb, Down, ENTRIES_MAX, Fall, Gossip, GossipEntry, HINTS_MAX, HOPS_FLIPPED_MAX,
+        HOPS_MAX, Heartbeat, Hop, Leave, LeaveReason, OfferKind, ParentOffer, Pressure, Purpose,
+        Reason, Reversal, SwitchClaim, SwitchDecision, SwitchReply, TreePosition, Turn, Up,
     },
 };
 
@@ -26,72 +27,79 @@ pub(super) fn message(draw: &mut Draw<'_>) -> Message {
             9..12 => Body::Mesh(Box::new(mesh(draw))),
             0 => Body::Gossip(Box::new(gossip(draw))),
             1 => Body::Offer(Box::new(offer(draw))),
-            2 => Body::Claim(Claim {
+            2 => Body::Claim(SwitchClaim {
                 of: draw.node(),
                 serial: draw.small(),
                 slack_us: slack(draw),
                 seen_us: delay(draw),
             }),
-            3..5 => Body::Verdict(Box::new(Verdict {
+            3..5 => Body::Verdict(Box::new(SwitchReply {
                 of: draw.node(),
                 serial: draw.small(),
                 answer: answer(draw),
             })),
-            5 => Body::Beat(Box::new(Beat::Down(down(draw)))),
-            6 => Body::Beat(Box::new(Beat::Up(up(draw)))),
+            5 => Body::Beat(Box::new(Heartbeat::Down(down(draw)))),
+            6 => Body::Beat(Box::new(Heartbeat::Up(up(draw)))),
             7 => Body::Flip(Box::new(flip(draw))),
             _ => Body::Leave(Leave {
-                why: one(draw, &[Parting::Moved, Parting::Goodbye, Parting::NoEdge]),
+                why: one(
+                    draw,
+                    &[
+                        LeaveReason::Moved,
+                        LeaveReason::Goodbye,
+                        LeaveReason::NoEdge,
+                    ],
+                ),
                 to: draw.maybe(Draw::contact),
             }),
         },
     }
 }
 
-fn mesh(draw: &mut Draw<'_>) -> Mesh {
+fn mesh(draw: &mut Draw<'_>) -> MeshMessage {
     match draw.below(9) {
-        0 => Mesh::Offer(mesh::Offer {
+        0 => MeshMessage::Offer(mesh::EdgeOffer {
             serial: draw.small(),
             rtt_us: delay(draw),
             ball: far(draw, ROWS_MAX),
             marks: far(draw, MARKS_MAX),
         }),
-        1 => Mesh::Verdict(mesh::Verdict {
+        1 => MeshMessage::Verdict(mesh::EdgeReply {
             serial: draw.small(),
             answer: match draw.below(4) {
-                0 => mesh::Answer::Detour(delay(draw)),
-                1 => mesh::Answer::Full,
-                2 => mesh::Answer::NotMember,
-                _ => mesh::Answer::Accept,
+                0 => mesh::EdgeDecision::Detour(delay(draw)),
+                1 => mesh::EdgeDecision::Full,
+                2 => mesh::EdgeDecision::NotMember,
+                _ => mesh::EdgeDecision::Accept,
             },
         }),
-        2 => Mesh::Ask(mesh::Ask {
+        2 => MeshMessage::Ask(mesh::DetourQuery {
             serial: draw.small(),
             rtt_us: delay(draw),
             ball: far(draw, ROWS_MAX),
         }),
-        3 => Mesh::Way(mesh::Way {
+        3 => MeshMessage::Way(mesh::DetourReply {
             serial: draw.small(),
-            meet: draw.maybe(|draw| Far(draw.node().folded(), delay(draw))),
+            meet: draw.maybe(|draw| Distance(draw.node().folded(), delay(draw))),
             route: route(draw),
         }),
-        4 => Mesh::Drop(mesh::Walk {
+        4 => MeshMessage::Drop(mesh::DropWalk {
             serial: draw.small(),
             route: route(draw),
             at: draw.any::<u8>() % 4,
             left_us: delay(draw),
             failed: draw.flag(),
         }),
-        5 => Mesh::Meet(mesh::Meet {
+        5 => MeshMessage::Meet(mesh::ProbeRequest {
             contact: draw.contact(),
             route: route(draw),
             at: draw.any::<u8>() % 4,
         }),
-        6 => Mesh::Clear {
+        6 => MeshMessage::Clear {
             serial: draw.small(),
         },
-        7 => Mesh::Gone,
-        _ => Mesh::News(mesh::News {
+        7 => MeshMessage::Gone,
+        _ => MeshMessage::News(mesh::TableUpdate {
             since: draw.small().into(),
             upto: draw.small().into(),
             heard: draw.small().into(),
@@ -101,16 +109,16 @@ fn mesh(draw: &mut Draw<'_>) -> Mesh {
     }
 }
 
-fn mark(draw: &mut Draw<'_>) -> mesh::Mark {
-    mesh::Mark {
+fn mark(draw: &mut Draw<'_>) -> mesh::LandmarkDistance {
+    mesh::LandmarkDistance {
         id: draw.node().folded(),
         us: delay(draw),
         seq: draw.small(),
     }
 }
 
-fn row(draw: &mut Draw<'_>) -> mesh::Row {
-    mesh::Row {
+fn row(draw: &mut Draw<'_>) -> mesh::LinkStateRow {
+    mesh::LinkStateRow {
         id: draw.node().folded(),
         seq: if draw.share(2) {
             draw.any()
@@ -122,9 +130,9 @@ fn row(draw: &mut Draw<'_>) -> mesh::Row {
     }
 }
 
-fn far(draw: &mut Draw<'_>, max: usize) -> Vec<Far> {
+fn far(draw: &mut Draw<'_>, max: usize) -> Vec<Distance> {
     (0..count(draw, max))
-        .map(|_| Far(draw.node().folded(), delay(draw)))
+        .map(|_| Distance(draw.node().folded(), delay(draw)))
         .collect()
 }
 
@@ -163,7 +171,7 @@ fn slack(draw: &mut Draw<'_>) -> i64 {
 fn gossip(draw: &mut Draw<'_>) -> Gossip {
     let purpose = one(draw, &[Purpose::Exchange, Purpose::Ask, Purpose::Answer]);
     let me = standing(draw);
-    let entry = |draw: &mut Draw<'_>| Entry {
+    let entry = |draw: &mut Draw<'_>| GossipEntry {
         contact: draw.contact(),
         rtt_us: draw.maybe(delay),
         direct_us: draw.maybe(delay),
@@ -184,9 +192,9 @@ fn bearings(draw: &mut Draw<'_>) -> Bearings {
     Bearings::new(marks.collect::<Vec<(u16, u32)>>())
 }
 
-fn flip(draw: &mut Draw<'_>) -> Flip {
+fn flip(draw: &mut Draw<'_>) -> Reversal {
     match draw.below(3) {
-        0 => Flip::Climb(Climb {
+        0 => Reversal::Climb(Climb {
             of: draw.node(),
             serial: draw.small(),
             delay_us: delay(draw),
@@ -195,12 +203,12 @@ fn flip(draw: &mut Draw<'_>) -> Flip {
             best: draw.any(),
             best_us: delay(draw),
         }),
-        1 => Flip::Fall(Fall {
+        1 => Reversal::Fall(Fall {
             of: draw.node(),
             serial: draw.small(),
             hops: draw.any(),
         }),
-        _ => Flip::Turn(Turn {
+        _ => Reversal::Turn(Turn {
             chain: (0..count(draw, HOPS_FLIPPED_MAX))
                 .map(|_| draw.node())
                 .collect(),
@@ -209,14 +217,14 @@ fn flip(draw: &mut Draw<'_>) -> Flip {
     }
 }
 
-fn offer(draw: &mut Draw<'_>) -> Offer {
+fn offer(draw: &mut Draw<'_>) -> ParentOffer {
     let kinds = [
         OfferKind::Cheaper,
         OfferKind::Violator,
         OfferKind::Orphan,
         OfferKind::Turned,
     ];
-    Offer {
+    ParentOffer {
         serial: draw.small(),
         kind: one(draw, &kinds),
         leaf: draw.flag(),
@@ -232,8 +240,8 @@ fn offer(draw: &mut Draw<'_>) -> Offer {
     }
 }
 
-fn standing(draw: &mut Draw<'_>) -> Standing {
-    Standing {
+fn standing(draw: &mut Draw<'_>) -> TreePosition {
+    TreePosition {
         hint: draw.contact().hint,
         position: draw.maybe(position),
         bearings: draw.maybe(bearings),
@@ -259,10 +267,10 @@ fn price(draw: &mut Draw<'_>) -> Price {
     }
 }
 
-fn answer(draw: &mut Draw<'_>) -> Answer {
+fn answer(draw: &mut Draw<'_>) -> SwitchDecision {
     match draw.below(3) {
-        0 => Answer::Accept(Box::new(down(draw))),
-        1 => Answer::Clear,
+        0 => SwitchDecision::Accept(Box::new(down(draw))),
+        1 => SwitchDecision::Clear,
         _ => {
             let reasons = [
                 Reason::Full,
@@ -273,7 +281,7 @@ fn answer(draw: &mut Draw<'_>) -> Answer {
                 Reason::NoRoot,
                 Reason::NotMember,
             ];
-            Answer::Refuse {
+            SwitchDecision::Refuse {
                 reason: one(draw, &reasons),
                 hints: (0..count(draw, HINTS_MAX))
                     .map(|_| draw.contact())

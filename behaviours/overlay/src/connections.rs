@@ -11,29 +11,29 @@ const WAITING_MAX: usize = 4;
 
 /// The open connections, and the holds with which this machine keeps them open.
 #[derive(Debug)]
-pub(crate) struct Links {
+pub(crate) struct Connections {
     max: usize,
     /// Bounded by the driver's connection limit.
     connected: BTreeSet<NodeId>,
-    held: BTreeMap<NodeId, Held>,
+    held: BTreeMap<NodeId, Hold>,
 }
 
 #[derive(Debug)]
-struct Held {
+struct Hold {
     until: Time,
     waiting: Vec<Message>,
 }
 
 /// Outcome of an attempt to send.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Sent {
+pub(crate) enum SendOutcome {
     /// The peer is connected, so the message can go out.
     Now(Message),
     /// The message waits for a connection. If `true`, the caller must dial the peer.
     Later(bool),
 }
 
-impl Links {
+impl Connections {
     /// Creates a table for at most `max` holds. Overflow: the new hold is refused.
     pub(crate) fn new(max: usize) -> Self {
         Self {
@@ -53,14 +53,14 @@ impl Links {
             return false;
         }
         let waiting = Vec::new();
-        self.held.insert(peer, Held { until, waiting });
+        self.held.insert(peer, Hold { until, waiting });
         true
     }
 
     /// Returns the message if `peer` is connected, and queues it otherwise.
-    pub(crate) fn send(&mut self, peer: NodeId, message: Message, until: Time) -> Sent {
+    pub(crate) fn send(&mut self, peer: NodeId, message: Message, until: Time) -> SendOutcome {
         if self.connected.contains(&peer) {
-            return Sent::Now(message);
+            return SendOutcome::Now(message);
         }
         let dial = self.hold(peer, until);
         if let Some(held) = self.held.get_mut(&peer)
@@ -68,7 +68,7 @@ impl Links {
         {
             held.waiting.push(message);
         }
-        Sent::Later(dial)
+        SendOutcome::Later(dial)
     }
 
     /// Marks `peer` as connected, and returns the messages queued for it.
@@ -81,16 +81,16 @@ impl Links {
     }
 
     /// Handles a disconnect or a failed dial. Returns whether this ended a hold.
-    pub(crate) fn on_gone(&mut self, peer: NodeId) -> bool {
+    pub(crate) fn on_disconnected(&mut self, peer: NodeId) -> bool {
         self.connected.remove(&peer);
         self.held.remove(&peer).is_some()
     }
 
     /// Ends expired holds on peers that are not `needed`, and returns these peers.
     pub(crate) fn sweep(&mut self, now: Time, needed: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
-        let over =
-            |(&peer, held): (&NodeId, &Held)| (held.until <= now && !needed(peer)).then_some(peer);
-        let released: Vec<NodeId> = self.held.iter().filter_map(over).collect();
+        let expired =
+            |(&peer, held): (&NodeId, &Hold)| (held.until <= now && !needed(peer)).then_some(peer);
+        let released: Vec<NodeId> = self.held.iter().filter_map(expired).collect();
         for peer in &released {
             self.held.remove(peer);
         }
@@ -108,7 +108,7 @@ impl Links {
 }
 
 #[cfg(test)]
-impl Links {
+impl Connections {
     pub(crate) fn state_len(&self) -> usize {
         let waiting = self
             .held

@@ -6,8 +6,9 @@ use super::{OVERLAY, contact, feed, id, machine};
 use crate::{
     Command, Event, Kind, Message, Overlay,
     wire::{
-        Answer, Beat, Body, Claim, Down, Entry, Gossip, Hop, Leave, Offer, OfferKind, Parting,
-        Pressure, Purpose, Reason, Standing, Verdict,
+        Body, Down, Gossip, GossipEntry, Heartbeat, Hop, Leave, LeaveReason, OfferKind,
+        ParentOffer, Pressure, Purpose, Reason, SwitchClaim, SwitchDecision, SwitchReply,
+        TreePosition,
     },
 };
 
@@ -33,7 +34,10 @@ impl Bench {
             bench.feed(Input::Connected(id(peer)));
         }
         bench.measured(0, 10_000);
-        bench.from(0, verdict(1, 1, Answer::Accept(Box::new(down(0, &[])))));
+        bench.from(
+            0,
+            verdict(1, 1, SwitchDecision::Accept(Box::new(down(0, &[])))),
+        );
         bench.from(2, offer(OfferKind::Orphan, true));
         let status = bench.machine.status(OVERLAY).unwrap();
         assert_eq!(status.parent, Some(id(0)));
@@ -133,7 +137,7 @@ pub(super) fn down(delay_us: u32, path: &[usize]) -> Down {
 }
 
 fn offer(kind: OfferKind, leaf: bool) -> Body {
-    Body::Offer(Box::new(Offer {
+    Body::Offer(Box::new(ParentOffer {
         serial: 7,
         kind,
         leaf,
@@ -150,7 +154,7 @@ fn offer(kind: OfferKind, leaf: bool) -> Body {
 }
 
 fn claim(of: usize) -> Body {
-    Body::Claim(Claim {
+    Body::Claim(SwitchClaim {
         of: id(of),
         serial: 3,
         slack_us: 100,
@@ -158,8 +162,8 @@ fn claim(of: usize) -> Body {
     })
 }
 
-fn verdict(of: usize, serial: u32, answer: Answer) -> Body {
-    Body::Verdict(Box::new(Verdict {
+fn verdict(of: usize, serial: u32, answer: SwitchDecision) -> Body {
+    Body::Verdict(Box::new(SwitchReply {
         of: id(of),
         serial,
         answer,
@@ -170,7 +174,7 @@ pub(super) fn gossip(delay_us: u32, path: &[usize]) -> Body {
     Body::Gossip(Box::new(Gossip {
         purpose: Purpose::Answer,
         rtt_us: None,
-        me: Standing {
+        me: TreePosition {
             hint: contact(5).hint,
             position: None,
             bearings: None,
@@ -194,7 +198,7 @@ fn refusal(sent: &[(NodeId, Body)]) -> Option<(NodeId, Reason)> {
         let Body::Verdict(verdict) = body else {
             return None;
         };
-        let Answer::Refuse { reason, .. } = verdict.answer else {
+        let SwitchDecision::Refuse { reason, .. } = verdict.answer else {
             return None;
         };
         Some((*to, reason))
@@ -210,13 +214,17 @@ fn forwards_claim_up_and_its_reply_down() {
     };
     assert_eq!((*to, passed.of, passed.seen_us), (id(0), id(9), 0));
     assert_eq!(
-        bench.from(7, verdict(9, 3, Answer::Clear)),
+        bench.from(7, verdict(9, 3, SwitchDecision::Clear)),
         [],
         "not from the parent"
     );
-    let sent = bench.from(0, verdict(9, 3, Answer::Clear));
-    assert_eq!(sent, [(id(2), verdict(9, 3, Answer::Clear))]);
-    assert_eq!(bench.from(0, verdict(9, 3, Answer::Clear)), [], "only once");
+    let sent = bench.from(0, verdict(9, 3, SwitchDecision::Clear));
+    assert_eq!(sent, [(id(2), verdict(9, 3, SwitchDecision::Clear))]);
+    assert_eq!(
+        bench.from(0, verdict(9, 3, SwitchDecision::Clear)),
+        [],
+        "only once"
+    );
 }
 
 #[test]
@@ -268,12 +276,12 @@ fn accepts_branch_only_after_the_root_clears_it() {
     let sent = bench.from(6, offer(OfferKind::Cheaper, false));
     assert!(matches!(sent.as_slice(), [(_, Body::Claim(_))]), "{sent:?}");
     assert_eq!(bench.children(), [id(2)]);
-    let sent = bench.from(0, verdict(6, 7, Answer::Clear));
+    let sent = bench.from(0, verdict(6, 7, SwitchDecision::Clear));
     let accepted = |(to, body): &(NodeId, Body)| {
         let Body::Verdict(verdict) = body else {
             return false;
         };
-        *to == id(6) && matches!(verdict.answer, Answer::Accept(_))
+        *to == id(6) && matches!(verdict.answer, SwitchDecision::Accept(_))
     };
     assert!(sent.iter().any(accepted));
     assert_eq!(bench.children(), [id(2), id(6)]);
@@ -283,7 +291,7 @@ fn accepts_branch_only_after_the_root_clears_it() {
 fn refused_claim_frees_slot_and_forwards_reason() {
     let mut bench = Bench::new();
     bench.from(6, offer(OfferKind::Cheaper, false));
-    let busy = Answer::Refuse {
+    let busy = SwitchDecision::Refuse {
         reason: Reason::Busy,
         hints: Vec::new(),
         standing: None,
@@ -297,11 +305,11 @@ fn refused_claim_frees_slot_and_forwards_reason() {
 fn accepted_switch_notifies_old_parent_and_children() {
     let mut bench = Bench::new();
     bench.begin_move();
-    let accept = Answer::Accept(Box::new(down(5_000, &[0])));
+    let accept = SwitchDecision::Accept(Box::new(down(5_000, &[0])));
     let sent = bench.from(5, verdict(1, 2, accept));
     assert_eq!(bench.parent(), Some(id(5)));
     let leave = Leave {
-        why: Parting::Moved,
+        why: LeaveReason::Moved,
         to: None,
     };
     assert!(sent.contains(&(id(0), Body::Leave(leave))));
@@ -310,8 +318,8 @@ fn accepted_switch_notifies_old_parent_and_children() {
             return None;
         };
         match &**beat {
-            Beat::Down(down) if *to == id(2) => down.path.as_ref().map(Vec::len),
-            Beat::Down(_) | Beat::Up(_) => None,
+            Heartbeat::Down(down) if *to == id(2) => down.path.as_ref().map(Vec::len),
+            Heartbeat::Down(_) | Heartbeat::Up(_) => None,
         }
     });
     assert_eq!(path, Some(2));
@@ -320,7 +328,7 @@ fn accepted_switch_notifies_old_parent_and_children() {
 #[test]
 fn declines_unexpected_acceptance() {
     let mut bench = Bench::new();
-    let accept = Answer::Accept(Box::new(down(5_000, &[0])));
+    let accept = SwitchDecision::Accept(Box::new(down(5_000, &[0])));
     let sent = bench.from(5, verdict(1, 99, accept));
     assert!(matches!(sent.as_slice(), [(_, Body::Leave(_))]));
     assert_eq!(bench.parent(), Some(id(0)));
@@ -330,7 +338,7 @@ fn declines_unexpected_acceptance() {
 fn leaves_parent_when_path_contains_self() {
     let mut bench = Bench::new();
     let looped = down(20_000, &[2, 1, 0]);
-    bench.from(0, Body::Beat(Box::new(Beat::Down(looped))));
+    bench.from(0, Body::Beat(Box::new(Heartbeat::Down(looped))));
     assert_eq!(bench.parent(), None);
 }
 
@@ -338,7 +346,7 @@ fn leaves_parent_when_path_contains_self() {
 fn leaves_parent_that_denies_the_edge() {
     let mut bench = Bench::new();
     let leave = Leave {
-        why: Parting::NoEdge,
+        why: LeaveReason::NoEdge,
         to: None,
     };
     bench.from(0, Body::Leave(leave));
@@ -348,7 +356,7 @@ fn leaves_parent_that_denies_the_edge() {
 #[test]
 fn skips_unresponsive_candidate() {
     let mut bench = Bench::new();
-    let entry = |index: usize| Entry {
+    let entry = |index: usize| GossipEntry {
         contact: contact(index),
         rtt_us: None,
         direct_us: Some(8_000),

@@ -10,22 +10,22 @@ use opus_core::{Contact, NodeId, Rng, Time};
 use opus_model::Bearings;
 use rand::RngExt;
 
-use crate::clip::Interval;
+use super::triangle::Interval;
 
 /// A member in the pool.
 #[derive(Clone, Debug)]
-pub(crate) struct Stranger {
+pub(crate) struct PoolEntry {
     pub(crate) contact: Contact,
     pub(crate) direct_us: Option<u32>,
     pub(crate) bearings: Option<Bearings>,
-    heard: Time,
+    refreshed: Time,
 }
 
 /// At most `max` members. Overflow: a random one is replaced.
 #[derive(Debug)]
 pub(crate) struct Pool {
     max: usize,
-    strangers: Vec<Stranger>,
+    entries: Vec<PoolEntry>,
     index: BTreeMap<NodeId, usize>,
 }
 
@@ -34,14 +34,14 @@ impl Pool {
     pub(crate) fn new(max: usize) -> Self {
         Self {
             max,
-            strangers: Vec::new(),
+            entries: Vec::new(),
             index: BTreeMap::new(),
         }
     }
 
     /// Sets the capacity. It never falls below the current number of entries.
     pub(crate) fn resize(&mut self, max: usize) {
-        self.max = max.max(self.strangers.len());
+        self.max = max.max(self.entries.len());
     }
 
     pub(crate) fn insert(
@@ -52,7 +52,7 @@ impl Pool {
         (direct_us, bearings): (Option<u32>, Option<&Bearings>),
     ) {
         if let Some(&at) = self.index.get(&contact.id) {
-            let known = &mut self.strangers[at];
+            let known = &mut self.entries[at];
             if !contact.hint.0.is_empty() {
                 known.contact.hint.clone_from(&contact.hint);
             }
@@ -60,22 +60,22 @@ impl Pool {
             if let Some(bearings) = bearings {
                 known.bearings = Some(bearings.clone());
             }
-            known.heard = now;
+            known.refreshed = now;
             return;
         }
-        let stranger = Stranger {
+        let entry = PoolEntry {
             contact: contact.clone(),
             direct_us,
             bearings: bearings.cloned(),
-            heard: now,
+            refreshed: now,
         };
-        let at = if self.strangers.len() < self.max {
-            self.strangers.push(stranger);
-            self.strangers.len() - 1
+        let at = if self.entries.len() < self.max {
+            self.entries.push(entry);
+            self.entries.len() - 1
         } else {
-            let at = rng.random_range(0..self.strangers.len());
-            self.index.remove(&self.strangers[at].contact.id);
-            self.strangers[at] = stranger;
+            let at = rng.random_range(0..self.entries.len());
+            self.index.remove(&self.entries[at].contact.id);
+            self.entries[at] = entry;
             at
         };
         self.index.insert(contact.id, at);
@@ -85,14 +85,14 @@ impl Pool {
         self.index.contains_key(&id)
     }
 
-    pub(crate) fn get(&self, id: NodeId) -> Option<&Stranger> {
-        self.strangers.get(*self.index.get(&id)?)
+    pub(crate) fn get(&self, id: NodeId) -> Option<&PoolEntry> {
+        self.entries.get(*self.index.get(&id)?)
     }
 
     pub(crate) fn remove(&mut self, id: NodeId) {
         if let Some(at) = self.index.remove(&id) {
-            self.strangers.swap_remove(at);
-            if let Some(moved) = self.strangers.get(at) {
+            self.entries.swap_remove(at);
+            if let Some(moved) = self.entries.get(at) {
                 self.index.insert(moved.contact.id, at);
             }
         }
@@ -100,7 +100,7 @@ impl Pool {
 
     /// Removes the entries that were last refreshed more than `age` ago.
     pub(crate) fn expire(&mut self, now: Time, age: Duration) {
-        let old = self.strangers.iter().filter(|it| it.heard + age < now);
+        let old = self.entries.iter().filter(|it| it.refreshed + age < now);
         let old: Vec<NodeId> = old.map(|it| it.contact.id).collect();
         for id in old {
             self.remove(id);
@@ -109,26 +109,26 @@ impl Pool {
 
     /// Picks a random entry.
     pub(crate) fn draw(&self, rng: &mut Rng) -> Option<&Contact> {
-        if self.strangers.is_empty() {
+        if self.entries.is_empty() {
             return None;
         }
-        let at = rng.random_range(0..self.strangers.len());
-        self.strangers.get(at).map(|stranger| &stranger.contact)
+        let at = rng.random_range(0..self.entries.len());
+        self.entries.get(at).map(|entry| &entry.contact)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Stranger> {
-        self.strangers.iter()
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &PoolEntry> {
+        self.entries.iter()
     }
 
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
-        self.strangers.len()
+        self.entries.len()
     }
 }
 
 /// Estimates the RTT between two members from their bearings, for ranking. `None` if the bearings
 /// are missing or inconclusive.
-pub(crate) fn apart_us(one: Option<&Bearings>, other: Option<&Bearings>) -> Option<u32> {
+pub(crate) fn distance_us(one: Option<&Bearings>, other: Option<&Bearings>) -> Option<u32> {
     let between = one?.between_us(other?)?;
     Some(Interval::of_landmarks(between)?.quarter())
 }

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use opus_core::Time;
 
-use super::words::{Far, MARKS_MAX, Mark, Short};
+use super::wire::{Distance, LandmarkDistance, MARKS_MAX, ShortId};
 
 /// Interval at which a landmark increments its sequence number.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
@@ -20,27 +20,27 @@ const SPREAD: u64 = 0x9E37_79B9_7F4A_7C15;
 
 /// This member's distances to the known landmarks.
 #[derive(Debug)]
-pub(crate) struct Marks {
-    me: Short,
+pub(crate) struct LandmarkTable {
+    me: ShortId,
     /// At most [`MARKS_MAX`]. Overflow: the landmark with the highest hash is evicted.
-    known: BTreeMap<Short, Known>,
+    known: BTreeMap<ShortId, LandmarkEntry>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Known {
+struct LandmarkEntry {
     us: u32,
     /// Distance under the previous sequence number. A new number arrives over the fastest path
     /// first, which need not be the shortest.
-    before_us: u32,
+    previous_us: u32,
     seq: u32,
     /// Time of the last change of `seq`. `changed` also covers changes of `us`.
-    counted: Time,
+    incremented: Time,
     changed: Time,
 }
 
-impl Marks {
+impl LandmarkTable {
     /// Creates an empty table.
-    pub(crate) const fn new(me: Short) -> Self {
+    pub(crate) const fn new(me: ShortId) -> Self {
         Self {
             me,
             known: BTreeMap::new(),
@@ -48,7 +48,7 @@ impl Marks {
     }
 
     /// Processes a distance reported by a neighbour that is `edge_us` away.
-    pub(crate) fn learn(&mut self, now: Time, edge_us: u32, mark: Mark) {
+    pub(crate) fn learn(&mut self, now: Time, edge_us: u32, mark: LandmarkDistance) {
         let us = mark.us.saturating_add(edge_us);
         match self.known.get_mut(&mark.id) {
             // This member's own entry from before a restart: continue from that number.
@@ -58,10 +58,10 @@ impl Marks {
                 }
             }
             Some(known) if newer(mark.seq, known.seq) => {
-                known.before_us = known.us;
+                known.previous_us = known.us;
                 known.us = us;
                 known.seq = mark.seq;
-                known.counted = now;
+                known.incremented = now;
                 known.changed = now;
             }
             Some(known) if known.seq == mark.seq && us < known.us => {
@@ -77,11 +77,11 @@ impl Marks {
     pub(crate) fn tick(&mut self, now: Time) {
         let me = self.me;
         self.known
-            .retain(|&id, known| id == me || known.counted + EXPIRED > now);
+            .retain(|&id, known| id == me || known.incremented + EXPIRED > now);
         match self.known.get_mut(&me) {
-            Some(own) if own.counted + REFRESH_INTERVAL <= now => {
+            Some(own) if own.incremented + REFRESH_INTERVAL <= now => {
                 own.seq = own.seq.wrapping_add(1);
-                own.counted = now;
+                own.incremented = now;
                 own.changed = now;
             }
             Some(_) => {}
@@ -90,9 +90,9 @@ impl Marks {
     }
 
     /// The distances that have changed after `since`.
-    pub(crate) fn news(&self, since: Time) -> Vec<Mark> {
+    pub(crate) fn changes(&self, since: Time) -> Vec<LandmarkDistance> {
         let changed = self.known.iter().filter(|(_, known)| known.changed > since);
-        let mark = |(&id, known): (&Short, &Known)| Mark {
+        let mark = |(&id, known): (&ShortId, &LandmarkEntry)| LandmarkDistance {
             id,
             us: known.us,
             seq: known.seq,
@@ -101,16 +101,18 @@ impl Marks {
     }
 
     /// Distances to all landmarks.
-    pub(crate) fn all(&self) -> Vec<Far> {
-        let far = |(&id, known): (&Short, &Known)| Far(id, known.us.min(known.before_us));
+    pub(crate) fn all(&self) -> Vec<Distance> {
+        let far = |(&id, known): (&ShortId, &LandmarkEntry)| {
+            Distance(id, known.us.min(known.previous_us))
+        };
         self.known.iter().map(far).collect()
     }
 
     /// Length of the shortest path via a landmark to a member with the distances `theirs`.
-    pub(crate) fn way_us(&self, theirs: &[Far]) -> Option<u32> {
-        let over = |&Far(id, us): &Far| {
+    pub(crate) fn path_us(&self, theirs: &[Distance]) -> Option<u32> {
+        let over = |&Distance(id, us): &Distance| {
             let known = self.known.get(&id)?;
-            Some(known.us.min(known.before_us).saturating_add(us))
+            Some(known.us.min(known.previous_us).saturating_add(us))
         };
         theirs.iter().filter_map(over).min()
     }
@@ -120,12 +122,12 @@ impl Marks {
         self.known.len()
     }
 
-    fn put(&mut self, now: Time, id: Short, us: u32, seq: u32) {
-        let known = Known {
+    fn put(&mut self, now: Time, id: ShortId, us: u32, seq: u32) {
+        let known = LandmarkEntry {
             us,
-            before_us: us,
+            previous_us: us,
             seq,
-            counted: now,
+            incremented: now,
             changed: now,
         };
         self.known.insert(id, known);
@@ -137,7 +139,7 @@ impl Marks {
     }
 }
 
-fn rank(id: Short) -> u64 {
+fn rank(id: ShortId) -> u64 {
     id.wrapping_mul(SPREAD)
 }
 
@@ -149,42 +151,42 @@ fn newer(seq: u32, known: u32) -> bool {
 mod tests {
     use super::*;
 
-    fn mark(id: Short, us: u32, seq: u32) -> Mark {
-        Mark { id, us, seq }
+    fn mark(id: ShortId, us: u32, seq: u32) -> LandmarkDistance {
+        LandmarkDistance { id, us, seq }
     }
 
     #[test]
     fn keeps_the_sixteen_members_with_the_lowest_hashes() {
-        let mut marks = Marks::new(1_000);
-        marks.tick(Time::ZERO);
-        assert_eq!(marks.all(), [Far(1_000, 0)]);
+        let mut table = LandmarkTable::new(1_000);
+        table.tick(Time::ZERO);
+        assert_eq!(table.all(), [Distance(1_000, 0)]);
         for id in 0..100 {
-            marks.learn(Time::ZERO, 5, mark(id, 1, 1));
+            table.learn(Time::ZERO, 5, mark(id, 1, 1));
         }
-        let mut ranked: Vec<Short> = (0..100).chain([1_000]).collect();
+        let mut ranked: Vec<ShortId> = (0..100).chain([1_000]).collect();
         ranked.sort_unstable_by_key(|&id| rank(id));
-        let mut kept: Vec<Short> = marks.all().iter().map(|far| far.0).collect();
+        let mut kept: Vec<ShortId> = table.all().iter().map(|far| far.0).collect();
         kept.sort_unstable_by_key(|&id| rank(id));
         assert_eq!(kept, ranked[..MARKS_MAX]);
     }
 
     #[test]
     fn distance_only_falls_within_one_sequence_number() {
-        let mut marks = Marks::new(1);
-        marks.learn(Time::ZERO, 10, mark(2, 20, 7));
-        marks.learn(Time::ZERO, 10, mark(2, 90, 7));
-        marks.learn(Time::ZERO, 10, mark(2, 1, 6));
-        assert_eq!(marks.way_us(&[Far(2, 5)]), Some(35));
+        let mut table = LandmarkTable::new(1);
+        table.learn(Time::ZERO, 10, mark(2, 20, 7));
+        table.learn(Time::ZERO, 10, mark(2, 90, 7));
+        table.learn(Time::ZERO, 10, mark(2, 1, 6));
+        assert_eq!(table.path_us(&[Distance(2, 5)]), Some(35));
         let later = Time::from_secs(30);
-        marks.learn(later, 10, mark(2, 90, 8));
+        table.learn(later, 10, mark(2, 90, 8));
         assert_eq!(
-            marks.way_us(&[Far(2, 5)]),
+            table.path_us(&[Distance(2, 5)]),
             Some(35),
             "the previous distance still counts for one sequence number"
         );
-        marks.learn(later, 10, mark(2, 80, 9));
-        assert_eq!(marks.way_us(&[Far(2, 5)]), Some(95));
-        marks.tick(Time::from_secs(151));
-        assert_eq!(marks.way_us(&[Far(2, 5)]), None);
+        table.learn(later, 10, mark(2, 80, 9));
+        assert_eq!(table.path_us(&[Distance(2, 5)]), Some(95));
+        table.tick(Time::from_secs(151));
+        assert_eq!(table.path_us(&[Distance(2, 5)]), None);
     }
 }

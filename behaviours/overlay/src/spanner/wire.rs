@@ -1,6 +1,6 @@
 //! Messages between the members of a spanner, and their limits.
 //!
-//! Tables and routes identify nodes by 64 bits ([`Short`]). That suffices, because each hop knows
+//! Tables and routes identify nodes by 64 bits ([`ShortId`]). That suffices, because each hop knows
 //! the full id of its neighbours. Every list has a limit, and every number is clamped when decoded.
 //! A message with all lists full fits into 8 KiB.
 
@@ -11,81 +11,87 @@ use serde::{Deserialize, Serialize};
 use crate::wire::{DELAY_US_MAX, RTT_US_MAX};
 
 /// 64 bits of a node's identity ([`opus_core::NodeId::folded`]).
-pub type Short = u64;
+pub type ShortId = u64;
 
 /// Maximum number of rows in a member's table.
 pub const ROWS_MAX: usize = 256;
 /// Maximum number of edges in a row. A member with more edges lists the shortest.
 pub const ROW_EDGES_MAX: usize = 32;
-/// Maximum number of rows in one [`News`].
+/// Maximum number of rows in one [`TableUpdate`].
 pub const NEWS_ROWS_MAX: usize = 48;
-/// Maximum number of edges in one [`News`]: 300 edges of 15 bytes take 4.5 kB.
+/// Maximum number of edges in one [`TableUpdate`]: 300 edges of 15 bytes take 4.5 kB.
 pub const NEWS_EDGES_MAX: usize = 300;
 /// Number of landmarks. A path via a landmark adds at most twice the distance to the nearest one.
 pub const MARKS_MAX: usize = 16;
 /// Maximum number of nodes in a route.
 pub const ROUTE_MAX: usize = 64;
 
+/// Maximum number of edges at one member. Overflow: offers are refused as full.
+pub(super) const EDGES_MAX: usize = 64;
+
+/// Maximum number of measured peers at one member. Overflow: the oldest measurement is evicted.
+pub(super) const MEASURED_MAX: usize = 192;
+
 /// A message between two members of a spanner.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Mesh {
+pub enum MeshMessage {
     /// Proposes an edge.
-    Offer(Offer),
+    Offer(EdgeOffer),
     /// Answers an offer.
-    Verdict(Verdict),
+    Verdict(EdgeReply),
     /// Carries changed rows of the sender's table. Without rows, it serves as a heartbeat.
-    News(News),
+    News(TableUpdate),
     /// Asks a neighbour for its half of a detour around the common edge.
-    Ask(Ask),
+    Ask(DetourQuery),
     /// Answers `Ask`.
-    Way(Way),
+    Way(DetourReply),
     /// Walks the detour of an edge that is to be dropped, and pins each edge on it.
-    Drop(Walk),
+    Drop(DropWalk),
     /// Confirms to the origin that a walk has arrived, so that the edge can be dropped.
     Clear {
         /// Serial number of the walk.
         serial: u32,
     },
     /// Asks a member that seems close to measure the origin.
-    Meet(Meet),
+    Meet(ProbeRequest),
     /// The sender has no edge to the receiver.
     Gone,
 }
 
 /// A proposal to add an edge between sender and receiver.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Offer {
+pub struct EdgeOffer {
     /// Serial number, echoed in the reply.
     pub serial: u32,
     /// Measured RTT of the edge, in microseconds.
     pub rtt_us: u32,
     /// The members that the sender reaches over shorter edges; at most [`ROWS_MAX`].
-    pub ball: Vec<Far>,
+    pub ball: Vec<Distance>,
     /// The sender's distances to landmarks; at most [`MARKS_MAX`].
-    pub marks: Vec<Far>,
+    pub marks: Vec<Distance>,
 }
 
 /// A member and the distance to it over the mesh.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Far(
+pub struct Distance(
     /// The member.
-    pub Short,
+    pub ShortId,
     /// Sum of the RTTs on the path, in microseconds.
     pub u32,
 );
 
 /// The reply to an edge offer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Verdict {
+pub struct EdgeReply {
     /// Serial number of the offer.
     pub serial: u32,
     /// The decision.
-    pub answer: Answer,
+    pub answer: EdgeDecision,
 }
 
 /// The decision on an edge offer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Answer {
+pub enum EdgeDecision {
     /// The edge now exists.
     Accept,
     /// A detour of this length, in microseconds, already satisfies the bound.
@@ -98,7 +104,7 @@ pub enum Answer {
 
 /// An incremental update of the sender's link-state table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct News {
+pub struct TableUpdate {
     /// Version of the sender's table that earlier updates have covered.
     pub since: u64,
     /// Version of the sender's table that this update covers.
@@ -106,16 +112,16 @@ pub struct News {
     /// Acknowledges the receiver's table up to this version.
     pub heard: u64,
     /// At most [`NEWS_ROWS_MAX`] rows, with at most [`NEWS_EDGES_MAX`] edges in total.
-    pub rows: Vec<Row>,
+    pub rows: Vec<LinkStateRow>,
     /// Changed distances to landmarks; at most [`MARKS_MAX`].
-    pub marks: Vec<Mark>,
+    pub marks: Vec<LandmarkDistance>,
 }
 
 /// The sender's distance to a landmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Mark {
+pub struct LandmarkDistance {
     /// The landmark.
-    pub id: Short,
+    pub id: ShortId,
     /// Distance over the mesh, in microseconds.
     pub us: u32,
     /// The landmark's sequence number. A newer number supersedes all older distances.
@@ -124,46 +130,46 @@ pub struct Mark {
 
 /// The edges of one member, as published by that member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Row {
+pub struct LinkStateRow {
     /// The member.
-    pub id: Short,
+    pub id: ShortId,
     /// Sequence number, incremented with each change.
     pub seq: u32,
     /// The neighbours with the RTTs of their edges; at most [`ROW_EDGES_MAX`].
-    pub edges: Vec<Far>,
+    pub edges: Vec<Distance>,
     /// The member's network coordinate.
     pub position: Option<Position>,
 }
 
 /// A request for a detour around the edge between sender and receiver.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ask {
+pub struct DetourQuery {
     /// Serial number, echoed in the reply.
     pub serial: u32,
     /// RTT of the edge, in microseconds. The detour may use only shorter edges.
     pub rtt_us: u32,
     /// The members that the sender reaches over shorter edges; at most [`ROWS_MAX`].
-    pub ball: Vec<Far>,
+    pub ball: Vec<Distance>,
 }
 
 /// The shortest detour that the tables of both ends contain together.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Way {
+pub struct DetourReply {
     /// Serial number of the request.
     pub serial: u32,
     /// The member where the two halves meet, and the total length of the detour.
-    pub meet: Option<Far>,
+    pub meet: Option<Distance>,
     /// The second half: from after the meeting point to the replying member; at most [`ROUTE_MAX`].
-    pub route: Vec<Short>,
+    pub route: Vec<ShortId>,
 }
 
 /// A walk along the detour of an edge.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Walk {
+pub struct DropWalk {
     /// Serial number, chosen by the origin.
     pub serial: u32,
     /// The origin, the intermediate nodes and the other end of the edge; 3 to [`ROUTE_MAX`] nodes.
-    pub route: Vec<Short>,
+    pub route: Vec<ShortId>,
     /// Index of the receiver in `route`.
     pub at: u8,
     /// Remaining delay budget of the detour, in microseconds.
@@ -174,26 +180,26 @@ pub struct Walk {
 
 /// A request for a measurement, routed over the mesh.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Meet {
+pub struct ProbeRequest {
     /// The origin, which wants to be measured.
     pub contact: Contact,
     /// The path from the origin to the measuring member; 2 to [`ROUTE_MAX`] nodes.
-    pub route: Vec<Short>,
+    pub route: Vec<ShortId>,
     /// Index of the receiver in `route`.
     pub at: u8,
 }
 
-impl Mesh {
+impl MeshMessage {
     /// Clamps all numbers. Errors: a list is over its limit, or an index is outside its route.
     pub(crate) fn check(&mut self) -> Result<(), Malformed> {
         match self {
             Self::Offer(offer) => {
                 offer.rtt_us = offer.rtt_us.clamp(1, RTT_US_MAX);
-                check_far(&mut offer.marks, MARKS_MAX)?;
-                check_far(&mut offer.ball, ROWS_MAX)
+                check_distances(&mut offer.marks, MARKS_MAX)?;
+                check_distances(&mut offer.ball, ROWS_MAX)
             }
             Self::Verdict(verdict) => {
-                if let Answer::Detour(us) = &mut verdict.answer {
+                if let EdgeDecision::Detour(us) = &mut verdict.answer {
                     *us = (*us).min(DELAY_US_MAX);
                 }
                 Ok(())
@@ -201,10 +207,10 @@ impl Mesh {
             Self::News(news) => news.check(),
             Self::Ask(ask) => {
                 ask.rtt_us = ask.rtt_us.clamp(1, RTT_US_MAX);
-                check_far(&mut ask.ball, ROWS_MAX)
+                check_distances(&mut ask.ball, ROWS_MAX)
             }
             Self::Way(way) => {
-                if let Some(Far(_, us)) = &mut way.meet {
+                if let Some(Distance(_, us)) = &mut way.meet {
                     *us = (*us).min(DELAY_US_MAX);
                 }
                 at_most(way.route.len(), ROUTE_MAX)
@@ -230,7 +236,7 @@ impl Mesh {
     }
 }
 
-impl News {
+impl TableUpdate {
     fn check(&mut self) -> Result<(), Malformed> {
         at_most(self.rows.len(), NEWS_ROWS_MAX)?;
         at_most(self.marks.len(), MARKS_MAX)?;
@@ -248,17 +254,17 @@ impl News {
 }
 
 /// Validates a row's edges. RTTs are at least 1 µs, because a free edge would create false detours.
-fn check_edges(edges: &mut [Far]) -> Result<(), Malformed> {
+fn check_edges(edges: &mut [Distance]) -> Result<(), Malformed> {
     at_most(edges.len(), ROW_EDGES_MAX)?;
-    for Far(_, us) in edges {
+    for Distance(_, us) in edges {
         *us = (*us).clamp(1, RTT_US_MAX);
     }
     Ok(())
 }
 
-fn check_far(list: &mut [Far], max: usize) -> Result<(), Malformed> {
+fn check_distances(list: &mut [Distance], max: usize) -> Result<(), Malformed> {
     at_most(list.len(), max)?;
-    for Far(_, us) in list {
+    for Distance(_, us) in list {
         *us = (*us).min(DELAY_US_MAX);
     }
     Ok(())

@@ -1,0 +1,238 @@
+//! Parent changes: connects the parent search and the switch protocol to the other parts.
+
+use opus_core::{Contact, NodeId};
+use rand::RngExt;
+
+use super::Member;
+use crate::{
+    Event,
+    ctx::Ctx,
+    discovery::Discovery,
+    local::{Local, Timer},
+    reversal,
+    search::{ParentSearch, SearchStep},
+    switch::{self, PendingSwitch, SwitchOutcome, SwitchRequest},
+    wire::{Down, LeaveReason, OfferKind, ParentOffer, Reason, SwitchClaim, SwitchReply},
+};
+
+impl Member {
+    /// Handles a request to become the parent of `from`.
+    pub(crate) fn on_offer(
+        &mut self,
+        local: &mut Local,
+        from: NodeId,
+        epoch: u32,
+        offer: &ParentOffer,
+    ) {
+        let contact = Contact {
+            id: from,
+            hint: offer.hint.clone(),
+        };
+        // The pool supplies landmarks and probe targets. A leaf is of no use as either.
+        if offer.cap != Some(0) {
+            self.discovery.add_to_pool(local, &contact);
+        }
+        let is_promised = self.crowding.is_promised_to_other(local.now, from);
+        let cx = &mut Ctx::new(local, &mut self.tree);
+        if let Err(reason) = self.switches.check_offer(cx, from, offer, is_promised) {
+            if reason == Reason::Full && offer.kind == OfferKind::Violator {
+                self.crowding.on_violator_refused(cx, from, offer);
+            }
+            switch::refuse_offer(cx, from, offer, reason);
+        } else if self.switches.reserve(cx, contact, epoch, offer) {
+            self.accept_child(local, from, offer.serial);
+        }
+    }
+
+    pub(crate) fn on_claim(&mut self, local: &mut Local, from: NodeId, claim: &SwitchClaim) {
+        self.switches
+            .on_claim(&mut Ctx::new(local, &mut self.tree), from, claim);
+    }
+
+    pub(crate) fn on_switch_reply(
+        &mut self,
+        local: &mut Local,
+        from: NodeId,
+        epoch: u32,
+        reply: SwitchReply,
+    ) {
+        let cx = &mut Ctx::new(local, &mut self.tree);
+        match self.switches.on_reply(cx, from, reply) {
+            Some(SwitchOutcome::Approved { child, serial }) => {
+                self.accept_child(local, child, serial);
+            }
+            Some(SwitchOutcome::Accepted(switch, down)) => self.commit(local, switch, epoch, &down),
+            Some(SwitchOutcome::Refused {
+                target,
+                reason,
+                referrals,
+                position,
+            }) => {
+                if let Some(position) = &position {
+                    self.discovery.on_position(local, target, position);
+                }
+                for contact in referrals.iter().filter(|contact| contact.id != local.id) {
+                    self.discovery.remember(local.now, contact);
+                }
+                if let Some(search) = &mut self.search {
+                    let is_limited = position.is_some_and(|position| position.cap.is_some());
+                    search.add_referrals(&referrals, is_limited && reason == Reason::Full);
+                }
+                self.on_refused(local, target, reason);
+            }
+            None => {}
+        }
+    }
+
+    pub(crate) fn on_switch_timeout(&mut self, local: &mut Local) {
+        let Some(target) = self.switches.cancel(&mut Ctx::new(local, &mut self.tree)) else {
+            return;
+        };
+        self.tree
+            .send_leave(local, target, LeaveReason::Moved, None);
+        if self.tree.parent().is_some() && self.search.is_none() {
+            self.on_refused(local, target, Reason::Busy);
+        } else {
+            // The target may have failed together with the parent, so do not retry it.
+            self.drive_search(local, ParentSearch::advance);
+        }
+    }
+
+    pub(crate) fn on_search_timer(&mut self, local: &mut Local) {
+        self.drive_search(local, ParentSearch::on_timer);
+    }
+
+    /// Adds members that the node has introduced. An idle search tries them at once.
+    pub(crate) fn on_introduced(&mut self, local: &mut Local, contacts: &[Contact], near: bool) {
+        self.discovery.on_introduced(local, contacts, near);
+        self.drive_search(local, |search, cx, known| {
+            search.on_introduced(cx, known, contacts)
+        });
+    }
+
+    /// Makes `parent`, which has reserved a slot for this member, the search's next candidate.
+    pub(crate) fn on_slot_reserved(&mut self, local: &mut Local, parent: Contact) {
+        let Some(search) = &mut self.search else {
+            return;
+        };
+        local.rtts.mark_reachable(parent.id);
+        self.discovery.remember(local.now, &parent);
+        search.try_next(parent);
+        self.drive_search(local, ParentSearch::advance);
+    }
+
+    /// Drops the parent, if there is one, and starts a search that tries `suggested` first.
+    pub(super) fn orphan(&mut self, local: &mut Local, suggested: Option<Contact>) {
+        let ancestors = self.tree.detach();
+        let root = self.tree.root().clone();
+        self.search = Some(ParentSearch::for_orphan(suggested, ancestors, root));
+        let overlay = self.tree.overlay();
+        local.event(Event::Unattached { overlay });
+        self.schedule
+            .restart_early_ticks(&mut Ctx::new(local, &mut self.tree));
+        self.drive_search(local, ParentSearch::advance);
+    }
+
+    /// Searches while the parent evicts this member. The member stays until another parent accepts
+    /// it.
+    pub(super) fn on_eviction(&mut self, local: &mut Local, evicts: bool) {
+        let Some(parent) = self.tree.parent() else {
+            return;
+        };
+        if evicts && self.search.is_none() {
+            let root = self.tree.root().clone();
+            self.search = Some(ParentSearch::for_evicted(parent.contact.clone(), root));
+            self.drive_search(local, ParentSearch::advance);
+        } else if !evicts && self.search.is_some() {
+            self.stop_search(local);
+        }
+    }
+
+    /// Abandons the pending switch if its target is `peer`, which has left or disconnected.
+    pub(super) fn on_target_lost(&mut self, local: &mut Local, peer: NodeId) {
+        if self.switches.target() == Some(peer) {
+            self.switches.cancel(&mut Ctx::new(local, &mut self.tree));
+            self.on_refused(local, peer, Reason::NotMember);
+        }
+    }
+
+    /// Passes an event to the search and carries out its next step. A pending switch suspends the
+    /// search until the reply arrives.
+    pub(super) fn drive_search(
+        &mut self,
+        local: &mut Local,
+        event: impl FnOnce(&mut ParentSearch, &mut Ctx<'_>, &Discovery) -> Option<SearchStep>,
+    ) {
+        let Some(search) = self.search.as_mut().filter(|_| !self.switches.is_pending()) else {
+            return;
+        };
+        match event(
+            search,
+            &mut Ctx::new(local, &mut self.tree),
+            &self.discovery,
+        ) {
+            Some(SearchStep::Measuring(contact)) => self.discovery.remember(local.now, &contact),
+            Some(SearchStep::Offer(contact)) => {
+                self.discovery.remember(local.now, &contact);
+                self.offer(
+                    local,
+                    SwitchRequest::new(contact.id, OfferKind::Orphan, None),
+                );
+            }
+            None => {}
+        }
+    }
+
+    pub(super) fn stop_search(&mut self, local: &mut Local) {
+        self.search = None;
+        local.timers.clear(Timer::Search(self.tree.overlay()));
+    }
+
+    pub(super) fn offer(&mut self, local: &mut Local, request: SwitchRequest) {
+        let cx = &mut Ctx::new(local, &mut self.tree);
+        self.switches.offer(cx, request, self.search.is_some());
+    }
+
+    fn accept_child(&mut self, local: &mut Local, child: NodeId, serial: u32) {
+        if switch::accept_offer(&mut Ctx::new(local, &mut self.tree), child, serial) {
+            self.crowding.on_child_accepted(child);
+            self.send_up_if_tighter(local);
+        }
+    }
+
+    /// Completes the member's own switch with the new parent's first heartbeat.
+    fn commit(&mut self, local: &mut Local, switch: PendingSwitch, epoch: u32, down: &Down) {
+        let cx = &mut Ctx::new(local, &mut self.tree);
+        let contact = self.discovery.contact(switch.target());
+        let (old_parent, followers) = switch.commit(cx, contact, down);
+        self.discovery.on_path_changed(cx);
+        self.stop_search(local);
+        self.schedule.reset_idle();
+        self.adopt_knob(local, epoch, down.alpha_milli);
+        self.tree.adopt_rate(local, down.rate);
+        self.update_delay(local);
+        self.send_up(local);
+        self.tree.send_down_all(local);
+        if let Some(old) = old_parent {
+            reversal::on_committed(&mut Ctx::new(local, &mut self.tree), old, followers);
+        }
+    }
+
+    /// Backs off from a member that has refused an offer, and continues the search if there is one.
+    fn on_refused(&mut self, local: &mut Local, target: NodeId, reason: Reason) {
+        let tick = self.schedule.period(&Ctx::new(local, &mut self.tree));
+        let ticks_milli = match reason {
+            Reason::Full if self.tree.violates() => 1_000,
+            Reason::Stale => 0,
+            Reason::Busy => local.rng.random_range(500..=2_000),
+            Reason::Full | Reason::NoRoot => 3_000,
+            Reason::Loop | Reason::NotMember => 6_000,
+            Reason::Depth => 12_000,
+        };
+        self.discovery
+            .defer_offers(local.now, target, tick * ticks_milli / 1_000);
+        self.drive_search(local, |search, cx, known| {
+            search.on_refused(cx, known, target, reason)
+        });
+    }
+}

@@ -1,0 +1,270 @@
+//! The search for a parent, by a new, orphaned or evicted member.
+//!
+//! The first round tries the member that the departing parent suggested, the former ancestors from
+//! the nearest up, and the root. Referrals from refusals go to the front of the queue. If delays
+//! form a metric, an ancestor only shortens the path, so the branch stays within its bounds.
+//!
+//! Later rounds also try members from the view and the pool. The pause between rounds doubles from
+//! 1 s to 8 s, and rises to 60 s after a quarter of an hour.
+
+use std::{
+    collections::{BTreeSet, VecDeque},
+    time::Duration,
+};
+
+use opus_core::{Contact, NodeId};
+use rand::RngExt;
+
+use crate::{
+    Event,
+    ctx::Ctx,
+    discovery::{Discovery, FRESH_TICKS},
+    local::Timer,
+    wire::{HINTS_MAX, Reason},
+};
+
+/// Maximum number of queued candidates. Overflow: the last are skipped in this round.
+const QUEUE_MAX: usize = 32;
+
+/// Maximum number of referrals followed in one round.
+const REFERRALS_MAX: usize = 8 * HINTS_MAX;
+
+/// Maximum number of retries at busy candidates in one round.
+const BUSY_RETRIES_MAX: u8 = 5;
+
+/// Number of members from the view, and from the pool, that each later round tries.
+const OTHERS: usize = 8;
+
+/// Rounds with a short maximum pause, about 15 minutes. A healed partition should be noticed soon,
+/// and only the top member of a detached branch searches.
+const ROUNDS_FAST: u32 = 90;
+
+/// Failed rounds before [`Event::RootLost`].
+const ROUNDS_LOST: u32 = 3;
+
+/// An evicted member repeats its rounds this much faster than an orphan. Its parent is overloaded,
+/// and the slots that it needs often open within a few round trips.
+const EVICTED_SPEEDUP: u32 = 8;
+
+/// A running search. The member calls its methods only while no parent switch is pending.
+#[derive(Debug, Default)]
+pub(crate) struct ParentSearch {
+    queue: VecDeque<Contact>,
+    tried: BTreeSet<NodeId>,
+    /// The former ancestors, nearest first. Every round starts with them.
+    ancestors: Vec<Contact>,
+    /// The candidate whose measurement is outstanding.
+    measuring: Option<Contact>,
+    round: u32,
+    referrals: usize,
+    busy_retries: u8,
+    /// Whether a member with a reduced capacity refused in this round.
+    hit_limit: bool,
+}
+
+/// The candidate that a search has reached.
+#[derive(Debug)]
+pub(crate) enum SearchStep {
+    /// The search waits for a measurement of this candidate.
+    Measuring(Contact),
+    /// The member must send an offer to this candidate.
+    Offer(Contact),
+}
+
+impl ParentSearch {
+    /// The search of a member without a parent, which tries `suggested` first.
+    pub(crate) fn for_orphan(
+        suggested: Option<Contact>,
+        ancestors: Vec<Contact>,
+        root: Contact,
+    ) -> Self {
+        let queue = suggested.into_iter().chain(ancestors.iter().cloned());
+        Self {
+            queue: queue.chain([root]).take(QUEUE_MAX).collect(),
+            ancestors,
+            ..Self::default()
+        }
+    }
+
+    /// The search of an evicted member. Its parent refuses it, and names siblings with free slots.
+    pub(crate) fn for_evicted(parent: Contact, root: Contact) -> Self {
+        let ancestors = vec![parent, root];
+        Self {
+            queue: ancestors.iter().cloned().collect(),
+            ancestors,
+            ..Self::default()
+        }
+    }
+
+    /// Moves on to the next candidate, or ends the round if there is none.
+    pub(crate) fn advance(&mut self, cx: &mut Ctx<'_>, known: &Discovery) -> Option<SearchStep> {
+        self.measuring = None;
+        while let Some(contact) = self.queue.pop_front() {
+            if !self.tried.insert(contact.id) || self.skips(cx, known, contact.id) {
+                continue;
+            }
+            let (now, id) = (cx.local.now, contact.id);
+            if cx.local.rtt(id).is_some() || cx.local.rtts.unreachable(now, id) {
+                return Some(SearchStep::Offer(contact));
+            }
+            cx.measure(&contact);
+            self.measuring = Some(contact.clone());
+            cx.set_timer(Timer::Search, now + cx.local.config.search.measure_timeout);
+            return Some(SearchStep::Measuring(contact));
+        }
+        self.end_round(cx);
+        None
+    }
+
+    /// Continues after `id` has refused. A busy candidate is retried after a short pause.
+    pub(crate) fn on_refused(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        known: &Discovery,
+        id: NodeId,
+        reason: Reason,
+    ) -> Option<SearchStep> {
+        if reason != Reason::Busy || self.busy_retries >= BUSY_RETRIES_MAX {
+            return self.advance(cx, known);
+        }
+        self.busy_retries += 1;
+        self.try_next(known.contact(id));
+        let pause = Duration::from_millis(cx.local.rng.random_range(100..=400));
+        cx.set_timer(Timer::Search, cx.local.now + pause);
+        None
+    }
+
+    /// Continues after a pause, or without the measurement that was outstanding.
+    pub(crate) fn on_timer(&mut self, cx: &mut Ctx<'_>, known: &Discovery) -> Option<SearchStep> {
+        if let Some(contact) = self.measuring.take() {
+            if self.round > 0 || cx.local.connections.connected(contact.id) {
+                return Some(SearchStep::Offer(contact));
+            }
+        } else if self.queue.is_empty() {
+            self.begin_round(cx, known);
+        }
+        self.advance(cx, known)
+    }
+
+    /// Continues if the search was waiting for the measurement of `peer`.
+    pub(crate) fn on_measured(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        known: &Discovery,
+        peer: NodeId,
+        reached: bool,
+    ) -> Option<SearchStep> {
+        let contact = self.measuring.take_if(|contact| contact.id == peer)?;
+        if reached {
+            Some(SearchStep::Offer(contact))
+        } else {
+            self.advance(cx, known)
+        }
+    }
+
+    /// Tries introduced members at once if the search is between two rounds.
+    pub(crate) fn on_introduced(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        known: &Discovery,
+        contacts: &[Contact],
+    ) -> Option<SearchStep> {
+        if !self.is_idle() {
+            return None;
+        }
+        self.queue.extend(contacts.iter().take(QUEUE_MAX).cloned());
+        self.advance(cx, known)
+    }
+
+    /// Starts the next round at once if the search is between two rounds.
+    pub(crate) fn wake(&mut self, cx: &mut Ctx<'_>, known: &Discovery) -> Option<SearchStep> {
+        if !self.is_idle() {
+            return None;
+        }
+        self.begin_round(cx, known);
+        self.advance(cx, known)
+    }
+
+    /// Queues the referrals of a refusal. `hit_limit`: the refusal was due to a reduced capacity.
+    pub(crate) fn add_referrals(&mut self, referrals: &[Contact], hit_limit: bool) {
+        for contact in referrals.iter().rev() {
+            if self.referrals < REFERRALS_MAX && self.queue.len() < QUEUE_MAX {
+                self.referrals += 1;
+                self.queue.push_front(contact.clone());
+            }
+        }
+        self.hit_limit |= hit_limit;
+    }
+
+    /// Makes `contact` the next candidate, even if it has been tried in this round.
+    pub(crate) fn try_next(&mut self, contact: Contact) {
+        self.measuring = None;
+        self.tried.remove(&contact.id);
+        self.queue.push_front(contact);
+    }
+
+    fn is_idle(&self) -> bool {
+        self.measuring.is_none() && self.queue.is_empty()
+    }
+
+    /// Whether an offer to `id` would be pointless.
+    fn skips(&self, cx: &Ctx<'_>, known: &Discovery, id: NodeId) -> bool {
+        let (local, tree) = (&*cx.local, &*cx.tree);
+        let is_related = id == local.id || tree.child(id).is_some();
+        let is_unreachable = self.round == 0 && local.rtts.unreachable(local.now, id);
+        let reported = known.peer(id).and_then(|peer| peer.reported);
+        let fresh = local.config.tick * FRESH_TICKS;
+        let is_leaf = reported.is_some_and(|it| it.leaf && it.at + fresh > local.now);
+        is_related || is_unreachable || (is_leaf && id != tree.root().id && tree.parent().is_none())
+    }
+
+    fn begin_round(&mut self, cx: &mut Ctx<'_>, known: &Discovery) {
+        self.tried.clear();
+        self.referrals = 0;
+        self.busy_retries = 0;
+        let ranked = known.ranked(cx);
+        let near = ranked.iter().filter_map(|ranked| known.peer(ranked.id));
+        let near = near.take(OTHERS).map(|peer| &peer.contact);
+        let random = (0..OTHERS).filter_map(|_| known.draw(&mut cx.local.rng));
+        let all = self
+            .ancestors
+            .iter()
+            .chain([cx.tree.root()])
+            .chain(near)
+            .chain(random);
+        self.queue = all.cloned().collect();
+        self.queue.truncate(QUEUE_MAX);
+    }
+
+    fn end_round(&mut self, cx: &mut Ctx<'_>) {
+        self.round = self.round.saturating_add(1);
+        let hit_limit = std::mem::take(&mut self.hit_limit);
+        let is_evicted = cx.tree.parent().is_some();
+
+        let config = &cx.local.config.search;
+        let doubled = config.wait_min * (1 << (self.round - 1).min(16));
+        let pause = if is_evicted {
+            doubled / EVICTED_SPEEDUP
+        } else {
+            doubled
+        };
+        let pause_max = if self.round < ROUNDS_FAST {
+            config.wait_max
+        } else {
+            config.wait_lost
+        };
+        let at = cx.local.now + cx.local.jittered(pause.min(pause_max));
+        cx.set_timer(Timer::Search, at);
+        if is_evicted {
+            return;
+        }
+
+        let overlay = cx.tree.overlay();
+        if hit_limit {
+            // A member with a path to the root has answered, so the root is not lost.
+            cx.local.event(Event::NoRoom { overlay });
+        } else if self.round == ROUNDS_LOST {
+            cx.local.event(Event::RootLost { overlay });
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! Capacity: a member whose owner limits it feeds fewer children, possibly none.
+//!
+//! **Eviction.** A member with more children than its capacity evicts the children that can feed
+//! the fewest others. An evicted child searches like an orphan, but keeps its parent until another
+//! has accepted it, so it misses no frame. Children that find no parent stay, up to
+//! [`Capacity::keep`].
+//!
+//! **Displacement.** Members without capacity could fill all slots and lock out useful relays. A
+//! full parent therefore accepts an orphan with much more capacity than one of its children. It
+//! evicts that child, which then finds a slot below the orphan. Each displacement moves capacity
+//! towards the root, so the process terminates.
+//!
+//! **Free slots.** Children report whether their branch has a free slot. A refusal names those
+//! branches first, so that a search finds even the last slot of a tree.
+
+use opus_core::NodeId;
+
+use super::{Child, TreeState};
+use crate::{
+    Capacity, Event, Exploration,
+    local::Local,
+    wire::{LeaveReason, OfferKind, ParentOffer, Pressure, Rate},
+};
+
+impl TreeState {
+    pub(crate) fn set_capacity(&mut self, capacity: Capacity) {
+        let limits = &mut self.limits;
+        limits.cap = capacity.cap.min(limits.cap_max);
+        limits.keep = capacity.keep.max(limits.cap);
+        limits.leaf = capacity.leaf;
+        limits.exploration = capacity.exploration;
+    }
+
+    /// At the root: sets the rate that heartbeats carry.
+    pub(crate) fn announce_rate(&mut self, local: &mut Local, rate: Option<Rate>) {
+        if self.is_root(local) && is_urgent(std::mem::replace(&mut self.limits.rate, rate), rate) {
+            self.send_down_all(local);
+        }
+    }
+
+    /// Takes the rate from the parent. Returns whether the children need it at once.
+    pub(crate) fn adopt_rate(&mut self, local: &mut Local, rate: Option<Rate>) -> bool {
+        let before = std::mem::replace(&mut self.limits.rate, rate);
+        if before != rate {
+            let overlay = self.overlay;
+            local.event(Event::Rate { overlay, rate });
+        }
+        is_urgent(before, rate)
+    }
+
+    /// Evicts the children beyond the capacity, and revokes evictions that are no longer needed.
+    pub(crate) fn update_evictions(&mut self, local: &mut Local) {
+        if self.live_children().count() > usize::from(self.limits.keep) {
+            self.limits.surplus_since.get_or_insert(local.now);
+        } else {
+            self.limits.surplus_since = None;
+        }
+        let evicted = self.surplus();
+        let mut changed = Vec::new();
+        for (id, child) in &mut self.children {
+            let evicts = evicted.contains(id);
+            if std::mem::replace(&mut child.evicted, evicts) != evicts {
+                changed.push(*id);
+            }
+        }
+        for child in changed {
+            self.send_down(local, child, Pressure::None);
+        }
+    }
+
+    /// Drops the children beyond [`Capacity::keep`] once their time to find a parent is over.
+    pub(crate) fn drop_surplus(&mut self, local: &mut Local) {
+        let since = self.limits.surplus_since;
+        if since.is_none_or(|since| local.now.since(since) < local.config.evict) {
+            return;
+        }
+        let keep = usize::from(self.limits.keep);
+        let count = self.live_children().count().saturating_sub(keep);
+        let next = self.parent.as_ref().map(|parent| parent.contact.clone());
+        for id in self.surplus().into_iter().take(count) {
+            self.children.remove(&id);
+            self.send_leave(local, id, LeaveReason::NoEdge, next.clone());
+        }
+    }
+
+    /// Maximum number of children, if the owner's limits or policy reduce that number.
+    pub(crate) fn limited_cap(&self) -> Option<u8> {
+        (self.limits.cap < self.limits.cap_max).then_some(self.limits.cap)
+    }
+
+    /// Whether this member looks for a better parent at all.
+    pub(crate) fn explores(&self) -> bool {
+        self.limits.exploration != Exploration::Off
+    }
+
+    /// Whether this member must save messages.
+    pub(crate) fn is_frugal(&self) -> bool {
+        self.limits.exploration != Exploration::Full
+    }
+
+    /// The reduced capacity, and whether the branch has a free slot. Trees without limits report
+    /// neither to the parent.
+    pub(crate) fn capacity_report(&self, local: &Local) -> (Option<u8>, bool) {
+        let has_slot = self.are_slots_scarce() && self.is_rooted(local) && self.branch_has_slot();
+        (self.limited_cap(), has_slot)
+    }
+
+    /// Whether slots may be scarce in this overlay, because some member has limits.
+    pub(super) fn are_slots_scarce(&self) -> bool {
+        self.limits.rate.is_some() || self.limited_cap().is_some()
+    }
+
+    /// Whether an orphan may take the slot of a child with less capacity.
+    pub(super) fn is_displaced_by(&self, offer: &ParentOffer) -> bool {
+        let (children, cap) = (self.children.len(), usize::from(self.limits.cap));
+        // One extra child at a time, unless the evicted children have nowhere to go.
+        let is_stuck = !self
+            .children
+            .values()
+            .any(|child| child.slots.free_in_branch);
+        let has_slot = children <= cap || (is_stuck && children <= self.limits.cap_max.into());
+        let offered = offer.cap.unwrap_or(self.limits.cap_max);
+        let is_weaker = |child: &Child| {
+            !child.evicted
+                && !child.is_helper
+                && child.slots.cap.is_some_and(|cap| displaces(offered, cap))
+        };
+        offer.kind == OfferKind::Orphan
+            && !offer.full
+            && has_slot
+            && children >= cap
+            && self.live_children().any(|(_, child)| is_weaker(child))
+    }
+
+    /// The children beyond the capacity, the most dispensable first.
+    fn surplus(&self) -> Vec<NodeId> {
+        let count = self
+            .live_children()
+            .count()
+            .saturating_sub(self.limits.cap.into());
+        if count == 0 {
+            return Vec::new();
+        }
+        // Without limits of its own, a member keeps the helpers in its extra slots.
+        let limited = self.limited_cap().is_some();
+        let movable = self.live_children();
+        let movable = movable.filter(|(_, child)| limited || child.slots.cap.is_some());
+        let mut movable: Vec<(NodeId, &Child)> = movable.collect();
+        movable.sort_by_key(|(_, child)| {
+            let cap = child.slots.cap.unwrap_or(u8::MAX);
+            (
+                child.is_helper && cap > 0,
+                cap,
+                !child.evicted,
+                child.sums.covered,
+            )
+        });
+        movable.into_iter().take(count).map(|(id, _)| id).collect()
+    }
+}
+
+/// Whether a member of capacity `offered` displaces a child of capacity `present`. Small
+/// differences come from rounding, and are not worth a switch.
+fn displaces(offered: u8, present: u8) -> bool {
+    u16::from(offered) > 2 * u16::from(present)
+}
+
+/// Whether a new rate cannot wait for the next heartbeat.
+fn is_urgent(before: Option<Rate>, after: Option<Rate>) -> bool {
+    match (before, after) {
+        (Some(before), Some(after)) => {
+            let (old, new) = (before.bytes_per_s, after.bytes_per_s);
+            before.measured != after.measured || old.min(new) <= old.max(new) / 2
+        }
+        (None, None) => false,
+        (Some(_), None) | (None, Some(_)) => true,
+    }
+}

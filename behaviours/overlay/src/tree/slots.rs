@@ -1,0 +1,154 @@
+//! Child slots: their occupants, and the admission of new children.
+//!
+//! An eighth of the slots is reserved for orphans and violators. A member that only wants a cheaper
+//! edge cannot use the reserve.
+
+use opus_core::{Contact, NodeId, Time};
+use opus_model::Position;
+
+use super::{Child, TreeState};
+use crate::{
+    local::Local,
+    wire::{HINTS_MAX, OfferKind, ParentOffer},
+};
+
+/// One slot in eight is reserved, unless there are fewer than four. With eight slots per member,
+/// reserving a quarter makes the tree 4 to 10 % more expensive.
+const RESERVE_DIVISOR: u8 = 8;
+
+/// Helpers get a quarter more slots. Otherwise members that cannot be dialled could fill all slots,
+/// and no further member could attach.
+const HELPER_DIVISOR: u8 = 4;
+
+impl TreeState {
+    /// Gives a slot to `child`. With `reserved`, the slot is only held until that time.
+    pub(crate) fn insert_child(&mut self, mut child: Child, reserved: Option<Time>) {
+        child.reserved = reserved;
+        self.children.insert(child.contact.id, child);
+    }
+
+    /// Turns a reservation into an edge. Returns `false` if the reservation is gone.
+    pub(crate) fn confirm_child(&mut self, now: Time, id: NodeId) -> bool {
+        let Some(child) = self.children.get_mut(&id) else {
+            return false;
+        };
+        child.reserved = None;
+        child.last_heartbeat = now;
+        true
+    }
+
+    pub(crate) fn remove_child(&mut self, id: NodeId) -> Option<Child> {
+        self.children.remove(&id)
+    }
+
+    pub(crate) fn expire_reservations(&mut self, now: Time) {
+        self.children
+            .retain(|_, child| child.reserved.is_none_or(|until| until > now));
+    }
+
+    /// Accounts for a branch with `slack_us` that is about to attach below `child`.
+    pub(crate) fn limit_child_slack(&mut self, child: NodeId, slack_us: i64) {
+        if let Some(child) = self.children.get_mut(&child) {
+            child.slack_us = child.slack_us.min(slack_us);
+        }
+    }
+
+    /// The child or reservation `id`.
+    pub(crate) fn child(&self, id: NodeId) -> Option<&Child> {
+        self.children.get(&id)
+    }
+
+    /// The child `id`, if it has been accepted.
+    pub(crate) fn live_child(&self, id: NodeId) -> Option<&Child> {
+        self.child(id).filter(|child| child.is_live())
+    }
+
+    /// The accepted children, in ascending order.
+    pub(crate) fn live_children(&self) -> impl Iterator<Item = (NodeId, &Child)> {
+        self.children
+            .iter()
+            .filter(|(_, child)| child.is_live())
+            .map(|(&id, child)| (id, child))
+    }
+
+    /// Whether there are neither children nor reservations.
+    pub(crate) fn is_childless(&self) -> bool {
+        self.children.is_empty()
+    }
+
+    /// Whether children occupy a part of the reserve.
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.children.len() > usize::from(self.limits.cap - self.reserve())
+    }
+
+    /// Number of free slots, with or without the reserve.
+    pub(crate) fn free_slots(&self, with_reserve: bool) -> u8 {
+        let withheld = if with_reserve { 0 } else { self.reserve() };
+        let taken = u8::try_from(self.children.len()).unwrap_or(u8::MAX);
+        (self.limits.cap - withheld).saturating_sub(taken)
+    }
+
+    /// Whether this member or a descendant has a free slot.
+    pub(crate) fn branch_has_slot(&self) -> bool {
+        self.free_slots(true) > 0
+            || self
+                .live_children()
+                .any(|(_, child)| child.slots.free_in_branch)
+    }
+
+    /// Whether the sender of `offer` gets a slot. `is_promised`: another violator is waiting for
+    /// the last free slot.
+    pub(crate) fn admits(&self, from: NodeId, offer: &ParentOffer, is_promised: bool) -> bool {
+        match self.children.get(&from) {
+            // An evicted child asks its own parent only to learn of siblings with a free slot.
+            Some(child) => !(child.evicted || (offer.moving && child.is_live())),
+            None => self.has_slot_for(offer, is_promised) || self.is_displaced_by(offer),
+        }
+    }
+
+    /// The children to suggest to the refused member `refused`: first by free slots, then by
+    /// distance.
+    pub(crate) fn referrals(&self, refused: NodeId, position: Option<Position>) -> Vec<Contact> {
+        let scarce = self.are_slots_scarce();
+        let mut children: Vec<((bool, bool), u32, &Contact)> = self
+            .live_children()
+            .filter(|&(id, child)| id != refused && !child.is_dead_end())
+            .map(|(_, child)| {
+                let both = position.zip(child.position);
+                let estimate_us = both.map_or(child.rtt_us, |(a, b)| a.estimate_us(b));
+                let is_full = (child.slots.free == 0, scarce && !child.slots.free_in_branch);
+                (is_full, estimate_us, &child.contact)
+            })
+            .collect();
+        children.sort_unstable();
+        let best = children.into_iter().take(HINTS_MAX);
+        best.map(|(_, _, contact)| contact.clone()).collect()
+    }
+
+    /// Free slots as reported to other members. A member that is cut off from the root reports 0.
+    pub(super) fn advertised_slots(&self, local: &Local) -> u8 {
+        if self.is_rooted(local) {
+            self.free_slots(false)
+        } else {
+            0
+        }
+    }
+
+    fn has_slot_for(&self, offer: &ParentOffer, is_promised: bool) -> bool {
+        let (kind, cap) = (offer.kind, self.limits.cap);
+        if offer.lends && kind == OfferKind::Orphan {
+            let extra = usize::from(cap.div_ceil(HELPER_DIVISOR));
+            return self.children.len() < usize::from(cap) + extra;
+        }
+        let withheld = kind == OfferKind::Violator && is_promised;
+        self.free_slots(kind != OfferKind::Cheaper) > u8::from(withheld)
+    }
+
+    const fn reserve(&self) -> u8 {
+        if self.limits.cap < 4 {
+            0
+        } else {
+            self.limits.cap.div_ceil(RESERVE_DIVISOR)
+        }
+    }
+}
