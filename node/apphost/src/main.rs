@@ -7,7 +7,7 @@ use clap::Parser;
 use data_encoding::HEXLOWER;
 use opus_apphost::{
     guest::Program,
-    member::{Member, Options},
+    member::{AttachOptions, Member},
 };
 
 #[derive(Parser)]
@@ -38,7 +38,7 @@ fn main() -> anyhow::Result<()> {
     let wasm = std::fs::read(&args.program).with_context(|| format!("cannot read {shown}"))?;
     let program = Program::compile(&wasm).map_err(|error| anyhow!("{error:#}"))?;
     let lease = args.lease.map(|lease| HEXLOWER.decode(lease.as_bytes()));
-    let options = Options {
+    let options = AttachOptions {
         socket: args.socket,
         app: args.app,
         lease: lease.transpose().context("--lease must be hexadecimal")?,

@@ -49,7 +49,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Options for attaching a program.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct AttachOptions {
     /// The node's socket.
     pub socket: PathBuf,
     /// The application, as `name` or `name.owner`.
@@ -78,7 +78,7 @@ impl Member {
     /// Attaches to the application in the role that its kind requires: replica of a service, peer
     /// of a multi-sender application, or else sink. A service inherits its listener as standard
     /// input.
-    pub async fn attach(options: Options) -> anyhow::Result<Self> {
+    pub async fn attach(options: AttachOptions) -> anyhow::Result<Self> {
         let client = Client::connect(&[options.socket], "opus-apphost").await?;
         let app = options.app.clone();
         let view = client.call(&AppShow { app }).await?;
