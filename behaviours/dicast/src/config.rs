@@ -10,8 +10,74 @@ pub struct Config {
     pub size_min: usize,
     /// Interval between a member's heartbeats, and between agent heartbeats to deputies.
     pub heartbeat: Duration,
+    /// Time after which a key without values expires.
+    pub key_unused: Duration,
+    /// Messages per second, per peer. Excess messages are dropped and penalised. An honest agent
+    /// sends 20 per second for a constantly changing eager key.
+    pub messages_per_s: u32,
+    /// Burst size for `messages_per_s`.
+    pub messages_burst: u32,
+    /// Interval at which the first deputy of a level-1 cluster audits its agent; other deputies
+    /// audit far less often. `None` disables audits.
+    pub audit: Option<Duration>,
+    /// Timeouts of failure detection.
+    pub liveness: LivenessConfig,
+    /// Settings of joins, relocation and takeovers.
+    pub membership: MembershipConfig,
+    /// Settings of splits, merges and role transfers.
+    pub agent: AgentConfig,
+    /// Settings for finding the tree and other trees.
+    pub discovery: DiscoveryConfig,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            size_min: 16,
+            heartbeat: Duration::from_secs(1),
+            key_unused: Duration::from_secs(600),
+            messages_per_s: 50,
+            messages_burst: 250,
+            audit: Some(Duration::from_secs(20)),
+            liveness: LivenessConfig::default(),
+            membership: MembershipConfig::default(),
+            agent: AgentConfig::default(),
+            discovery: DiscoveryConfig::default(),
+        }
+    }
+}
+
+impl Config {
+    /// Returns the eviction timeouts at `level`: for a member that has contacted this agent, and
+    /// for one that has not.
+    pub(crate) const fn silences(&self, level: u8) -> (Duration, Duration) {
+        if level > 1 {
+            (self.liveness.cluster_silence, self.liveness.cluster_silence)
+        } else {
+            (
+                self.liveness.member_silence,
+                self.liveness.member_silence_new,
+            )
+        }
+    }
+
+    /// Longest expected gap between messages from a peer that sends every heartbeat, allowing for
+    /// tolerated losses.
+    pub(crate) fn often(&self) -> Duration {
+        self.heartbeat * self.liveness.missed_max + self.liveness.grace
+    }
+
+    /// Member count at which a cluster splits.
+    pub const fn size_split(&self) -> usize {
+        3 * self.size_min
+    }
+}
+
+/// Timeouts of failure detection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LivenessConfig {
     /// Heartbeat intervals between two agent heartbeats to a leaf.
-    pub leaf_pulse: u32,
+    pub leaf_heartbeat_ratio: u32,
     /// Heartbeats that may be missed before an agent is suspected.
     pub missed_max: u32,
     /// Added to every heartbeat timeout, so that a late timer does not look like a crash.
@@ -19,13 +85,7 @@ pub struct Config {
     /// A timer that fires later than this indicates that this node is stalling.
     pub late_max: Duration,
     /// Interval between pings of a suspect, at full local health.
-    pub ping_apart: Duration,
-    /// Delay between the claims of consecutive deputies.
-    pub claim_apart: Duration,
-    /// Timeout of a claim before it goes to the next contact in the parent cluster.
-    pub claim_wait: Duration,
-    /// Unanswered claims after which a deputy takes over without a grant.
-    pub claims_max: u32,
+    pub ping_interval: Duration,
     /// Silence after which a leaf that is not a deputy suspects its agent.
     pub agent_silence: Duration,
     /// Silence after which a member looks for another cluster.
@@ -39,111 +99,114 @@ pub struct Config {
     /// survivors need this time to notice, claim the role and report.
     pub cluster_silence: Duration,
     /// Direct and indirect pings start this long before the eviction timeout.
-    pub trial: Duration,
-    /// Timeout of a join request.
-    pub join_wait: Duration,
-    /// Interval between the first relocation attempts after a join, with 50 % jitter.
-    pub scout_soon: Duration,
-    /// Number of early relocation attempts. Promising results extend it up to threefold.
-    pub scouts_soon: u32,
-    /// Interval between later relocation attempts.
-    pub scout: Duration,
-    /// Duration of a join search before the node founds its own tree.
-    pub seek_max: Duration,
-    /// Number of child clusters that a joining node measures on each level.
-    pub measured_max: usize,
-    /// Timeout of a measurement.
-    pub measure_wait: Duration,
-    /// Timeout of a split or merge.
-    pub change_wait: Duration,
-    /// Pause after a split or merge that failed.
-    pub change_pause: Duration,
-    /// How long an agent holds two roles before it transfers the lower one to a deputy.
-    pub two_posts: Duration,
-    /// Uptime from which a member is preferred as a deputy.
-    pub proven: Duration,
-    /// Interval between a root's attempts to find other trees.
-    pub hello: Duration,
-    /// Interval between a root's directory queries and publications, with 25 % jitter. It starts at
-    /// `hello` and doubles up to this value.
-    pub publish: Duration,
-    /// Minimum interval between directory queries for the root, or for a joining node's label.
-    pub want_apart: Duration,
-    /// Time after which a key without values expires.
-    pub key_unused: Duration,
-    /// Messages per second, per peer. Excess messages are dropped and penalised. An honest agent
-    /// sends 20 per second for a constantly changing eager key.
-    pub messages_per_s: u32,
-    /// Burst size for `messages_per_s`.
-    pub messages_burst: u32,
-    /// Interval at which the first deputy of a level-1 cluster audits its agent; other deputies
-    /// audit far less often. `None` disables audits.
-    pub audit: Option<Duration>,
-    /// Maximum number of seed contacts. Overflow: the oldest is dropped.
-    pub seeds_max: usize,
+    pub suspicion_lead: Duration,
 }
 
-impl Default for Config {
+impl Default for LivenessConfig {
     fn default() -> Self {
         Self {
-            size_min: 16,
-            heartbeat: Duration::from_secs(1),
-            leaf_pulse: 5,
+            leaf_heartbeat_ratio: 5,
             missed_max: 2,
             grace: Duration::from_millis(250),
             late_max: Duration::from_millis(250),
-            ping_apart: Duration::from_millis(300),
-            claim_apart: Duration::from_millis(300),
-            claim_wait: Duration::from_millis(400),
-            claims_max: 10,
+            ping_interval: Duration::from_millis(300),
             agent_silence: Duration::from_millis(5_250),
             orphan_silence: Duration::from_secs(12),
             member_silence: Duration::from_millis(6_500),
             member_silence_new: Duration::from_secs(5),
             cluster_silence: Duration::from_secs(8),
-            trial: Duration::from_millis(1_500),
-            join_wait: Duration::from_secs(2),
-            scout_soon: Duration::from_secs(3),
-            scouts_soon: 5,
-            scout: Duration::from_secs(600),
-            seek_max: Duration::from_secs(5),
-            measured_max: 6,
-            measure_wait: Duration::from_secs(3),
-            change_wait: Duration::from_secs(3),
-            change_pause: Duration::from_secs(5),
-            two_posts: Duration::from_secs(10),
-            proven: Duration::from_secs(30),
-            hello: Duration::from_secs(10),
-            publish: Duration::from_secs(300),
-            want_apart: Duration::from_secs(10),
-            key_unused: Duration::from_secs(600),
-            messages_per_s: 50,
-            messages_burst: 250,
-            audit: Some(Duration::from_secs(20)),
-            seeds_max: 16,
+            suspicion_lead: Duration::from_millis(1_500),
         }
     }
 }
 
-impl Config {
-    /// Returns the eviction timeouts at `level`: for a member that has contacted this agent, and
-    /// for one that has not.
-    pub(crate) const fn silences(&self, level: u8) -> (Duration, Duration) {
-        if level > 1 {
-            (self.cluster_silence, self.cluster_silence)
-        } else {
-            (self.member_silence, self.member_silence_new)
+/// Settings of joins, relocation and takeovers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MembershipConfig {
+    /// Timeout of a join request.
+    pub join_timeout: Duration,
+    /// Duration of a join search before the node founds its own tree.
+    pub search_timeout: Duration,
+    /// Number of child clusters that a joining node measures on each level.
+    pub measured_max: usize,
+    /// Timeout of a measurement.
+    pub measure_timeout: Duration,
+    /// Interval between the first relocation attempts after a join, with 50 % jitter.
+    pub early_relocation_interval: Duration,
+    /// Number of early relocation attempts. Promising results extend it up to threefold.
+    pub early_relocations: u32,
+    /// Interval between later relocation attempts.
+    pub relocation_interval: Duration,
+    /// Delay between the claims of consecutive deputies.
+    pub claim_interval: Duration,
+    /// Timeout of a claim before it goes to the next contact in the parent cluster.
+    pub claim_timeout: Duration,
+    /// Unanswered claims after which a deputy takes over without a grant.
+    pub claims_max: u32,
+}
+
+impl Default for MembershipConfig {
+    fn default() -> Self {
+        Self {
+            join_timeout: Duration::from_secs(2),
+            search_timeout: Duration::from_secs(5),
+            measured_max: 6,
+            measure_timeout: Duration::from_secs(3),
+            early_relocation_interval: Duration::from_secs(3),
+            early_relocations: 5,
+            relocation_interval: Duration::from_secs(600),
+            claim_interval: Duration::from_millis(300),
+            claim_timeout: Duration::from_millis(400),
+            claims_max: 10,
         }
     }
+}
 
-    /// Longest expected gap between messages from a peer that sends every heartbeat, allowing for
-    /// tolerated losses.
-    pub(crate) fn often(&self) -> Duration {
-        self.heartbeat * self.missed_max + self.grace
+/// Settings of splits, merges and role transfers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AgentConfig {
+    /// Timeout of a split or merge.
+    pub change_timeout: Duration,
+    /// Pause after a split or merge that failed.
+    pub change_pause: Duration,
+    /// How long an agent holds two roles before it transfers the lower one to a deputy.
+    pub two_roles_max: Duration,
+    /// Uptime from which a member is preferred as a deputy.
+    pub proven_uptime: Duration,
+}
+
+impl Default for AgentConfig {
+    fn default() -> Self {
+        Self {
+            change_timeout: Duration::from_secs(3),
+            change_pause: Duration::from_secs(5),
+            two_roles_max: Duration::from_secs(10),
+            proven_uptime: Duration::from_secs(30),
+        }
     }
+}
 
-    /// Member count at which a cluster splits.
-    pub const fn size_split(&self) -> usize {
-        3 * self.size_min
+/// Settings for finding the tree and other trees.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DiscoveryConfig {
+    /// Interval between a root's attempts to find other trees.
+    pub announce_interval: Duration,
+    /// Interval between a root's directory queries and publications, with 25 % jitter. It starts at
+    /// `announce_interval` and doubles up to this value.
+    pub publish_interval: Duration,
+    /// Minimum interval between directory queries for the root, or for a joining node's label.
+    pub query_interval: Duration,
+    /// Maximum number of seed contacts. Overflow: the oldest is dropped.
+    pub seeds_max: usize,
+}
+
+impl Default for DiscoveryConfig {
+    fn default() -> Self {
+        Self {
+            announce_interval: Duration::from_secs(10),
+            publish_interval: Duration::from_secs(300),
+            query_interval: Duration::from_secs(10),
+            seeds_max: 16,
+        }
     }
 }

@@ -69,27 +69,40 @@
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
+mod agent;
 pub mod aggregate;
+mod audit;
 pub mod cluster;
+mod colocation;
 mod config;
+mod contacts;
+mod ctx;
 mod decide;
+mod discovery;
 mod event;
 mod health;
 mod keys;
 pub mod label;
 mod links;
 mod machine;
-mod state;
+mod membership;
+#[cfg(test)]
+mod misreport;
+mod requests;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
+mod timer;
 mod track;
+mod tree;
+mod values;
 pub mod wire;
 
 pub use crate::{
-    config::Config,
+    config::{AgentConfig, Config, DiscoveryConfig, LivenessConfig, MembershipConfig},
     event::{Command, Event, Name, Refusal},
     keys::Definition,
-    machine::{Dicast, Scope},
+    machine::Dicast,
     track::Echo,
+    values::query::Scope,
     wire::Message,
 };

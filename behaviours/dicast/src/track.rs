@@ -1,31 +1,33 @@
-//! What the three sides of a link keep of the values: the member's reports and what came down to
-//! it, the agent's slots and what it pushed.
+//! Aggregation state at both ends of a membership.
+//!
+//! [`Uplink`] is the member's side: its reports and the records that it received. [`Track`] is the
+//! agent's side: the members' values and the rules for counting members that join, leave, split or
+//! merge.
 
 use std::{
     collections::{BTreeMap, VecDeque},
     time::Duration,
 };
 
-use opus_core::{ClusterRef, NodeId, Time};
-use opus_model::Place;
+use opus_core::{ClusterRef, LEVELS_MAX, NodeId, Time};
 
 use crate::{
-    aggregate::{
-        self, Down, Grants, KeyId, KeySpec, Occupant, Origin, Record, Reporter, Rolls, Slots, Term,
-        Vacated,
-    },
+    aggregate::{Grants, KeyId, KeySpec, Occupant, Record, Rolls, Slots, Term, Vacated},
     cluster::{Roster, SEATS_MAX, Seat, View, nodes_max},
     keys::Keys,
-    machine::PLAN_FIRST,
 };
 
 mod books;
 mod inbox;
+mod published;
+mod uplink;
 mod words;
 
+use self::published::Published;
 pub use self::words::Echo;
 pub(crate) use self::{
     inbox::{Ages, Inbox},
+    uplink::Uplink,
     words::Words,
 };
 
@@ -45,125 +47,20 @@ const DEPARTED_FOR: Duration = Duration::from_secs(6);
 /// members.
 const GHOST_FOR: Duration = Duration::from_secs(10);
 
-/// A member's aggregation state: its reports to the agent, and the records received from it.
-#[derive(Clone, Debug)]
-pub(crate) struct Uplink {
-    pub(crate) reporter: Reporter,
-    /// Cluster and folded agent id of the current term.
-    with: Option<(ClusterRef, u64)>,
-    pub(crate) words: Words,
-    heard: Option<(u32, Time)>,
-    /// The last round-trip time.
-    pub(crate) rtt: Duration,
-    /// Number and attempt count of an unacknowledged urgent heartbeat.
-    pub(crate) unheard: Option<(u32, u8)>,
-    pub(crate) inbox: Inbox,
-    /// The latest snapshot of the members' values.
-    pub(crate) roll: aggregate::Told,
-    /// The last position reported to the agent, and the number of heartbeats that will repeat it.
-    place: (Place, u8),
-}
+/// Delay between taking a role and the first plan.
+const PLAN_FIRST: Duration = Duration::from_secs(3);
 
-/// Number of heartbeats that carry a new position, to tolerate loss.
-const PLACE_TELLS: u8 = 3;
-
-impl Uplink {
-    pub(crate) fn new(now: Time, node: NodeId) -> Self {
-        Self {
-            reporter: Reporter::new(first_8(node)),
-            with: None,
-            words: Words::new(now),
-            heard: None,
-            rtt: Duration::ZERO,
-            unheard: None,
-            inbox: Inbox::default(),
-            roll: aggregate::Told::default(),
-            place: (Place::default(), 0),
-        }
-    }
-
-    /// Returns the position for the next heartbeat, or the unknown position if the agent is up to
-    /// date.
-    pub(crate) fn place_to_tell(&mut self, here: Place) -> Place {
-        let (told, tells) = &mut self.place;
-        if told.has_moved(here) {
-            (*told, *tells) = (here, PLACE_TELLS);
-        }
-        if *tells == 0 {
-            return Place::default();
-        }
-        *tells -= 1;
-        *told
-    }
-
-    /// Discards all state of redefined keys.
-    pub(crate) fn change_keys(&mut self, keys: &[KeyId]) {
-        self.reporter.on_asked();
-        self.inbox.forget(keys);
-        self.roll.forget(keys);
-    }
-
-    /// Starts a new term if the cluster or its agent changed.
-    pub(crate) fn sync(&mut self, view: &View) {
-        let with = Some((view.cluster, view.agent.id.folded()));
-        if self.with == with {
-            return;
-        }
-        self.with = with;
-        self.reporter.begin_term();
-        self.heard = None;
-        self.unheard = None;
-        self.inbox.pushed = 0;
-        self.roll = aggregate::Told::default();
-        // A new agent may know only the position from the join.
-        self.place = (Place::default(), 0);
-    }
-
-    /// Makes the next report start a new term, after the represented cluster was renamed.
-    pub(crate) fn renew(&mut self) {
-        self.with = None;
-    }
-
-    pub(crate) fn echo(&self, now: Time) -> Echo {
-        self.heard.map_or_else(Echo::default, |(number, at)| Echo {
-            number,
-            dwell: now.since(at),
-        })
-    }
-
-    /// Records message `number` from the agent, which echoes one from this node. Returns an upper
-    /// bound of its transit time.
-    pub(crate) fn hear(&mut self, now: Time, number: u32, echo: Echo) -> Duration {
-        self.heard = Some((number, now));
-        if let Some(rtt) = self.words.round_trip(now, echo) {
-            self.rtt = rtt;
-        }
-        if self.unheard.is_some_and(|(beat, _)| echo.number >= beat) {
-            self.unheard = None;
-        }
-        self.words.transit(now, echo)
-    }
-}
-
-/// A record published to the members.
-#[derive(Clone, Debug)]
-struct Told {
-    number: u32,
-    at: Time,
-    down: Down,
-}
-
-impl Told {
-    fn age(&self, now: Time) -> Duration {
-        self.down.age().saturating_add(now.since(self.at))
-    }
-
-    fn aged(&self, now: Time) -> Down {
-        let mut down = self.down.clone();
-        down.freshen(self.age(now));
-        down
-    }
-}
+/// Age from which a slot counts as missing, by level. Its nodes may have rejoined elsewhere, where
+/// they count after [`DOUBLE_JOINED`]. At level 1 this is slightly above the eviction timeout; on
+/// higher levels it leaves a new agent time to report.
+const STALE: [Duration; LEVELS_MAX as usize] = [
+    Duration::from_secs(7),
+    Duration::from_millis(11_500),
+    Duration::from_secs(13),
+    Duration::from_millis(13_500),
+    Duration::from_secs(14),
+    Duration::from_millis(14_500),
+];
 
 /// An agent's aggregation state: the members' values, their filter widths, and the records pushed
 /// to them.
@@ -186,16 +83,8 @@ pub(crate) struct Track {
     departed: VecDeque<(u64, Time)>,
     /// Pending splits and merges of child clusters.
     changing: Vec<Changing>,
-    /// Number of the latest record.
-    pub(crate) pushed: u32,
-    table: BTreeMap<(KeyId, Origin), Told>,
-    /// First record number after the last removal. A member with an older acknowledgement must
-    /// replace all its records.
-    anew: u32,
-    /// When the sibling records were last refreshed.
-    pub(crate) beside_at: Time,
-    /// Published siblings that had no record at that time.
-    pub(crate) unknown: Vec<(KeyId, Origin)>,
+    /// The records that the members receive.
+    pub(crate) published: Published,
     /// Snapshots of the members' values.
     pub(crate) rolls: Rolls,
     /// Time of the next width plan.
@@ -242,7 +131,7 @@ impl Track {
     /// Creates the state for a new agent role.
     pub(crate) fn new(now: Time, view: &View, keys: &Keys) -> Self {
         let mut track = Self {
-            slots: Slots::within(u64::from(nodes_max(view.level)), books::stale(view.level)),
+            slots: Slots::within(u64::from(nodes_max(view.level)), stale(view.level)),
             grants: Grants::default(),
             of: view.cluster,
             epoch: 1,
@@ -253,11 +142,7 @@ impl Track {
             ghosts: BTreeMap::new(),
             departed: VecDeque::new(),
             changing: Vec::new(),
-            pushed: 0,
-            table: BTreeMap::new(),
-            anew: 0,
-            beside_at: Time::ZERO,
-            unknown: Vec::new(),
+            published: Published::default(),
             rolls: Rolls::default(),
             plan_at: now + PLAN_FIRST,
         };
@@ -497,69 +382,12 @@ impl Track {
             departed.fold(record.missing, |sum, (nodes, _)| sum.saturating_add(*nodes));
         Some(record)
     }
+}
 
-    /// Returns the last published record for a key and origin, and its publication time.
-    pub(crate) fn told(&self, at: (KeyId, Origin)) -> Option<(&Down, Time)> {
-        self.table.get(&at).map(|told| (&told.down, told.at))
-    }
-
-    /// Returns the highest record number among the selected keys, or 0.
-    pub(crate) fn newest(&self, meant: impl Fn(KeyId) -> bool) -> u32 {
-        let of = self.table.iter().filter(|((key, _), _)| meant(*key));
-        of.map(|(_, told)| told.number).max().unwrap_or(0)
-    }
-
-    /// Publishes a record to the members.
-    pub(crate) fn tell(&mut self, now: Time, down: Down) {
-        self.pushed = self.pushed.saturating_add(1);
-        let (at, number) = (now, self.pushed);
-        let whose = (down.key(), down.origin());
-        self.table.insert(whose, Told { number, at, down });
-    }
-
-    /// Keeps only the selected records. If any is removed, all others are published again.
-    pub(crate) fn retain(&mut self, keep: impl Fn(&(KeyId, Origin)) -> bool) {
-        let before = self.table.len();
-        self.table.retain(|at, _| keep(at));
-        if self.table.len() == before {
-            return;
-        }
-        // New numbers ensure that no member has acknowledged them.
-        self.anew = self.pushed.saturating_add(1);
-        for told in self.table.values_mut() {
-            self.pushed = self.pushed.saturating_add(1);
-            told.number = self.pushed;
-        }
-    }
-
-    /// Returns the base of a push to a member that acknowledged `acked`; base 0 replaces all its
-    /// records. Acknowledgements from before the last removal are void.
-    pub(crate) const fn base(&self, acked: u32) -> u32 {
-        if acked < self.anew { 0 } else { acked }
-    }
-
-    /// Returns the records after `base`, oldest first, with their current ages.
-    pub(crate) fn since(&self, now: Time, base: u32) -> Vec<(u32, Down)> {
-        // A complete replacement needs no tombstones.
-        let meant = |told: &&Told| told.number > base && (base > 0 || !told.down.is_gone());
-        let newer = self.table.values().filter(meant);
-        let mut records: Vec<_> = newer.map(|told| (told.number, told.aged(now))).collect();
-        records.sort_unstable_by_key(|(number, _)| *number);
-        records
-    }
-
-    /// Iterates over the published sibling records.
-    pub(crate) fn all_beside(&self) -> impl Iterator<Item = &Down> {
-        let beside = |told: &&Told| told.down.origin().beside;
-        self.table.values().filter(beside).map(|told| &told.down)
-    }
-
-    /// Iterates over the published records, each with the age that it has without confirmation.
-    pub(crate) fn all_told(&self, now: Time) -> impl Iterator<Item = (&Down, Duration)> {
-        self.table
-            .values()
-            .map(move |told| (&told.down, told.age(now)))
-    }
+/// Returns the entry of [`STALE`] for `level`.
+fn stale(level: u8) -> Duration {
+    let levels = usize::from(level.clamp(1, LEVELS_MAX));
+    STALE[levels - 1]
 }
 
 fn seats_of(roster: &Roster) -> BTreeMap<u8, Seated> {

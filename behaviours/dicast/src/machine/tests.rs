@@ -22,7 +22,6 @@ mod world;
 
 use std::time::Duration;
 
-pub(super) use self::audit::Lie;
 use self::world::World;
 
 #[test]

@@ -1,32 +1,12 @@
 //! Temporary count adjustments that an agent passes to its successor.
 
-use std::time::Duration;
-
-use opus_core::{LEVELS_MAX, Time};
+use opus_core::Time;
 
 use super::{DOUBLE_JOINED, Track};
 use crate::{
     cluster::{Roster, SEATS_MAX},
     wire::Entry,
 };
-
-/// Age from which a slot counts as missing, by level. Its nodes may have rejoined elsewhere, where
-/// they count after [`DOUBLE_JOINED`]. At level 1 this is slightly above the eviction timeout; on
-/// higher levels it leaves a new agent time to report.
-const STALE: [Duration; LEVELS_MAX as usize] = [
-    Duration::from_secs(7),
-    Duration::from_millis(11_500),
-    Duration::from_secs(13),
-    Duration::from_millis(13_500),
-    Duration::from_secs(14),
-    Duration::from_millis(14_500),
-];
-
-/// See [`STALE`].
-pub(super) fn stale(level: u8) -> Duration {
-    let levels = usize::from(level.clamp(1, LEVELS_MAX));
-    STALE[levels - 1]
-}
 
 impl Track {
     /// Whether all pending adjustments belong to a member's slot, so that a role transfer can carry

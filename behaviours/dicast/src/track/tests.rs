@@ -5,7 +5,7 @@ use opus_model::Place;
 
 use super::*;
 use crate::{
-    aggregate::{Item, Reporter, Source, Summary},
+    aggregate::{Down, Item, Origin, Reporter, Source, Summary},
     cluster::Standing,
     label::Marks,
 };
@@ -27,10 +27,10 @@ fn told(level: u8, slot: u8, count: u64) -> Down {
 
 /// Delivers the push for a member that acknowledged `acked`.
 fn push(track: &Track, inbox: &mut Inbox, acked: u32) {
-    let base = track.base(acked);
-    let records = track.since(Time::ZERO, base).into_iter();
+    let base = track.published.base(acked);
+    let records = track.published.since(Time::ZERO, base).into_iter();
     let records = records.map(|(_, down)| down);
-    let numbers = (base, track.pushed);
+    let numbers = (base, track.published.latest());
     inbox.take(Time::ZERO, numbers, records.collect(), Duration::ZERO);
 }
 
@@ -197,9 +197,9 @@ fn split_half_is_possible_duplicate_until_other_half_reports() {
 #[test]
 fn delayed_push_carries_current_age() {
     let mut track = Track::new(Time::ZERO, &view_of(2), &Keys::default());
-    track.tell(Time::from_secs(1), told(2, 0, 30));
+    track.published.tell(Time::from_secs(1), told(2, 0, 30));
     let ages = |now| {
-        let due = track.since(Time::from_secs(now), 0);
+        let due = track.published.since(Time::from_secs(now), 0);
         due.iter().map(|(_, down)| down.age()).collect::<Vec<_>>()
     };
     assert_eq!(ages(1), [Duration::ZERO]);
@@ -217,14 +217,14 @@ fn former_root_record_is_dropped_despite_stale_acknowledgement() {
     };
     let mut track = Track::new(Time::ZERO, &view, &Keys::default());
     let mut inbox = Inbox::default();
-    track.tell(Time::ZERO, told(2, 0, 30));
+    track.published.tell(Time::ZERO, told(2, 0, 30));
     push(&track, &mut inbox, 0);
     let old = inbox.pushed;
     assert_eq!(inbox.get(KeyId::MEMBERS, None).unwrap().down.count(), 30);
     // The tree grows by one level and gets a new root.
-    track.tell(Time::ZERO, told(2, 3, 31));
-    track.tell(Time::ZERO, told(3, 0, 900));
-    track.retain(|(_, origin)| {
+    track.published.tell(Time::ZERO, told(2, 3, 31));
+    track.published.tell(Time::ZERO, told(3, 0, 900));
+    track.published.retain(|(_, origin)| {
         *origin
             != Origin {
                 level: 2,
@@ -236,7 +236,7 @@ fn former_root_record_is_dropped_despite_stale_acknowledgement() {
     assert_eq!(inbox.get(KeyId::MEMBERS, None).unwrap().down.count(), 900);
     assert_eq!(inbox.get(KeyId::MEMBERS, Some(2)).unwrap().down.count(), 31);
     assert_eq!(inbox.iter().count(), 2);
-    assert_eq!(inbox.pushed, track.pushed);
+    assert_eq!(inbox.pushed, track.published.latest());
 }
 
 #[test]

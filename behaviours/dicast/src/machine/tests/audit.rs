@@ -10,40 +10,12 @@ use super::{
 };
 use crate::{
     Command, Config, Event, Message,
-    aggregate::{KeyId, Record, Summary},
+    aggregate::KeyId,
     cluster::{Standing, View, tests::seat},
     label::Marks,
+    misreport::Lie,
     wire::{Audit, Liar},
 };
-
-/// What a level-1 agent misreports.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::machine) enum Lie {
-    #[default]
-    Nothing,
-    /// It inflates the load reported to its parent.
-    Parent,
-    /// It inflates all values in its snapshots.
-    Members,
-    /// It inflates the value of one slot in its snapshots.
-    Seat(u8),
-    /// It inflates all values except the receiver's own.
-    Others,
-}
-
-impl Lie {
-    pub(in crate::machine) fn of_cluster(self, mut record: Record) -> Record {
-        if let (Self::Parent, Summary::Sum(sum)) = (self, &mut record.summary) {
-            *sum += 50.0 * record.count as f64;
-        }
-        record
-    }
-
-    pub(in crate::machine) fn of_member(self, slot: u8, x: f64) -> f64 {
-        let lies = self == Self::Members || self == Self::Seat(slot);
-        if lies { x + 30.0 } else { x }
-    }
-}
 
 fn config(audit: Duration) -> Config {
     Config {
@@ -106,7 +78,7 @@ fn removes_agent_that_misreports_to_parent_or_members() {
     ] {
         let mut world = loaded(60, Duration::from_secs(audit_s), 141);
         let (liar, view) = agent_below(&world);
-        world.net.machine(liar).lie.set(lie);
+        world.net.machine(liar).ctx.lie.set(lie);
         let began = world.net.now();
         world.run(within_s);
         let found = deposed(&world);
@@ -140,7 +112,12 @@ fn tolerates_misreport_of_a_single_member() {
     let mut world = loaded(60, Duration::from_secs(20), 142);
     let (liar, view) = agent_below(&world);
     let other = view.roster.iter().find(|(_, seat)| seat.id() != liar);
-    world.net.machine(liar).lie.set(Lie::Seat(other.unwrap().0));
+    world
+        .net
+        .machine(liar)
+        .ctx
+        .lie
+        .set(Lie::Seat(other.unwrap().0));
     world.run(100);
     assert_eq!(
         deposed(&world),
@@ -154,7 +131,7 @@ fn root_cluster_removes_its_agent_without_a_parent() {
     let mut world = loaded(9, Duration::from_secs(20), 143);
     let liar = world.root();
     let before = world.posts();
-    world.net.machine(liar).lie.set(Lie::Members);
+    world.net.machine(liar).ctx.lie.set(Lie::Members);
     world.run(30);
     let found: Vec<NodeId> = deposed(&world).iter().map(|it| it.1).collect();
     assert_eq!(found, [liar]);

@@ -8,7 +8,10 @@ use super::{
     values::{MARK, mark, set},
     world::World,
 };
-use crate::{Command, Config, Message, Scope, aggregate::KeyId, cluster::View, wire::Takeover};
+use crate::{
+    Command, Config, LivenessConfig, Message, Scope, aggregate::KeyId, cluster::View,
+    wire::Takeover,
+};
 
 /// Builds a tree whose members receive a message from their agent every second. Then silences the
 /// agent and deputies of a level-1 cluster that does not contain the root's agent.
@@ -61,7 +64,10 @@ fn cluster_keeps_its_name_while_parent_waits() {
 fn evicted_cluster_rejoins_quickly() {
     for seed in 0..4 {
         let config = Config {
-            cluster_silence: Duration::from_secs(4),
+            liveness: LivenessConfig {
+                cluster_silence: Duration::from_secs(4),
+                ..LivenessConfig::default()
+            },
             ..config()
         };
         let (mut world, view) = behead(config, 80 + seed);

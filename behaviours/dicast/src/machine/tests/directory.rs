@@ -75,7 +75,7 @@ fn isolated_node_queries_directory_at_limited_rate() {
         .0;
     assert!(first < founded, "asked at {first:?}, alone at {founded:?}");
     let apart = least_apart(&directory.wanted).expect("it asks again");
-    assert!(apart >= world.config.want_apart, "{apart:?}");
+    assert!(apart >= world.config.discovery.query_interval, "{apart:?}");
 }
 
 #[test]
@@ -95,7 +95,10 @@ fn only_root_publishes_with_growing_intervals() {
     // The intervals are 20, 40, 80, 160 and then 300 s, with 25 % jitter.
     assert!((4..=12).contains(&late.len()), "{late:?}");
     let apart = least_apart(&late[4..]).expect("it keeps publishing");
-    assert!(apart >= world.config.publish.mul_f64(0.7), "{late:?}");
+    assert!(
+        apart >= world.config.discovery.publish_interval.mul_f64(0.7),
+        "{late:?}"
+    );
     // The record lists the root's agent first.
     let posts = &directory.records[&Name::Root];
     assert_eq!(posts[0].id, root);
@@ -189,8 +192,10 @@ fn truncates_directory_results_and_drops_oversized_contacts() {
                 assert!(outputs.len() <= 20, "{} outputs", outputs.len());
                 let to_us: Output<Message, Event> = Output::Dial(machine.id());
                 assert!(!outputs.contains(&to_us));
-                assert!(machine.seeds.len() <= machine.config.seeds_max);
-                let kept = machine.seeds.iter();
+                assert!(
+                    machine.ctx.contacts.seeds().len() <= machine.ctx.config.discovery.seeds_max
+                );
+                let kept = machine.ctx.contacts.seeds().iter();
                 let long = kept.filter(|it| it.check().is_err()).count();
                 assert_eq!(long, 0);
                 now = now + Duration::from_secs(1);

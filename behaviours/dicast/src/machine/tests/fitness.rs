@@ -114,7 +114,10 @@ fn members_move_when_their_only_fit_member_is_gone() {
                 .map(|(view, _)| view.agent.id)
                 .expect("it has joined a cluster");
             assert!(world.alive().contains(&agent), "seed {seed}: {member:?}");
-            assert!(world.net.machine(agent).is_fit(), "seed {seed}: {member:?}");
+            assert!(
+                world.net.machine(agent).ctx.is_fit(),
+                "seed {seed}: {member:?}"
+            );
         }
     }
 }

@@ -8,7 +8,7 @@ use opus_core::{
 };
 
 use super::world::World;
-use crate::{Dicast, Message, cluster::View, state::Why};
+use crate::{Dicast, Message, cluster::View, requests::Why};
 
 /// The senders of pings, indirect pings and claims.
 type Accusers = Rc<RefCell<Vec<NodeId>>>;
@@ -48,7 +48,7 @@ fn tree(seed: u64) -> World {
 }
 
 fn levels(world: &World) -> Vec<u8> {
-    let level = |id| world.net.machine(id).health.level();
+    let level = |id| world.net.machine(id).ctx.health.level();
     world.alive().into_iter().map(level).collect()
 }
 
@@ -121,7 +121,7 @@ fn stalled_deputy_reads_queued_replies_before_claiming() {
     });
     // Wait until its last ping is in progress.
     let waits = |machine: &Dicast| {
-        let mut checks = machine.checks.values();
+        let mut checks = machine.requests.pings();
         checks.any(|check| check.why == Why::Agent(1) && check.tries == 2)
     };
     while !waits(world.net.machine(deputy)) {
@@ -164,7 +164,7 @@ fn chronically_late_agent_transfers_its_role() {
         slow_down(&mut world, slow, 20);
         assert_eq!(world.net.machine(slow).posts().count(), 0, "{seed}");
         world.run(20);
-        assert_eq!(world.net.machine(slow).health.level(), 0);
+        assert_eq!(world.net.machine(slow).ctx.health.level(), 0);
         world.assert_one_tree();
     }
 }
@@ -284,7 +284,7 @@ fn message_loss_keeps_nodes_fit() {
     for _ in 0..60 {
         world.run(1);
         for id in world.alive() {
-            assert!(world.net.machine(id).health.is_fit());
+            assert!(world.net.machine(id).ctx.health.is_fit());
         }
     }
 }

@@ -17,7 +17,7 @@ use crate::{
     Command, Config, Dicast, Message,
     cluster::{SEATS_MAX, Seat, Standing, View, tests::seat},
     label::Marks,
-    state::{Check, Why},
+    requests::{Check, Why},
     testing,
     wire::{Accuse, Claim, Fenced, Join, Merge, Takeover},
 };
@@ -269,9 +269,9 @@ fn indirect_pings_leave_capacity_for_own_pings() {
         let from = NodeId::from_index(1 + nonce % 2);
         machine.handle(Time::ZERO, Input::Received { from, message });
         drain(&mut machine);
-        assert!(machine.checks.len() <= usize::try_from(nonce / 2 + 1).unwrap());
+        assert!(machine.requests.pings().count() <= usize::try_from(nonce / 2 + 1).unwrap());
     }
-    let others = machine.checks.len();
+    let others = machine.requests.pings().count();
     let ones_own = Check {
         of: Contact::bare(NodeId::from_index(2)),
         why: Why::Agent(1),
@@ -279,8 +279,11 @@ fn indirect_pings_leave_capacity_for_own_pings() {
     };
     for _ in 0..=LEVELS_MAX {
         let (of, why) = (ones_own.of.clone(), ones_own.why.clone());
-        machine.check(Time::ZERO, of, why);
+        machine.requests.ping(&mut machine.ctx, Time::ZERO, of, why);
     }
     assert!(others > 0, "a member's requests are served");
-    assert_eq!(machine.checks.len(), others + 1 + usize::from(LEVELS_MAX));
+    assert_eq!(
+        machine.requests.pings().count(),
+        others + 1 + usize::from(LEVELS_MAX)
+    );
 }

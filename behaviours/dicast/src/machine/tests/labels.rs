@@ -93,7 +93,11 @@ fn dedicated_cluster_rejects_other_labels() {
     let agent = world.posts()[cluster].0;
     let before = world.posts()[cluster].1.roster.len();
     let stranger = World::id(60);
-    let seat = world.net.machine(stranger).seat(world.net.now(), None, 1);
+    let seat = world
+        .net
+        .machine(stranger)
+        .ctx
+        .own_entry(world.net.now(), None, 1);
     world.crash(60);
     let join = |label| {
         let mut seat = seat.clone();
@@ -113,7 +117,7 @@ fn dedicated_cluster_rejects_other_labels() {
     for (site, takes) in [(0, 0), (2, 0), (1, 1)] {
         let message = join(label(site));
         world.net.input(agent, Input::Received { from, message });
-        let after = world.net.machine(agent).posts.get(&1).unwrap();
+        let after = world.net.machine(agent).ctx.tree.posts.get(&1).unwrap();
         assert_eq!(after.view.roster.len(), before + takes, "site {site}");
     }
 }
@@ -161,7 +165,7 @@ fn ignores_unsolicited_label_count() {
         label: label(1).unwrap(),
         nodes: 1_000_000,
         cluster: ClusterRef { id: 1, epoch: 1 },
-        agent: world.net.machine(liar).me.contact.clone(),
+        agent: world.net.machine(liar).ctx.me.contact.clone(),
         parent: None,
         asks: false,
     };

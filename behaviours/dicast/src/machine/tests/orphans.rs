@@ -5,7 +5,10 @@ use std::{cell::Cell, collections::BTreeMap, rc::Rc, time::Duration};
 use opus_core::{ClusterRef, Contact, Input, NodeId, pack::Few, testing::LinkFault};
 
 use super::world::World;
-use crate::{Message, cluster::View, state::Doubt, wire::Hello};
+use crate::{
+    Message, agent::roster, cluster::View, membership::takeover, tree::membership::Doubt,
+    wire::Hello,
+};
 
 /// Enough for three levels.
 const NODES: u32 = 160;
@@ -107,12 +110,12 @@ fn welcome_for_other_cluster_or_old_epoch_grants_nothing() {
     let (agent, view) = deep(&world, &posts);
     let (parent, slot) = world.net.machine(agent).seat_above(1).unwrap();
     let (above, parent) = (parent.agent.id, parent.cluster);
-    let welcome = world.net.machine(above).welcome_for(2, slot).unwrap();
+    let welcome = roster::welcome_for(&world.net.machine(above).ctx, 2, slot).unwrap();
     assert_eq!(welcome.view.cluster, parent);
     let index = (0..NODES).find(|index| World::id(*index) == agent).unwrap();
     world.crash(index);
     let claims = |world: &World, id: NodeId| {
-        let leaf = world.net.machine(id).leaf.as_ref();
+        let leaf = world.net.machine(id).ctx.tree.leaf.as_ref();
         leaf.is_some_and(|leaf| matches!(leaf.doubt, Doubt::Claiming { tries: 1.. }))
     };
     let members: Vec<NodeId> = view.roster.iter().map(|(_, seat)| seat.id()).collect();
@@ -128,7 +131,7 @@ fn welcome_for_other_cluster_or_old_epoch_grants_nothing() {
         seat.contact.id = machine.id();
         seat.stand_for(child);
         welcome.view.roster.put(slot, seat);
-        machine.as_grant(above, &welcome).map(|grant| grant.cluster)
+        takeover::as_grant(&machine.ctx, above, &welcome).map(|grant| grant.cluster)
     };
     let cluster = view.cluster;
     assert_eq!(granted(cluster.next()), Some(cluster.next()));
@@ -148,7 +151,7 @@ fn welcome_for_other_cluster_or_old_epoch_grants_nothing() {
     seat.stand_for(ClusterRef { id: 7, epoch: 1 });
     other.view.roster.put(slot, seat);
     assert!(
-        machine.as_grant(above, &other).is_none(),
+        takeover::as_grant(&machine.ctx, above, &other).is_none(),
         "an entry of another cluster"
     );
 }
@@ -179,7 +182,7 @@ fn bogus_announcements_cannot_extend_a_search_forever() {
             world.net.input(agent, Input::Received { from, message });
         }
         world.run(1);
-        if world.net.machine(agent).seeks.is_empty() {
+        if world.net.machine(agent).ctx.tree.seeks.is_empty() {
             assert!(second >= 5, "the search ended too early");
             return;
         }

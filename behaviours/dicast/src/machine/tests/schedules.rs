@@ -24,7 +24,7 @@
 
 mod calm;
 mod chance;
-mod copy;
+
 mod digest;
 mod found;
 mod judge;
@@ -199,7 +199,13 @@ fn six() -> Calm {
     let calm = formed(6, 2, 1);
     let posts = |node: u8| {
         let node = calm.scene.node(node).unwrap();
-        node.machine.posts.keys().copied().collect::<Vec<u8>>()
+        node.machine
+            .ctx
+            .tree
+            .posts
+            .keys()
+            .copied()
+            .collect::<Vec<u8>>()
     };
     assert_eq!((posts(0), posts(1), posts(4)), (vec![2], vec![1], vec![1]));
     calm

@@ -8,7 +8,7 @@ use opus_core::{
 use opus_model::{Place, Position};
 
 use crate::{
-    Command, Config, Dicast, Event, Message,
+    Command, Config, Dicast, Event, MembershipConfig, Message,
     cluster::{Ancestor, Roster, Seat, View, tests::seat},
     wire::{Join, Places, Welcome},
 };
@@ -310,7 +310,10 @@ fn repeats_join_request_after_getting_a_coordinate() {
 fn refusal_by_nearer_cluster_extends_early_relocation() {
     let looks = |refused: bool| {
         let mut bench = Bench::with(Config {
-            scouts_soon: 2,
+            membership: MembershipConfig {
+                early_relocations: 2,
+                ..MembershipConfig::default()
+            },
             ..Config::default()
         });
         let hear_agent =

@@ -5,7 +5,9 @@ use std::time::Duration;
 use opus_core::{Hint, NodeId};
 
 use super::world::World;
-use crate::{Command, Config, Dicast, Event, Scope, aggregate::KeyId, cluster::View};
+use crate::{
+    Command, Config, Dicast, Event, MembershipConfig, Scope, aggregate::KeyId, cluster::View,
+};
 
 #[test]
 fn nodes_that_wait_for_each_other_form_one_tree() {
@@ -90,7 +92,10 @@ fn trees_merge_although_roots_exceed_one_cluster() {
 fn flash(scouts_soon: u32) -> (World, (u64, u64)) {
     let config = Config {
         size_min: 4,
-        scouts_soon,
+        membership: MembershipConfig {
+            early_relocations: scouts_soon,
+            ..MembershipConfig::default()
+        },
         ..Config::default()
     };
     let mut world = World::with(80, config, 96);
@@ -134,7 +139,7 @@ fn role_moves_to_more_central_member() {
     };
     let mut given = 0;
     for (agent, view) in world.posts().values().filter(|(_, view)| view.level == 1) {
-        if world.net.machine(*agent).posts[&1].given {
+        if world.net.machine(*agent).ctx.tree.posts[&1].given {
             // A transferred role stays for a long time, wherever the members move.
             given += 1;
             continue;

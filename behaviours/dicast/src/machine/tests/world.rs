@@ -382,14 +382,14 @@ fn dump(world: &World, faults: &[String]) -> String {
     let mut lines = Vec::new();
     for id in world.alive() {
         let machine = world.net.machine(id);
-        for (level, post) in &machine.posts {
+        for (level, post) in &machine.ctx.tree.posts {
             let named = format!("{:?}", post.view.cluster);
             if post.up.is_some() && !faults.iter().any(|fault| fault.contains(&named)) {
                 continue;
             }
             let up = post.up.as_ref().map(|up| (up.view.cluster, up.slot));
             let (seats, phase) = (post.view.roster.len(), &post.phase);
-            let (calm, seeks) = (post.calm_until, &machine.seeks);
+            let (calm, seeks) = (post.calm_until, &machine.ctx.tree.seeks);
             lines.push(format!(
                 "{id:?} level {level} {named}: {seats} members, {phase:?}, paused until {calm:?}, \
                  parent {up:?}, searches {seeks:?}\n  {:?}",

@@ -56,7 +56,7 @@ impl Internet {
                 .posts()
                 .map(|view| (view.level, view.roster.len()))
                 .collect();
-            let (home, seeks) = (self.nodes[node].home, machine.seeks.keys());
+            let (home, seeks) = (self.nodes[node].home, machine.ctx.tree.seeks.keys());
             let seeks: Vec<_> = seeks.collect();
             format!("{node} in {home:?}: counts {count}, agent {agent:?}, {posts:?}, {seeks:?}")
         });

@@ -14,35 +14,39 @@ use super::scene::{Scene, What};
 use crate::{
     Dicast,
     cluster::{Ancestor, View},
-    state::{Membership, Post},
+    tree::{membership::Membership, role::Post},
 };
 
 /// Hashes one machine at the given time of its clock.
 pub(super) fn of(machine: &Dicast, clock: Time) -> u64 {
     let mut to = Digest(DefaultHasher::new());
     clock.hash(&mut to.0);
-    (machine.running, machine.leaving_since, machine.hello_at).hash(&mut to.0);
-    machine.stray_at.hash(&mut to.0);
-    if let Some(leaf) = &machine.leaf {
+    (
+        machine.ctx.me.running,
+        machine.ctx.tree.leaving_since,
+        machine.tree_merge.next_announcement(),
+    )
+        .hash(&mut to.0);
+    machine.offers.last_query().hash(&mut to.0);
+    if let Some(leaf) = &machine.ctx.tree.leaf {
         to.membership(leaf);
     }
-    for (level, post) in &machine.posts {
+    for (level, post) in &machine.ctx.tree.posts {
         level.hash(&mut to.0);
         to.post(post);
     }
-    for contact in machine.seeds.iter().chain(&machine.far) {
+    for contact in machine.ctx.contacts.iter() {
         contact.id.hash(&mut to.0);
     }
-    to.debug(&machine.health);
-    to.debug(&machine.timers);
-    to.debug(&machine.links);
-    to.debug(&machine.seeks);
-    to.debug(&machine.checks);
-    to.debug(&machine.questions);
-    to.debug(&machine.measures);
-    to.debug(&machine.formers);
+    to.debug(&machine.ctx.health);
+    to.debug(&machine.ctx.timers);
+    to.debug(&machine.ctx.links);
+    to.debug(&machine.ctx.tree.seeks);
+    to.debug(&machine.requests.in_progress());
+    to.debug(&machine.ctx.tree.formers);
     machine.audits.digest(&mut to.0);
-    for (level, handover) in &machine.handovers {
+    to.debug(&machine.ctx.barred);
+    for (level, handover) in &machine.ctx.tree.handovers {
         (level, handover.tries, handover.office.old).hash(&mut to.0);
         to.view(&handover.office.view);
     }
@@ -106,7 +110,7 @@ impl Digest {
 
     fn post(&mut self, it: &Post) {
         self.view(&it.view);
-        (it.since, it.calm_until, it.round).hash(&mut self.0);
+        (it.since, it.calm_until, it.heartbeats.round).hash(&mut self.0);
         self.debug(&it.phase);
         for (slot, child) in &it.children {
             let silent = child.seq == 0;

@@ -9,7 +9,7 @@ use super::{
     formed,
     scene::{Act, Scene, id_of},
 };
-use crate::{Dicast, Message, machine::Timer, wire::Hello};
+use crate::{Dicast, Message, membership::rejoin, timer::Timer, wire::Hello};
 
 fn machine(calm: &Calm, node: u8) -> (Dicast, opus_core::Time) {
     let node = calm.scene.node(node).unwrap();
@@ -22,12 +22,12 @@ fn machine(calm: &Calm, node: u8) -> (Dicast, opus_core::Time) {
 fn a_cluster_that_becomes_the_root_takes_a_new_name() {
     let calm = formed(3, 1, 1);
     let (mut machine, now) = machine(&calm, 1);
-    let before = machine.posts[&1].view.cluster;
-    let above = machine.posts[&1].up.as_ref().unwrap().view.cluster;
+    let before = machine.ctx.tree.posts[&1].view.cluster;
+    let above = machine.ctx.tree.posts[&1].up.as_ref().unwrap().view.cluster;
     let message = Message::Crown(above);
     let from = id_of(0);
     machine.handle(now, Input::Received { from, message });
-    let after = &machine.posts[&1];
+    let after = &machine.ctx.tree.posts[&1];
     assert!(after.up.is_none());
     assert_ne!(after.view.cluster.id, before.id);
 }
@@ -71,8 +71,8 @@ fn confirmed_membership_ends_the_search() {
     let mut calm = formed(3, 2, 1);
     let it = std::rc::Rc::make_mut(calm.scene.nodes[2].as_mut().unwrap());
     let now = it.clock;
-    it.machine.lose_seat(now, 1);
-    assert!(it.machine.timers.get(Timer::Seek(1)).is_some());
+    rejoin::lose_membership(&mut it.machine.ctx, &mut it.machine.relocation, now, 1);
+    assert!(it.machine.ctx.timers.get(Timer::Seek(1)).is_some());
     let rest = calm::heals(&calm.end()).unwrap();
     assert!(!rest.directory);
 }

@@ -9,8 +9,12 @@ use crate::{
     Dicast, Scope,
     aggregate::{KeyId, Value},
     cluster::{Roster, SEATS_MAX, View},
-    machine::{ASKED_MAX, CHECKS_MAX, FAR_MAX, FORMERS_MAX},
-    state::{Phase, Post},
+    contacts::FAR_MAX,
+    timer::{ASKED_MAX, CHECKS_MAX},
+    tree::{
+        FORMERS_MAX,
+        role::{Phase, Post},
+    },
 };
 
 /// Maximum number of contacts in a search: all ancestors with their deputies, seeds and remote
@@ -25,25 +29,47 @@ pub(super) fn node(machine: &Dicast) -> Result<(), Broken> {
 }
 
 fn bounds(machine: &Dicast) -> Result<(), String> {
-    let seeking = machine.seeks.values().map(|seek| seek.next.len()).max();
+    let seeking = machine
+        .ctx
+        .tree
+        .seeks
+        .values()
+        .map(|seek| seek.next.len())
+        .max();
     let limits = [
-        ("posts", machine.posts.len(), usize::from(LEVELS_MAX)),
-        ("seeks", machine.seeks.len(), usize::from(LEVELS_MAX) + 1),
-        ("contacts to ask", seeking.unwrap_or(0), NEXT_MAX),
-        ("seeds", machine.seeds.len(), machine.config.seeds_max),
-        ("far contacts", machine.far.len(), FAR_MAX),
-        ("formers", machine.formers.len(), FORMERS_MAX),
         (
-            "handovers",
-            machine.handovers.len(),
+            "posts",
+            machine.ctx.tree.posts.len(),
             usize::from(LEVELS_MAX),
         ),
-        ("checks", machine.checks.len(), CHECKS_MAX),
-        ("questions", machine.questions.len(), ASKED_MAX),
-        ("measures", machine.measures.len(), ASKED_MAX),
-        ("outputs left", machine.outputs.len(), 0),
+        (
+            "seeks",
+            machine.ctx.tree.seeks.len(),
+            usize::from(LEVELS_MAX) + 1,
+        ),
+        ("contacts to ask", seeking.unwrap_or(0), NEXT_MAX),
+        (
+            "seeds",
+            machine.ctx.contacts.seeds().len(),
+            machine.ctx.config.discovery.seeds_max,
+        ),
+        ("far contacts", machine.ctx.contacts.remote().len(), FAR_MAX),
+        ("formers", machine.ctx.tree.formers.len(), FORMERS_MAX),
+        (
+            "handovers",
+            machine.ctx.tree.handovers.len(),
+            usize::from(LEVELS_MAX),
+        ),
+        ("checks", machine.requests.pings().count(), CHECKS_MAX),
+        (
+            "questions",
+            machine.requests.indirect_ping_count(),
+            ASKED_MAX,
+        ),
+        ("measures", machine.requests.measurement_count(), ASKED_MAX),
+        ("outputs left", machine.ctx.output_count(), 0),
     ];
-    if let Some(word) = machine.local.front() {
+    if let Some(word) = machine.ctx.peek_loopback() {
         return Err(format!("an endless loop of local messages, {word:?},"));
     }
     match limits.iter().find(|(_, have, most)| have > most) {
@@ -54,10 +80,10 @@ fn bounds(machine: &Dicast) -> Result<(), String> {
 
 fn seats(machine: &Dicast) -> Result<(), String> {
     let me = machine.id();
-    if let Some(leaf) = &machine.leaf {
+    if let Some(leaf) = &machine.ctx.tree.leaf {
         view(&leaf.view, 1)?;
     }
-    for (&level, post) in &machine.posts {
+    for (&level, post) in &machine.ctx.tree.posts {
         view(&post.view, level)?;
         if post.view.agent.id != me {
             return Err(format!(
@@ -78,8 +104,8 @@ fn seats(machine: &Dicast) -> Result<(), String> {
         };
         view(&up.view, level + 1)?;
     }
-    if let Some(post) = machine.posts.get(&1) {
-        let leaf = machine.leaf.as_ref().map(|leaf| leaf.view.cluster);
+    if let Some(post) = machine.ctx.tree.posts.get(&1) {
+        let leaf = machine.ctx.tree.leaf.as_ref().map(|leaf| leaf.view.cluster);
         if leaf != Some(post.view.cluster) {
             return Err(format!(
                 "a member of {leaf:?} but the agent of {:?}",
@@ -94,9 +120,14 @@ fn seats(machine: &Dicast) -> Result<(), String> {
 /// clusters stay with their parent.
 pub(super) fn movable(machine: &Dicast) -> Vec<u8> {
     let acting = |post: &Post| matches!(post.phase, Phase::Acting);
-    let posts = machine.posts.iter().filter(|(_, post)| acting(post));
+    let posts = machine
+        .ctx
+        .tree
+        .posts
+        .iter()
+        .filter(|(_, post)| acting(post));
     let clusters = posts.map(|(level, _)| level + 1);
-    let node = machine.posts.is_empty().then_some(1);
+    let node = machine.ctx.tree.posts.is_empty().then_some(1);
     node.into_iter().chain(clusters).collect()
 }
 
@@ -127,7 +158,7 @@ pub(super) fn tree(scene: &Scene) -> Vec<String> {
         }
     }
     for (node, it) in scene.alive() {
-        if let Some(level) = it.machine.seeks.keys().next() {
+        if let Some(level) = it.machine.ctx.tree.seeks.keys().next() {
             faults.push(format!("node {node} is searching at level {level}"));
         }
         let Some((leaf, slot)) = it.machine.leaf() else {
@@ -184,7 +215,13 @@ pub(super) fn tree(scene: &Scene) -> Vec<String> {
 
 /// Agents of clusters that have no parent and seek none.
 pub(super) fn roots(scene: &Scene) -> Vec<u8> {
-    let holds = |it: &Dicast| it.posts.keys().any(|&level| it.is_root(level));
+    let holds = |it: &Dicast| {
+        it.ctx
+            .tree
+            .posts
+            .keys()
+            .any(|&level| it.ctx.tree.is_root(level))
+    };
     let roots = scene.alive().filter(|(_, it)| holds(&it.machine));
     roots.map(|(node, _)| node).collect()
 }
@@ -193,11 +230,16 @@ pub(super) fn roots(scene: &Scene) -> Vec<u8> {
 /// directory can help.
 pub(super) fn strangers(scene: &Scene) -> bool {
     let root = |it: &Dicast| it.root().map(|root| root.cluster.id);
-    let agents = || scene.alive().filter(|(_, it)| !it.machine.posts.is_empty());
+    let agents = || {
+        scene
+            .alive()
+            .filter(|(_, it)| !it.machine.ctx.tree.posts.is_empty())
+    };
     let lonely = agents().all(|(_, it)| {
-        let known = it.machine.seeds.iter().chain(&it.machine.far);
+        let known = it.machine.ctx.contacts.iter();
         let mut others = known.filter_map(|contact| scene.node(index_of(contact.id)));
-        others.all(|other| !other.machine.running || root(&other.machine) == root(&it.machine))
+        others
+            .all(|other| !other.machine.ctx.me.running || root(&other.machine) == root(&it.machine))
     });
     lonely && roots(scene).len() > 1
 }

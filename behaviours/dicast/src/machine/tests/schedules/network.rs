@@ -17,7 +17,7 @@ impl Scene {
     /// Checks that no two nodes ever hold or are granted the same cluster and epoch.
     pub(super) fn note_posts(&mut self, node: u8) -> Result<(), Broken> {
         let held: Vec<ClusterRef> = self.node(node).map_or_else(Vec::new, |it| {
-            let views = it.machine.posts.values().map(|post| &post.view);
+            let views = it.machine.ctx.tree.posts.values().map(|post| &post.view);
             views.map(|view| view.cluster).collect()
         });
         for cluster in held {

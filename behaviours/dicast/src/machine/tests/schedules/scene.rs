@@ -13,7 +13,7 @@ use opus_core::{
 use opus_model::Position;
 
 use super::{digest, judge, network::is_apart};
-use crate::{Command, Config, Dicast, Event, Message};
+use crate::{Command, Config, Dicast, Event, MembershipConfig, Message};
 
 /// Maximum outputs per input: ten for each peer and level, with six nodes on three levels.
 const OUTPUTS_MAX: usize = 192;
@@ -119,8 +119,11 @@ impl Scene {
             config: Config {
                 size_min,
                 // Relocation would multiply the schedules that a walk must explore.
-                scouts_soon: 0,
-                scout: Duration::from_secs(86_400),
+                membership: MembershipConfig {
+                    early_relocations: 0,
+                    relocation_interval: Duration::from_secs(86_400),
+                    ..MembershipConfig::default()
+                },
                 ..Config::default()
             },
             seed: Seed::new(seed),
@@ -142,8 +145,8 @@ impl Scene {
     /// Like [`Scene::new`], but all nodes attempt to relocate constantly.
     pub(super) fn restless(nodes: u8, size_min: usize, seed: u64) -> Self {
         let mut scene = Self::new(nodes, size_min, seed);
-        scene.config.scout_soon = Duration::from_secs(1);
-        scene.config.scouts_soon = 80;
+        scene.config.membership.early_relocation_interval = Duration::from_secs(1);
+        scene.config.membership.early_relocations = 80;
         scene
     }
 
@@ -283,7 +286,7 @@ impl Scene {
     pub(super) fn alive(&self) -> impl Iterator<Item = (u8, &Node)> {
         let numbered = (0..).zip(&self.nodes);
         let nodes = numbered.filter_map(|(at, node)| Some((at, &**node.as_ref()?)));
-        nodes.filter(|(_, node)| node.machine.running)
+        nodes.filter(|(_, node)| node.machine.ctx.me.running)
     }
 
     /// Delivers all inputs of the immediate kinds.
@@ -367,12 +370,16 @@ impl Scene {
         };
         let it = Rc::make_mut(touched);
         let clock = it.clock;
-        let wanted = it.machine.scout.wanted.filter(|wanted| match &input {
-            Some(Input::Received { from, message }) => {
-                from == wanted && matches!(message, Message::Welcome(_))
-            }
-            Some(_) | None => false,
-        });
+        let wanted = it
+            .machine
+            .relocation
+            .candidate()
+            .filter(|wanted| match &input {
+                Some(Input::Received { from, message }) => {
+                    from == wanted && matches!(message, Message::Welcome(_))
+                }
+                Some(_) | None => false,
+            });
         let before = levels_under(&it.machine, wanted);
         let free = judge::movable(&it.machine);
         let handle = || match input {
@@ -467,9 +474,9 @@ impl Flight {
 
 /// Returns the levels at which a machine is a member under this agent.
 fn levels_under(machine: &Dicast, agent: Option<NodeId>) -> Vec<u8> {
-    let mut levels = machine.membership_levels();
+    let mut levels = machine.ctx.tree.membership_levels();
     levels.retain(|&level| {
-        let membership = machine.membership(level);
+        let membership = machine.ctx.tree.membership(level);
         membership.is_some_and(|it| Some(it.view.agent.id) == agent)
     });
     levels

@@ -99,7 +99,7 @@ pub(super) fn tell(start: &Scene, found: &Found) -> String {
         lines.push(posts(&scene));
     }
     for (node, it) in scene.alive() {
-        let known = it.machine.seeds.iter().chain(&it.machine.far);
+        let known = it.machine.ctx.contacts.iter();
         let known: Vec<u32> = known.map(|contact| contact.id.index()).collect();
         lines.push(format!("        // {node} knows {known:?}"));
     }

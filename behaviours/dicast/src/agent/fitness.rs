@@ -1,0 +1,171 @@
+//! Fitness for agent roles.
+//!
+//! A node is *fit* for an agent role if arbitrary peers can dial it and it is healthy. In most
+//! networks few nodes are, because home routers drop incoming dials. Unfit members hold agent roles
+//! only while there is no fit one, as in a new network or in a local network without a public node.
+//! An unreachable agent transfers its role to the first fit deputy as soon as that deputy has sent
+//! a heartbeat.
+//!
+//! A new agent cannot dial its unfit members either, so they find it: a member that cannot replace
+//! its silent agent asks the deputies once per heartbeat which of them has the role.
+
+use std::time::Duration;
+
+use opus_core::{Contact, NodeId, Time};
+use rand::seq::SliceRandom;
+
+use crate::{
+    cluster::{Roster, SEATS_MAX, Seat},
+    ctx::Ctx,
+    requests::{Question, Requests},
+    tree::membership::Membership,
+};
+
+/// Number of members asked to ping the first deputy, and how many must succeed.
+const MEETING_ASKED: usize = 6;
+
+const REACHED_MIN: u8 = 4;
+
+/// Minimum interval between two such reachability tests.
+const MEETING_APART: Duration = Duration::from_secs(30);
+
+/// Slots reserved for fit nodes. A cluster with one fit member cannot split until a second one
+/// joins.
+pub(super) const KEPT_FOR_FIT: usize = 4;
+
+/// Returns the first deputy of the cluster that this node leads at `level`.
+fn first_deputy(ctx: &Ctx, level: u8) -> Option<(u8, &Seat)> {
+    let view = &ctx.tree.posts.get(&level)?.view;
+    let &slot = view.deputies.0.first()?;
+    Some((slot, view.roster.get(slot)?))
+}
+
+/// Whether the first deputy at `level` is fit.
+fn has_fit_deputy(ctx: &Ctx, level: u8) -> bool {
+    let heir = first_deputy(ctx, level);
+    heir.is_some_and(|(_, seat)| seat.marks().fit)
+}
+
+/// Whether the role at `level` must pass to the first deputy immediately: it is fit and has
+/// sent a recent heartbeat, and this node is unreachable.
+pub(super) fn has_to_resign(ctx: &Ctx, now: Time, level: u8) -> bool {
+    if ctx.me.reachable || !has_fit_deputy(ctx, level) {
+        return false;
+    }
+    let lately = ctx.config.often();
+    let heir = first_deputy(ctx, level);
+    let child = heir.and_then(|(slot, _)| ctx.tree.posts.get(&level)?.children.get(&slot));
+    child.is_some_and(|child| child.seq > 0 && now.since(child.heard) <= lately)
+}
+
+/// Whether poor local health requires transferring the role at `level`.
+pub(super) fn resigns(ctx: &Ctx, level: u8) -> bool {
+    ctx.health.resigns() && has_fit_deputy(ctx, level)
+}
+
+/// Whether the first deputy at `level` may replace this node. An unfit deputy may not replace a
+/// fit agent.
+pub(super) fn may_transfer(ctx: &Ctx, level: u8) -> bool {
+    has_fit_deputy(ctx, level) || !ctx.is_fit()
+}
+
+/// Whether this node may replace the agent of its cluster at `level`.
+pub(crate) fn may_succeed(ctx: &Ctx, level: u8) -> bool {
+    let Some(view) = ctx
+        .tree
+        .membership(level)
+        .map(|membership| &membership.view)
+    else {
+        return false;
+    };
+    // This node's own entry may be outdated, because changes are sent only to the other
+    // members.
+    ctx.is_fit() || !has_fit_member(&view.roster, [view.agent.id, ctx.id()])
+}
+
+/// Whether the cluster at `level` dissolves when it loses its agent, which is its only fit
+/// member. Other clusters have fit agents, whereas few members could dial an unfit one.
+pub(crate) fn dissolves(ctx: &Ctx, level: u8) -> bool {
+    let Some(membership) = ctx.tree.membership(level).filter(|_| level == 1) else {
+        return false;
+    };
+    let view = &membership.view;
+    let agent = view.roster.find(view.agent.id);
+    let agent = agent.and_then(|slot| view.roster.get(slot));
+    !ctx.is_fit()
+        && !membership.path.0.is_empty()
+        && agent.is_some_and(|agent| agent.marks().fit)
+        && !has_fit_member(&view.roster, [view.agent.id, ctx.id()])
+}
+
+/// Whether the cluster at `level` has a sibling with a fit agent and enough free slots.
+pub(super) fn has_fit_sibling(ctx: &Ctx, level: u8) -> bool {
+    let Some(post) = ctx.tree.posts.get(&level) else {
+        return false;
+    };
+    let free = SEATS_MAX - post.view.roster.len();
+    // Above level 1 an entry's size is that of its whole subtree.
+    let has_room = |seat: &Seat| level > 1 || seat.size as usize <= free;
+    let mut siblings = post.up.iter().flat_map(Membership::siblings);
+    siblings.any(|(_, seat)| seat.marks().fit && has_room(seat))
+}
+
+/// Whether both halves of the cluster at `level` would have an agent that their members can
+/// reach.
+pub(super) fn may_split(ctx: &Ctx, level: u8) -> bool {
+    let Some(post) = ctx.tree.posts.get(&level) else {
+        return false;
+    };
+    let meet = post
+        .meeting
+        .is_some_and(|(_, reached)| reached >= REACHED_MIN);
+    !has_one_fit_member(&post.view.roster) || meet
+}
+
+/// Asks some members of a full cluster with one fit member to ping the first deputy. The
+/// cluster splits only if they reach it, through relays or in a local network.
+pub(super) fn test_reachability(ctx: &mut Ctx, requests: &mut Requests, now: Time, level: u8) {
+    let Some(post) = ctx.tree.posts.get_mut(&level) else {
+        return;
+    };
+    let roster = &post.view.roster;
+    let full = roster.len() + 2 * KEPT_FOR_FIT >= SEATS_MAX && has_one_fit_member(roster);
+    let recent = post
+        .meeting
+        .is_some_and(|(at, _)| now.since(at) < MEETING_APART);
+    let first = post.view.deputies.0.first();
+    let Some(deputy) = first
+        .and_then(|&slot| roster.get(slot))
+        .filter(|_| full && !recent)
+    else {
+        return;
+    };
+    let about = deputy.contact.clone();
+    let others = roster
+        .iter()
+        .filter(|(_, seat)| seat.id() != ctx.me.contact.id && seat.id() != about.id);
+    let mut others: Vec<Contact> = others.map(|(_, seat)| seat.contact.clone()).collect();
+    post.meeting = Some((now, 0));
+    let (asked, _) = others.partial_shuffle(&mut ctx.rng, MEETING_ASKED);
+    for whom in asked {
+        requests.ping_indirectly(ctx, now, whom, about.clone(), Question::Deputy(level));
+    }
+}
+
+/// Counts a member that reached the first deputy at `level`.
+pub(crate) fn on_deputy_reached(ctx: &mut Ctx, level: u8) {
+    let post = ctx.tree.posts.get_mut(&level);
+    if let Some((_, reached)) = post.and_then(|post| post.meeting.as_mut()) {
+        *reached = reached.saturating_add(1);
+    }
+}
+
+fn has_one_fit_member(roster: &Roster) -> bool {
+    roster.iter().filter(|(_, seat)| seat.marks().fit).count() == 1
+}
+
+/// Whether a member other than these two is fit.
+fn has_fit_member(roster: &Roster, but: [NodeId; 2]) -> bool {
+    let mut others = roster.iter().filter(|(_, seat)| !but.contains(&seat.id()));
+    others.any(|(_, seat)| seat.marks().fit)
+}

@@ -1,0 +1,266 @@
+//! The life cycle of an agent role: taking it, ranking deputies, renaming the cluster and ending
+//! it.
+
+use opus_core::{ClusterRef, Time, pack::Few};
+
+use crate::{
+    Message,
+    aggregate::KeyId,
+    cluster::{DEPUTIES, Seat, View, path_digest},
+    ctx::Ctx,
+    decide,
+    membership::relocation::Scout,
+    timer::Timer,
+    tree::{
+        FORMER, Former,
+        membership::Membership,
+        role::{Phase, Post, Request},
+    },
+    values::{query, report},
+    wire::{Claim, Fenced, Takeover, Twin},
+};
+
+/// Makes this node the agent of `view`.
+pub(crate) fn start(
+    ctx: &mut Ctx,
+    relocation: &mut Scout,
+    now: Time,
+    view: View,
+    up: Option<Membership>,
+) {
+    let level = view.level;
+    let post = Post::new(now, view, up, &ctx.keys, now + ctx.config.heartbeat);
+    ctx.tree.posts.insert(level, Box::new(post));
+    ctx.tree.seeks.remove(&(level + 1));
+    // A pending relocation would take this node away from its members.
+    relocation.forget();
+    if ctx.timers.get(Timer::Scout).is_none() {
+        relocation.schedule(ctx, now, true);
+    }
+    rank_deputies(ctx, now, level);
+    on_path_changed(ctx, level);
+}
+
+/// Assumes an existing cluster's role and notifies all members, including this node. `missing`
+/// and `double` count the nodes that belong to no slot.
+pub(crate) fn take_over(
+    ctx: &mut Ctx,
+    relocation: &mut Scout,
+    now: Time,
+    old: ClusterRef,
+    view: View,
+    up: Option<Membership>,
+    (missing, double): (u64, u64),
+) {
+    let level = view.level;
+    // Read the size first, because afterwards this cluster may look like the whole tree.
+    let whole = query::tree_size(ctx, now);
+    // Members that this node cannot dial will ask for the cluster under its old name.
+    ctx.tree.formers.push(Former {
+        old,
+        cluster: view.cluster,
+        agent: ctx.me.contact.clone(),
+        slots: Some(view.roster.iter().map(|(slot, _)| slot).collect()),
+        until: now + FORMER,
+    });
+    start(ctx, relocation, now, view, up);
+    if let Some(post) = ctx.tree.posts.get_mut(&level) {
+        post.lost = whole;
+        post.track.inherit(now, missing, double);
+    }
+    announce_takeover(ctx, now, level, old);
+    if ctx.tree.posts[&level].up.is_some() {
+        report::send_heartbeat(ctx, now, level + 1);
+    }
+}
+
+/// Returns the missing nodes and possible duplicates that a crashed agent last published.
+/// Members that it did not count yet may still be counted in their previous cluster.
+pub(crate) fn inherited_uncertainty(ctx: &Ctx, view: &View) -> (u64, u64) {
+    let Some(membership) = ctx.tree.membership(view.level) else {
+        return (0, 0);
+    };
+    let told = membership.link.inbox.get(KeyId::MEMBERS, Some(view.level));
+    told.map_or((0, 0), |held| {
+        let seated = u64::from(view.roster.size());
+        let waiting = seated.saturating_sub(held.down.count());
+        let waiting = waiting.min(held.down.missing());
+        (held.down.missing(), held.down.double() + waiting)
+    })
+}
+
+/// Ranks the deputies after a roster change: three at level 1, and all eligible members above.
+pub(super) fn rank_deputies(ctx: &mut Ctx, now: Time, level: u8) {
+    let (proven, me) = (ctx.config.agent.proven_uptime, ctx.id());
+    let (posts, barred) = (&mut ctx.tree.posts, &ctx.barred);
+    let Some(post) = posts.get_mut(&level) else {
+        return;
+    };
+    let roster = &post.view.roster;
+    let may = |seat: &Seat| seat.id() != me && !barred.contains(seat.id());
+    let mut ranked = decide::deputies(&post.view.deputies.0, roster, proven, may);
+    // The agent of an ancestor comes last.
+    let busy = |slot: &u8| {
+        roster
+            .get(*slot)
+            .is_some_and(|it| post.leads_above(it.id()))
+    };
+    ranked.sort_by_key(busy);
+    if level == 1 {
+        ranked.truncate(DEPUTIES);
+    }
+    post.view.deputies = Few(ranked);
+    post.heartbeats.view_digest = post.view.digest();
+    post.track.sync(now, &post.view);
+}
+
+/// Updates the digests after the cluster at `level` or its path changed. Members then request
+/// the changes.
+pub(crate) fn on_path_changed(ctx: &mut Ctx, level: u8) {
+    if let Some(post) = ctx.tree.posts.get_mut(&level) {
+        post.heartbeats.path_digest = path_digest(&post.path());
+        post.heartbeats.view_digest = post.view.digest();
+    }
+}
+
+/// Sets the cluster's name or epoch and announces it to all members.
+pub(super) fn rename(ctx: &mut Ctx, now: Time, level: u8, next: ClusterRef) {
+    let me = ctx.me.contact.clone();
+    let pause = ctx.config.heartbeat;
+    let Some(post) = ctx.tree.posts.get_mut(&level) else {
+        return;
+    };
+    ctx.timers.clear(Timer::Change(level));
+    let old = std::mem::replace(&mut post.view.cluster, next);
+    if let Some(up) = &mut post.up {
+        up.link.renew();
+    }
+    post.phase = Phase::Acting;
+    post.calm_until = now + pause;
+    let slots = post.view.roster.iter().map(|(slot, _)| slot);
+    ctx.tree.formers.push(Former {
+        old,
+        cluster: next,
+        agent: me,
+        slots: Some(slots.collect()),
+        until: now + FORMER,
+    });
+    rank_deputies(ctx, now, level);
+    on_path_changed(ctx, level);
+    announce_takeover(ctx, now, level, old);
+}
+
+/// Renames a cluster that lost its parent. The former parent may still grant the old name,
+/// beyond a partition or before it learns of the change.
+pub(crate) fn rename_without_parent(ctx: &mut Ctx, now: Time, level: u8) {
+    let post = ctx.tree.posts.get(&level);
+    if post.is_some_and(|post| !matches!(post.phase, Phase::Leaving)) {
+        let cluster = ctx.new_name();
+        rename(ctx, now, level, cluster);
+    }
+}
+
+/// Announces the successor of cluster `old` to all members at `level`, including this node.
+fn announce_takeover(ctx: &mut Ctx, now: Time, level: u8, old: ClusterRef) {
+    let Some(post) = ctx.tree.posts.get(&level) else {
+        return;
+    };
+    let (cluster, agent) = (post.view.cluster, &ctx.me.contact);
+    let told = post.view.roster.iter().map(|(slot, seat)| {
+        let takeover = Takeover {
+            old,
+            cluster,
+            agent: agent.clone(),
+            slot,
+        };
+        (seat.contact.clone(), takeover)
+    });
+    for (to, takeover) in told.collect::<Vec<_>>() {
+        ctx.send_to(now, &to, Message::Takeover(takeover));
+    }
+}
+
+/// Sends the request of the current phase to the parent.
+pub(super) fn ask_parent(ctx: &mut Ctx, now: Time, level: u8) {
+    let Some(post) = ctx.tree.posts.get(&level) else {
+        return;
+    };
+    let (Phase::Asking(request), Some(up)) = (&post.phase, &post.up) else {
+        abort_change(ctx, now, level);
+        return;
+    };
+    let cluster = post.view.cluster;
+    let to = up.view.agent.clone();
+    let message = match request {
+        Request::Split { sibling, .. } => Message::Twin(Twin {
+            cluster,
+            add: Some(sibling.clone()),
+            absorb: None,
+        }),
+        Request::Absorb { other, .. } => Message::Twin(Twin {
+            cluster,
+            add: None,
+            absorb: Some(other.view.cluster),
+        }),
+        Request::Yield { to } => Message::Claim(Claim {
+            cluster,
+            seat: to.clone(),
+            yields: true,
+        }),
+    };
+    ctx.timers.set(
+        Timer::Change(level),
+        now + ctx.config.membership.claim_timeout,
+    );
+    ctx.send_to(now, &to, message);
+}
+
+/// Abandons the current operation and pauses before the next.
+pub(super) fn abort_change(ctx: &mut Ctx, now: Time, level: u8) {
+    ctx.timers.clear(Timer::Change(level));
+    if let Some(post) = ctx.tree.posts.get_mut(&level) {
+        post.phase = Phase::Acting;
+        post.calm_until = now + ctx.config.agent.change_pause;
+    }
+}
+
+/// Drops a role that another node now holds.
+pub(crate) fn on_lost(ctx: &mut Ctx, now: Time, level: u8, fenced: &Fenced) {
+    ctx.tree
+        .add_forwarding(now, fenced.old, fenced.cluster, fenced.agent.clone());
+    end(ctx, level);
+}
+
+/// Drops the level-1 role if this node belongs to another cluster; a level-1 agent must be a
+/// member.
+pub(crate) fn drop_if_outdated(ctx: &mut Ctx) {
+    let Some(post) = ctx.tree.posts.get(&1) else {
+        return;
+    };
+    let leaf = ctx.tree.leaf.as_ref().map(|leaf| &leaf.view);
+    let ours = leaf.is_some_and(|leaf| {
+        leaf.cluster == post.view.cluster && leaf.agent.id == ctx.me.contact.id
+    });
+    if !ours {
+        end(ctx, 1);
+    }
+}
+
+/// Drops the role at `level` with its search, transfer and timers.
+pub(super) fn end(ctx: &mut Ctx, level: u8) {
+    ctx.tree.posts.remove(&level);
+    ctx.tree.seeks.remove(&(level + 1));
+    ctx.tree.handovers.remove(&level);
+    for timer in [
+        Timer::Change(level),
+        Timer::Handover(level),
+        Timer::Seek(level + 1),
+        Timer::Silence(level + 1),
+        Timer::Doubt(level + 1),
+        Timer::Report(level + 1),
+        Timer::Push(level),
+        Timer::Judge(level),
+    ] {
+        ctx.timers.clear(timer);
+    }
+}

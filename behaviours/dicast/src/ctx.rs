@@ -1,0 +1,325 @@
+//! The state that all parts of the machine share, and their means of sending messages and events.
+
+use std::{collections::VecDeque, sync::Arc, time::Duration};
+
+use opus_core::{
+    ClusterRef, Contact, Draws, FlatMap, Lane, NodeId, Offence, Output, Rng, Time, Timers,
+};
+use opus_model::Place;
+use rand::RngExt;
+
+#[cfg(test)]
+use crate::misreport::Lie;
+use crate::{
+    Config, Event, Message, Name, Refusal,
+    audit::barred::BarredNodes,
+    cluster::{Path, Seat, Standing},
+    contacts::Contacts,
+    decide,
+    health::Health,
+    keys::Keys,
+    label::{self, Label, Marks},
+    links::{Links, Order},
+    timer::{CHECKS_MAX, TIMERS_MAX, Timer},
+    tree::Tree,
+    values::own::OwnValues,
+};
+
+/// Minimum interval between two reports of the same unresponsive peer.
+const UNRESPONSIVE_APART: Duration = Duration::from_secs(5);
+
+/// The shared part of the machine. All parts draw from its generator and append to its outputs.
+#[derive(Debug)]
+pub(crate) struct Ctx {
+    /// Shared by all machines of a simulation.
+    pub(crate) config: Arc<Config>,
+    pub(crate) rng: Draws,
+    pub(crate) timers: Timers<Timer>,
+    /// The outputs of one input; the driver drains them before the next.
+    outputs: VecDeque<Output<Message, Event>>,
+    /// Messages to this node itself: an agent is an ordinary member of its level-1 cluster.
+    local: VecDeque<Message>,
+    pub(crate) links: Links,
+    /// When each peer was last reported as unresponsive.
+    unresponsive: FlatMap<NodeId, Time>,
+    pub(crate) me: Me,
+    pub(crate) health: Health,
+    pub(crate) tree: Tree,
+    pub(crate) contacts: Contacts,
+    pub(crate) keys: Keys,
+    pub(crate) values: OwnValues,
+    pub(crate) barred: BarredNodes,
+    #[cfg(test)]
+    pub(crate) lie: std::cell::Cell<Lie>,
+}
+
+/// The identity and attributes of the local node.
+#[derive(Clone, Debug)]
+pub(crate) struct Me {
+    pub(crate) contact: Contact,
+    pub(crate) incarnation: u64,
+    pub(crate) place: Place,
+    /// Whether arbitrary peers can dial this node.
+    pub(crate) reachable: bool,
+    pub(crate) label: Option<Label>,
+    /// Whether the machine has started and has not left since.
+    pub(crate) running: bool,
+    pub(crate) started: Time,
+}
+
+/// Lets the model checker branch from a state. The generator itself is not `Clone`, to prevent
+/// drawing the same numbers by mistake.
+#[cfg(test)]
+impl Clone for Ctx {
+    fn clone(&self) -> Self {
+        Self {
+            config: Arc::clone(&self.config),
+            rng: self.rng.twin(),
+            timers: self.timers.clone(),
+            outputs: self.outputs.clone(),
+            local: self.local.clone(),
+            links: self.links.clone(),
+            unresponsive: self.unresponsive.clone(),
+            me: self.me.clone(),
+            health: self.health.clone(),
+            tree: self.tree.clone(),
+            contacts: self.contacts.clone(),
+            keys: self.keys.clone(),
+            values: self.values.clone(),
+            barred: self.barred.clone(),
+            lie: self.lie.clone(),
+        }
+    }
+}
+
+impl Ctx {
+    pub(crate) fn new(config: Arc<Config>, contact: Contact, incarnation: u64, rng: Rng) -> Self {
+        Self {
+            rng: rng.into(),
+            timers: Timers::new(TIMERS_MAX),
+            outputs: VecDeque::new(),
+            local: VecDeque::new(),
+            links: Links::new((config.messages_per_s, config.messages_burst)),
+            unresponsive: FlatMap::new(),
+            me: Me {
+                contact,
+                incarnation,
+                place: Place::default(),
+                reachable: true,
+                label: None,
+                running: false,
+                started: Time::ZERO,
+            },
+            health: Health::default(),
+            tree: Tree::new(),
+            contacts: Contacts::new(config.discovery.seeds_max),
+            keys: Keys::default(),
+            values: OwnValues::default(),
+            barred: BarredNodes::new(),
+            #[cfg(test)]
+            lie: std::cell::Cell::default(),
+            config,
+        }
+    }
+
+    /// Leaves all clusters and cancels all timers.
+    pub(crate) fn stop(&mut self) {
+        self.me.running = false;
+        self.tree.clear();
+        self.barred = BarredNodes::new();
+        self.timers = Timers::new(TIMERS_MAX);
+    }
+
+    /// Takes the next output.
+    pub(crate) fn poll_output(&mut self) -> Option<Output<Message, Event>> {
+        let output = self.outputs.pop_front();
+        if output.is_none() {
+            // Most nodes send one or two messages per second, so release the capacity of a burst.
+            self.outputs = VecDeque::new();
+        }
+        output
+    }
+
+    /// Takes the next message that this node sent to itself.
+    pub(crate) fn poll_loopback(&mut self) -> Option<Message> {
+        let message = self.local.pop_front();
+        if message.is_none() {
+            self.local = VecDeque::new();
+        }
+        message
+    }
+
+    /// Appends the pending dials, releases and messages to the outputs.
+    pub(crate) fn flush_links(&mut self) {
+        while let Some(order) = self.links.poll() {
+            self.outputs.push_back(match order {
+                Order::Dial(peer) => Output::Dial(peer),
+                Order::Release(peer) => Output::Release(peer),
+                Order::Send(to, message) => Output::Send {
+                    to,
+                    lane: lane(&message),
+                    message: *message,
+                },
+            });
+        }
+    }
+
+    pub(crate) fn penalise(&mut self, peer: NodeId, offence: Offence) {
+        self.outputs.push_back(Output::Penalise(peer, offence));
+    }
+
+    #[cfg(test)]
+    pub(crate) fn output_count(&self) -> usize {
+        self.outputs.len()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn peek_loopback(&self) -> Option<&Message> {
+        self.local.front()
+    }
+
+    /// Returns this node's id.
+    pub(crate) const fn id(&self) -> NodeId {
+        self.me.contact.id
+    }
+
+    /// Sends a message to a peer or to this node.
+    pub(crate) fn send(&mut self, now: Time, to: NodeId, message: Message) {
+        if to == self.id() {
+            self.local.push_back(message);
+        } else {
+            self.links.send(now, to, message);
+        }
+    }
+
+    /// Sends a message to a peer that may be unconnected, announcing its addresses to the driver
+    /// first.
+    pub(crate) fn send_to(&mut self, now: Time, to: &Contact, message: Message) {
+        if to.id != self.id() && !to.hint.0.is_empty() && !self.links.is_connected(to.id) {
+            self.emit(Event::Address(to.clone()));
+        }
+        self.send(now, to.id, message);
+    }
+
+    pub(crate) fn emit(&mut self, event: Event) {
+        self.outputs.push_back(Output::Event(event));
+    }
+
+    pub(crate) fn refuse(&mut self, id: u64, reason: Refusal) {
+        self.emit(Event::Refused { id, reason });
+    }
+
+    /// Draws a new random cluster name.
+    pub(crate) fn new_name(&mut self) -> ClusterRef {
+        ClusterRef {
+            id: self.rng.random(),
+            epoch: 1,
+        }
+    }
+
+    /// Whether arbitrary peers can dial this node, and it is healthy.
+    pub(crate) const fn is_fit(&self) -> bool {
+        self.me.reachable && self.health.is_fit()
+    }
+
+    /// Builds this node's member entry, as the agent of `child` if one is given.
+    pub(crate) fn own_entry(&self, now: Time, child: Option<ClusterRef>, size: u32) -> Seat {
+        let up_s = now.since(self.me.started).as_secs();
+        let up_s = u32::try_from(up_s).unwrap_or(u32::MAX);
+        let marks = Marks {
+            label: self.me.label.filter(|_| child.is_none()),
+            ..Marks::of(self.is_fit())
+        };
+        Seat {
+            contact: self.me.contact.clone(),
+            incarnation: self.me.incarnation,
+            place: self.me.place,
+            standing: Standing::of(marks, child).after(up_s),
+            size,
+        }
+    }
+
+    /// Builds the entry of the cluster that this node leads at `level`, for its parent.
+    pub(crate) fn entry_of_role(&self, now: Time, level: u8) -> Option<Seat> {
+        let view = &self.tree.posts.get(&level)?.view;
+        let mut seat = self.own_entry(now, Some(view.cluster), view.roster.size());
+        let places = view.roster.iter().map(|(_, seat)| seat.place);
+        seat.place = decide::centre(places);
+        seat.mark(self.flags_of_role(level));
+        Some(seat)
+    }
+
+    /// Returns the flags of the cluster that this node leads at `level`.
+    pub(crate) fn flags_of_role(&self, level: u8) -> Marks {
+        let fit = Marks::of(self.is_fit());
+        let Some(post) = self.tree.posts.get(&level) else {
+            return fit;
+        };
+        if level == 1 {
+            let label = label::owner(&post.view.roster, self.config.size_min);
+            let closed = label.is_some();
+            return Marks {
+                label,
+                closed,
+                ..fit
+            };
+        }
+        let mut seats = post.view.roster.iter();
+        let closed = seats.all(|(_, seat)| seat.marks().closed);
+        Marks { closed, ..fit }
+    }
+
+    /// Stores a seed contact. Returns whether it is new.
+    pub(crate) fn add_seed(&mut self, contact: Contact) -> bool {
+        contact.id != self.id() && self.contacts.add_seed(contact)
+    }
+
+    /// Stores the root's agent and deputies from this path as remote contacts.
+    pub(crate) fn note_root(&mut self, path: &Path) {
+        self.contacts.note_root(path, self.me.contact.id);
+    }
+
+    /// Queries the directory, unless `name` was queried recently. Returns whether it did.
+    pub(crate) fn query_directory(&mut self, now: Time, name: Name) -> bool {
+        let apart = self.config.discovery.query_interval;
+        let allowed = self.contacts.allow_query(now, name, apart);
+        if allowed {
+            self.emit(Event::Want(name));
+        }
+        allowed
+    }
+
+    /// Reports a connected peer that did not reply in time to the node.
+    pub(crate) fn report_unresponsive(&mut self, now: Time, peer: NodeId) {
+        let reported = &mut self.unresponsive;
+        reported.retain(|_, at| now.since(*at) < UNRESPONSIVE_APART);
+        let room = reported.len() < CHECKS_MAX && !reported.contains_key(&peer);
+        if room && self.links.is_connected(peer) {
+            self.unresponsive.insert(peer, now);
+            self.emit(Event::Unresponsive(peer));
+        }
+    }
+
+    pub(crate) fn report_all_unresponsive(
+        &mut self,
+        now: Time,
+        peers: impl IntoIterator<Item = NodeId>,
+    ) {
+        for peer in peers {
+            self.report_unresponsive(now, peer);
+        }
+    }
+}
+
+/// Gives large roster messages a lower send priority than heartbeats and pings.
+fn lane(message: &Message) -> Lane {
+    let roster = matches!(
+        message,
+        Message::Welcome(_)
+            | Message::Path(_)
+            | Message::Places(_)
+            | Message::Office(_)
+            | Message::Merge(_)
+    );
+    if roster { Lane::Bulk } else { Lane::Control }
+}

@@ -1,0 +1,244 @@
+//! Routing of commands, messages and timers to the parts of the machine.
+
+use opus_core::{Deadline, Input, Machine, NodeId, Offence, Output, Time};
+use opus_model::Place;
+
+use crate::{
+    Command, Dicast, Event, Message,
+    agent::{admit, eviction, grant, heartbeat, maintenance, merge, role, roster, split, transfer},
+    audit::checks,
+    membership::{search, takeover, updates},
+    timer::Timer,
+    values::{key_sync, push, query, report, widths},
+};
+
+/// Maximum number of messages to itself that one input may cause; more would indicate a loop.
+const LOCAL_MAX: usize = 4_096;
+
+impl Machine for Dicast {
+    const PROTOCOL: &'static str = "/opus/dicast/1";
+    type Command = Command;
+    type Message = Message;
+    type Event = Event;
+
+    fn handle(&mut self, now: Time, input: Input<Command, Message>) {
+        self.detect_stall(now);
+        match input {
+            Input::Command(command) => self.on_command(now, command),
+            Input::Connected(peer) => self.ctx.links.on_connected(now, peer),
+            Input::Disconnected(peer) => self.on_disconnected(now, peer),
+            Input::DialFailed(peer) => self.on_dial_failed(now, peer),
+            Input::Received { from, message } => {
+                if self.ctx.links.admit(now, from) {
+                    self.on_message(now, from, message);
+                } else {
+                    self.ctx.penalise(from, Offence::Flood);
+                }
+            }
+        }
+        self.finish_input(now);
+    }
+
+    fn handle_timeout(&mut self, now: Time) {
+        self.detect_stall(now);
+        let mut fired = false;
+        // A message to this node may set another timer that is due immediately.
+        while let Some(timer) = self.ctx.timers.pop_due(now) {
+            self.on_timer(now, timer);
+            self.drain_loopback(now);
+            fired = true;
+        }
+        if fired {
+            self.finish_input(now);
+        }
+    }
+
+    fn poll_timeout(&self) -> Option<Deadline> {
+        self.ctx.timers.next(Timer::reason)
+    }
+
+    fn poll_output(&mut self) -> Option<Output<Message, Event>> {
+        self.ctx.poll_output()
+    }
+}
+
+impl Dicast {
+    fn on_command(&mut self, now: Time, command: Command) {
+        let ctx = &mut self.ctx;
+        match command {
+            Command::Start { id, seeds } => self.on_start(now, id, seeds),
+            Command::Found { id, name, contacts } => self.on_found(now, id, name, contacts),
+            Command::Measured { id, peer, rtt_us } => self.on_measured(now, id, peer, rtt_us),
+            Command::Coordinate(position) => ctx.me.place = Place::at(position),
+            Command::Label { id, label } => self.on_label(id, label),
+            Command::Hint(hint) => self.on_hint(now, hint),
+            Command::Reachable(reachable) => ctx.me.reachable = reachable,
+            Command::Set { id, key, sample } => key_sync::on_set(ctx, now, id, key, sample),
+            Command::Unset { id, key } => key_sync::on_unset(ctx, now, id, key),
+            Command::Spec { id, key, spec } => self.key_sync.on_spec(ctx, now, id, key, spec),
+            Command::Leave => self.on_leave_command(now),
+        }
+    }
+
+    fn on_message(&mut self, now: Time, from: NodeId, message: Message) {
+        if !self.ctx.me.running {
+            return;
+        }
+        let Self {
+            ctx,
+            requests,
+            relocation,
+            ..
+        } = self;
+        match message {
+            Message::Beat(beat) => heartbeat::on_heartbeat(ctx, now, from, &beat),
+            Message::Pulse(pulse) => self.on_agent_heartbeat(now, from, &pulse),
+            Message::Check(nonce) => ctx.send(now, from, Message::Alive(nonce)),
+            Message::Alive(nonce) => self.on_pong(now, from, nonce),
+            Message::Accuse(accuse) => requests.serve_indirect_ping(ctx, now, from, accuse),
+            Message::Verdict(verdict) => self.on_ping_result(now, from, &verdict),
+            Message::Join(join) => admit::on_join(ctx, now, from, &join),
+            Message::Places(places) => self.on_redirect(now, from, places),
+            Message::Welcome(welcome) => self.on_welcome(now, from, welcome),
+            Message::Busy((level, retry)) => self.on_busy(now, from, level, retry),
+            Message::Ask(tag) => roster::on_get_view(ctx, now, from, tag),
+            Message::AskPath(tag) => roster::on_get_path(ctx, now, from, tag),
+            Message::Path((tag, path)) => updates::on_path(ctx, now, from, tag, path),
+            Message::Stranger(tag) => {
+                updates::on_not_member(ctx, requests, relocation, now, from, tag);
+            }
+            Message::Leave(leave) => roster::on_leave(ctx, now, from, leave),
+            Message::Moved(moved) => updates::on_entry_update(ctx, relocation, now, from, moved),
+            Message::Claim(claim) => grant::on_claim(ctx, now, from, claim),
+            Message::Grant(grant) => {
+                takeover::on_grant(ctx, relocation, &self.audits, now, from, grant);
+            }
+            Message::Fenced(fenced) => updates::on_fenced(ctx, relocation, now, from, &fenced),
+            Message::Takeover(takeover) => {
+                updates::on_takeover(ctx, &mut self.offers, now, from, takeover);
+            }
+            Message::Twin(twin) => grant::on_reshape(ctx, now, from, twin),
+            Message::Twinned(twinned) => merge::on_reshaped(ctx, relocation, now, from, &twinned),
+            Message::Poles(poles) => split::on_split_probe(ctx, requests, now, from, poles),
+            Message::Sides(sides) => split::on_split_delays(ctx, relocation, now, from, &sides),
+            Message::Office(office) => {
+                transfer::on_role_transfer(ctx, relocation, now, from, *office);
+            }
+            Message::Merge(merge) => merge::on_merge(ctx, now, from, merge),
+            Message::Merged(merged) => merge::on_merged(ctx, now, from, &merged),
+            Message::Crown(cluster) => maintenance::on_become_root(ctx, now, from, cluster),
+            Message::Hello(hello) => self.tree_merge.on_hello(ctx, relocation, now, from, hello),
+            Message::Push(push) => push::on_push(ctx, now, from, push),
+            Message::Got(got) => push::on_push_ack(ctx, now, from, &got),
+            Message::Widths(widths) => widths::on_widths(ctx, from, &widths),
+            Message::Full(tag) => report::on_get_full_report(ctx, now, from, tag),
+            Message::Specs(specs) => self.key_sync.on_specs(ctx, now, from, specs),
+            Message::Kin(kin) => self
+                .colocation
+                .on_label_count(ctx, relocation, now, from, &kin),
+            Message::Gather(gather) => relocation.on_colocate(ctx, now, from, &gather),
+            Message::Audit(audit) => self.audits.on_audit(ctx, now, from, &audit),
+            Message::Audited(audited) => self.audits.on_audit_reply(ctx, now, from, audited),
+            Message::Liar(liar) => self.audits.on_accusation(ctx, now, from, liar),
+            Message::Compare(compare) => roster::on_view_digest(ctx, now, from, &compare),
+            Message::Renewed(renewed) => {
+                updates::on_view_delta(ctx, relocation, now, from, renewed);
+            }
+        }
+    }
+
+    fn drain_loopback(&mut self, now: Time) {
+        for _ in 0..LOCAL_MAX {
+            let Some(message) = self.ctx.poll_loopback() else {
+                return;
+            };
+            self.on_message(now, self.ctx.id(), message);
+        }
+    }
+
+    /// Runs after every input: handles messages to this node, updates the permanent connections and
+    /// queues the driver's actions.
+    fn finish_input(&mut self, now: Time) {
+        self.drain_loopback(now);
+        role::drop_if_outdated(&mut self.ctx);
+        self.keep_connections(now);
+        let root = self.ctx.tree.root_cluster();
+        if let Some(root) = root.filter(|_| root != self.root_told) {
+            self.root_told = Some(root);
+            self.ctx.emit(Event::RootChanged(root));
+        }
+        self.ctx.flush_links();
+    }
+
+    /// Keeps connections open to this node's agents and to the parent used for audits.
+    fn keep_connections(&mut self, now: Time) {
+        let ctx = &mut self.ctx;
+        let me = ctx.id();
+        let above = ctx.tree.posts.values().filter_map(|post| post.up.as_ref());
+        let agents = ctx.tree.leaf.iter().chain(above).map(|it| it.view.agent.id);
+        let agents = agents
+            .chain(checks::kept_connection(ctx))
+            .filter(|agent| *agent != me);
+        if !ctx.links.keeps(agents.clone()) {
+            let kept = agents.collect();
+            ctx.links.keep(now, kept);
+        }
+    }
+
+    fn on_timer(&mut self, now: Time, timer: Timer) {
+        let Self {
+            ctx,
+            requests,
+            relocation,
+            ..
+        } = self;
+        match timer {
+            Timer::Tick => self.on_tick(now),
+            Timer::Seek(target) => search::ask_next(ctx, relocation, now, target),
+            Timer::Scout => relocation.on_attempt_due(ctx, now),
+            Timer::Silence(level) => takeover::check_agent(ctx, requests, relocation, now, level),
+            Timer::Judge(level) => eviction::on_silence_timer(ctx, requests, now, level),
+            Timer::Doubt(level) => takeover::on_claim_due(ctx, requests, relocation, now, level),
+            Timer::Change(level) => maintenance::on_change_due(ctx, relocation, now, level),
+            Timer::Handover(level) => transfer::on_transfer_timeout(ctx, relocation, now, level),
+            Timer::Check(nonce) => self.on_ping_timeout(now, nonce),
+            Timer::Question(nonce) => self.on_indirect_ping_timeout(now, nonce),
+            Timer::Measure(id) => self.on_measurement_done(now, id),
+            Timer::Report(level) => report::on_report_due(ctx, now, level),
+            Timer::Push(level) => push::on_push_due(ctx, now, level),
+            Timer::Keys => self.key_sync.flood(ctx, now, None),
+        }
+    }
+
+    fn on_tick(&mut self, now: Time) {
+        self.ctx
+            .timers
+            .set(Timer::Tick, now + self.ctx.config.heartbeat);
+        self.ctx.health.end_round();
+        self.release_memory(now);
+        let Self {
+            ctx,
+            requests,
+            relocation,
+            ..
+        } = self;
+
+        ctx.links.sweep(now);
+        relocation.repeat_leave(ctx, now);
+        for level in ctx.tree.membership_levels() {
+            report::send_heartbeat(ctx, now, level);
+            takeover::check_agent(ctx, requests, relocation, now, level);
+        }
+        let posts: Vec<u8> = ctx.tree.posts.keys().copied().collect();
+        for level in posts {
+            heartbeat::on_role_tick(ctx, requests, relocation, &self.colocation, now, level);
+        }
+        query::remember_tree_size(ctx, now);
+        self.tree_merge.announce(ctx, now);
+        self.directory.run_schedule(ctx, now);
+        self.colocation.advance_searches(ctx, now);
+        self.key_sync.expire_keys(ctx, now);
+        self.audits.on_heartbeat_tick(ctx, relocation, now);
+        self.try_finish_leaving(now);
+    }
+}

@@ -1,0 +1,66 @@
+//! Events that inform the local node of changes in its level-1 cluster.
+
+use std::collections::BTreeSet;
+
+use opus_core::{Contact, NodeId};
+
+use crate::{Event, cluster::Roster, ctx::Ctx};
+
+/// Emits the events for the differences between two rosters.
+pub(super) fn emit_roster_changes(ctx: &mut Ctx, before: &Roster, after: &Roster) {
+    let me = ctx.id();
+    let others = |roster: &Roster| {
+        let seats = roster.iter().map(|(_, seat)| seat.contact.clone());
+        seats.filter(|contact| contact.id != me).collect::<Vec<_>>()
+    };
+    let ids = |roster: &Roster| {
+        let ids = roster.iter().map(|(_, seat)| seat.id());
+        ids.collect::<BTreeSet<NodeId>>()
+    };
+    let (had, has) = (ids(before), ids(after));
+    for contact in others(after) {
+        if !had.contains(&contact.id) {
+            ctx.emit(Event::MemberUp(contact));
+        }
+    }
+    for contact in others(before) {
+        if !has.contains(&contact.id) {
+            ctx.emit(Event::MemberDown(contact.id));
+        }
+    }
+}
+
+/// Emits the events for a changed slot, except for nodes that also occupy another slot.
+pub(super) fn emit_slot_change(
+    ctx: &mut Ctx,
+    slot: u8,
+    before: Option<NodeId>,
+    after: Option<Contact>,
+) {
+    let me = ctx.id();
+    let Some(leaf) = &ctx.tree.leaf else {
+        return;
+    };
+    let elsewhere = |id: NodeId| {
+        let mut seats = leaf.view.roster.iter();
+        seats.any(|(at, seat)| at != slot && seat.id() == id)
+    };
+    let alone = |id: &NodeId| *id != me && !elsewhere(*id);
+    let down = before.filter(alone).map(Event::MemberDown);
+    let up = after
+        .filter(|contact| alone(&contact.id))
+        .map(Event::MemberUp);
+    for event in up.into_iter().chain(down) {
+        ctx.emit(event);
+    }
+}
+
+/// Emits an event for a new agent at level 1.
+pub(super) fn emit_agent_change(ctx: &mut Ctx, level: u8) {
+    if level == 1
+        && let Some(leaf) = &ctx.tree.leaf
+    {
+        let agent = leaf.view.agent.clone();
+        ctx.emit(Event::AgentChanged(agent));
+    }
+}

@@ -1,0 +1,419 @@
+//! Replacing a silent agent.
+//!
+//! A member pings the agent and then claims its role from the parent. If no parent replies and a
+//! second member confirms the silence, the member takes the role under a new cluster name.
+//!
+//! A parent grants each epoch once, and a member that acts without a grant renames the cluster. Two
+//! agents therefore never hold the same cluster and epoch, even if a partition leaves both sides
+//! without a parent. A quorum of two members would not suffice: two disjoint pairs could each grant
+//! the epoch.
+
+use std::time::Duration;
+
+use opus_core::{ClusterRef, Contact, NodeId, Time, pack::Few};
+use rand::{RngExt, seq::SliceRandom};
+
+use super::{rejoin, relocation::Scout};
+use crate::{
+    Message,
+    agent::{fitness, role, transfer},
+    audit::Audits,
+    cluster::{Ancestor, DEPUTIES},
+    ctx::Ctx,
+    requests::{Question, Requests, Why},
+    timer::Timer,
+    tree::membership::{Doubt, Membership},
+    wire::{Claim, Grant, Places, Welcome},
+};
+
+/// Number of members asked in parallel to confirm the agent's silence.
+const WITNESSES: usize = 3;
+
+/// Number of claim intervals over which the claims of non-deputies are spread.
+const OTHERS: f64 = 5.0;
+
+/// Handles failed pings of the agent at `level`.
+pub(crate) fn on_agent_silent(ctx: &mut Ctx, relocation: &mut Scout, now: Time, level: u8) {
+    let apart = ctx.config.membership.claim_interval;
+    let (succeeds, dissolves) = (
+        fitness::may_succeed(ctx, level),
+        fitness::dissolves(ctx, level),
+    );
+    let expelled = ctx.config.liveness.member_silence;
+    // A leaf with frequent messages from the agent suspects it later than the deputies do. Live
+    // deputies would have claimed by then.
+    let late = ctx.tree.membership(level).is_some_and(|membership| {
+        let often = membership.is_heard_often(&ctx.config);
+        often && now.since(membership.heard) >= membership.patience(&ctx.config)
+    });
+    let Some(membership) = ctx.tree.membership_mut(level) else {
+        return;
+    };
+    if membership.doubt != Doubt::Checking {
+        return;
+    }
+    if dissolves && now.since(membership.heard) >= expelled {
+        // Even a live agent has evicted this node by now.
+        rejoin::lose_membership(ctx, relocation, now, level);
+        return;
+    }
+    if dissolves || !succeeds {
+        membership.doubt = Doubt::None;
+        ask_deputies(ctx, now, level);
+        return;
+    }
+    membership.doubt = Doubt::Claiming { tries: 0 };
+    let rank = membership.view.rank(membership.slot);
+    let turn = if let Some(rank) = rank.and_then(|rank| u32::try_from(rank).ok()) {
+        apart * rank
+    } else {
+        // Non-deputies are many, and most higher-ranked members may have crashed too. The
+        // parent grants only one claim.
+        let before = if late { 1 } else { DEPUTIES };
+        apart.mul_f64(before as f64 + ctx.rng.random_range(0.0..OTHERS))
+    };
+    ctx.timers.set(Timer::Doubt(level), now + turn);
+}
+
+pub(crate) fn on_claim_due(
+    ctx: &mut Ctx,
+    requests: &mut Requests,
+    relocation: &mut Scout,
+    now: Time,
+    level: u8,
+) {
+    let claims_max = ctx.config.membership.claims_max;
+    let Some(membership) = ctx.tree.membership(level) else {
+        return;
+    };
+    let Doubt::Claiming { tries } = membership.doubt else {
+        return;
+    };
+    let posts = membership.path.0.first().map(Ancestor::posts);
+    let posts: Vec<Contact> = posts.into_iter().flatten().cloned().collect();
+    // All contacts were asked, and some twice; those still unconnected have crashed.
+    let asked = tries as usize > posts.len() + 1;
+    let lost = asked && !posts.iter().any(|post| ctx.links.is_connected(post.id));
+    let gives_up = posts.is_empty() || tries >= claims_max || lost;
+    let silent = (tries as usize).checked_sub(1);
+    let silent = silent.and_then(|tried| posts.get(tried % posts.len().max(1)));
+    ctx.report_all_unresponsive(now, silent.map(|post| post.id));
+    let Some(membership) = ctx.tree.membership_mut(level) else {
+        return;
+    };
+    if gives_up {
+        membership.doubt = Doubt::Accusing;
+        request_confirmation(ctx, requests, relocation, now, level);
+        return;
+    }
+    membership.doubt = Doubt::Claiming { tries: tries + 1 };
+    let whom = &posts[tries as usize % posts.len()];
+    send_claim(ctx, now, level, whom);
+}
+
+/// Claims the agent role at `level` from a contact in the parent cluster.
+fn send_claim(ctx: &mut Ctx, now: Time, level: u8, whom: &Contact) {
+    let Some(cluster) = ctx.tree.membership(level).map(|m| m.view.cluster) else {
+        return;
+    };
+    let claim = Claim {
+        cluster,
+        seat: ctx.own_entry(now, Some(cluster), 0),
+        yields: false,
+    };
+    let wait = ctx.config.membership.claim_timeout;
+    ctx.timers.set(Timer::Doubt(level), now + wait);
+    ctx.send_to(now, whom, Message::Claim(claim));
+}
+
+/// Repeats a claim to the newer parent agent that a redirect names.
+pub(crate) fn on_claim_redirected(ctx: &mut Ctx, now: Time, from: NodeId, places: &Places) {
+    let claims = |level: &u8| {
+        let membership = ctx.tree.membership(*level);
+        membership.is_some_and(|membership| {
+            let claiming = matches!(membership.doubt, Doubt::Claiming { tries: 1.. });
+            claiming && membership.is_above(from) && places.level == level + 1
+        })
+    };
+    let level = ctx.tree.membership_levels().into_iter().find(claims);
+    let agent = places.agents.0.first().map(|(agent, _)| agent.clone());
+    let (Some(level), Some(agent)) = (level, agent) else {
+        return;
+    };
+    let membership = ctx.tree.membership_mut(level);
+    if let Some(parent) = membership.and_then(|membership| membership.path.0.first_mut()) {
+        parent.agent = agent.clone();
+        send_claim(ctx, now, level, &agent);
+    }
+}
+
+/// Handles the reply to a claim that the parent does not know this cluster.
+pub(super) fn on_claim_unknown(
+    ctx: &mut Ctx,
+    requests: &mut Requests,
+    relocation: &mut Scout,
+    now: Time,
+    from: NodeId,
+    tag: u16,
+) {
+    let asked = |level: u8| {
+        let membership = ctx.tree.membership(level)?;
+        let Doubt::Claiming { tries: tries @ 1.. } = membership.doubt else {
+            return None;
+        };
+        let parent = membership.path.0.first()?;
+        let posts: Vec<_> = parent.posts().collect();
+        let asked = posts.get((tries as usize - 1) % posts.len().max(1))?;
+        let by_it = asked.id == from && membership.view.cluster.tag() == tag;
+        by_it.then_some((level, tries as usize >= posts.len()))
+    };
+    let levels = ctx.tree.membership_levels();
+    let Some((level, all)) = levels.into_iter().find_map(asked) else {
+        return;
+    };
+    if !all {
+        on_claim_due(ctx, requests, relocation, now, level);
+        return;
+    }
+    ctx.timers.clear(Timer::Doubt(level));
+    if let Some(membership) = ctx.tree.membership_mut(level) {
+        membership.doubt = Doubt::Accusing;
+    }
+    request_confirmation(ctx, requests, relocation, now, level);
+}
+
+/// Asks other members to confirm the agent's silence, because no parent replies.
+fn request_confirmation(
+    ctx: &mut Ctx,
+    requests: &mut Requests,
+    relocation: &mut Scout,
+    now: Time,
+    level: u8,
+) {
+    let Some(membership) = ctx.tree.membership(level) else {
+        return;
+    };
+    let view = &membership.view;
+    let agent = view.agent.clone();
+    let (me, slot) = (ctx.id(), membership.slot);
+    let others = view
+        .roster
+        .iter()
+        .filter(|(other, seat)| *other != slot && seat.id() != agent.id && seat.id() != me);
+    let mut others: Vec<_> = others.map(|(_, seat)| seat.contact.clone()).collect();
+    if others.is_empty() {
+        // With no other member to ask, this node continues alone.
+        take_over_without_grant(ctx, relocation, now, level);
+        return;
+    }
+    // Some may have crashed too; the first reply counts.
+    let (asked, _) = others.partial_shuffle(&mut ctx.rng, WITNESSES);
+    for whom in asked {
+        requests.ping_indirectly(ctx, now, whom, agent.clone(), Question::Agent(level));
+    }
+}
+
+/// Handles the result of an indirect ping of the agent; `None` is a timeout.
+pub(crate) fn on_confirmation(
+    ctx: &mut Ctx,
+    requests: &mut Requests,
+    relocation: &mut Scout,
+    now: Time,
+    level: u8,
+    alive: Option<bool>,
+) {
+    let Some(membership) = ctx.tree.membership_mut(level) else {
+        return;
+    };
+    if membership.doubt != Doubt::Accusing {
+        return;
+    }
+    match alive {
+        Some(false) => take_over_without_grant(ctx, relocation, now, level),
+        Some(true) => {
+            // Another member reaches the agent, so the fault is local.
+            ctx.health.on_refuted();
+            rejoin::lose_membership(ctx, relocation, now, level);
+        }
+        None if requests.has_indirect_ping(Question::Agent(level)) => {}
+        // Try other members until the orphan timeout expires.
+        None => request_confirmation(ctx, requests, relocation, now, level),
+    }
+}
+
+/// Takes the agent role without a grant, under a new cluster name.
+pub(crate) fn take_over_without_grant(ctx: &mut Ctx, relocation: &mut Scout, now: Time, level: u8) {
+    // The old agent may be alive beyond a partition.
+    let agent = ctx.tree.membership(level).map(|it| it.view.agent.clone());
+    if let Some(agent) = agent {
+        ctx.add_seed(agent);
+    }
+    let cluster = ctx.new_name();
+    succeed(ctx, relocation, now, level, cluster, None);
+}
+
+pub(crate) fn on_grant(
+    ctx: &mut Ctx,
+    relocation: &mut Scout,
+    audits: &Audits,
+    now: Time,
+    from: NodeId,
+    grant: Grant,
+) {
+    if grant.up.view.agent.id != from {
+        return;
+    }
+    if transfer::on_transfer_granted(ctx, relocation, now, from, &grant) {
+        return;
+    }
+    let Some(level) = ctx.tree.level_of(grant.old.id) else {
+        return;
+    };
+    let accused = level == 1 && audits.awaits(grant.old);
+    let awaited = ctx.tree.membership(level).is_some_and(|membership| {
+        let claims = accused || matches!(membership.doubt, Doubt::Claiming { tries: 1.. });
+        claims && membership.view.cluster == grant.old && membership.is_above(from)
+    });
+    if awaited && grant.up.view.level == level + 1 {
+        let up = Membership::new(now, grant.up, ctx.id());
+        succeed(ctx, relocation, now, level, grant.cluster, Some(up));
+    }
+}
+
+/// Interprets a welcome from the parent as the lost grant of this node's claim. Returns `None`
+/// if it concerns another cluster or an old epoch.
+pub(crate) fn as_grant(ctx: &Ctx, from: NodeId, welcome: &Welcome) -> Option<Grant> {
+    let level = welcome.view.level.checked_sub(1)?;
+    let membership = ctx.tree.membership(level)?;
+    let claims = matches!(membership.doubt, Doubt::Claiming { tries: 1.. });
+    let seat = welcome.view.roster.get(welcome.slot)?;
+    let asked = claims && membership.is_above(from) && !ctx.tree.posts.contains_key(&level);
+    let old = membership.view.cluster;
+    let cluster = seat.child().filter(|_| asked)?;
+    let mut others = welcome.view.roster.iter().filter_map(|(_, it)| it.child());
+    let held = ctx
+        .tree
+        .formers
+        .iter()
+        .any(|it| it.old == cluster || it.cluster == cluster);
+    let granted = if cluster.id == old.id {
+        cluster.epoch > old.epoch
+    } else {
+        !held && others.all(|it| it.id != old.id)
+    };
+    granted.then(|| Grant {
+        old,
+        cluster,
+        up: welcome.clone(),
+    })
+}
+
+/// Makes this node the agent of its cluster at `level`.
+fn succeed(
+    ctx: &mut Ctx,
+    relocation: &mut Scout,
+    now: Time,
+    level: u8,
+    cluster: ClusterRef,
+    up: Option<Membership>,
+) {
+    ctx.timers.clear(Timer::Doubt(level));
+    let Some(membership) = ctx.tree.membership_mut(level) else {
+        return;
+    };
+    membership.hear(now);
+    let was_root = membership.path.0.is_empty();
+    let old = membership.view.cluster;
+    let mut view = membership.view.clone();
+    view.cluster = cluster;
+    view.agent = ctx.me.contact.clone();
+    view.deputies = Few(Vec::new());
+    let orphaned = up.is_none() && !was_root;
+    let uncertain = role::inherited_uncertainty(ctx, &view);
+    role::take_over(ctx, relocation, now, old, view, up, uncertain);
+    if orphaned {
+        rejoin::on_parent_lost(ctx, now, level);
+    }
+}
+
+/// Checks whether the agent at `level` has been silent for too long.
+pub(crate) fn check_agent(
+    ctx: &mut Ctx,
+    requests: &mut Requests,
+    relocation: &mut Scout,
+    now: Time,
+    level: u8,
+) {
+    let config = &ctx.config;
+    let Some(membership) = ctx.tree.membership(level) else {
+        return;
+    };
+    let silent = now.since(membership.heard);
+    if silent >= config.liveness.orphan_silence {
+        rejoin::lose_membership(ctx, relocation, now, level);
+        return;
+    }
+    // Always ping the agent before the orphan timeout expires.
+    let patience = ctx.health.patience(membership.patience(config));
+    let patience = patience.min(config.liveness.orphan_silence * 3 / 4);
+    if membership.doubt != Doubt::None {
+        return;
+    }
+    if silent > patience {
+        suspect_agent(ctx, requests, now, level);
+    } else if silent + config.heartbeat > patience {
+        // The timeout expires before the next tick.
+        let due = membership.heard + patience + Duration::from_micros(1);
+        ctx.timers.set(Timer::Silence(level), due);
+    }
+}
+
+/// Suspects the agent of the cluster at `level`.
+pub(crate) fn suspect_agent(ctx: &mut Ctx, requests: &mut Requests, now: Time, level: u8) {
+    let me = ctx.id();
+    let Some(membership) = ctx.tree.membership_mut(level) else {
+        return;
+    };
+    let agent = membership.view.agent.clone();
+    if agent.id == me || membership.doubt != Doubt::None {
+        return;
+    }
+    membership.doubt = Doubt::Checking;
+    requests.ping(ctx, now, agent, Why::Agent(level));
+}
+
+/// Handles a ping reply from the agent at `level`.
+pub(crate) fn on_agent_alive(ctx: &mut Ctx, now: Time, level: u8, from: NodeId) {
+    let membership = ctx.tree.membership(level);
+    let Some(membership) = membership.filter(|it| it.view.agent.id == from) else {
+        return;
+    };
+    // If the agent was not overdue, the cause was a closed connection or a lower sending rate,
+    // and local health is unaffected.
+    let late = now.since(membership.heard) > membership.promised(&ctx.config);
+    if late {
+        ctx.health.on_refuted();
+    }
+    if let Some(membership) = ctx.tree.membership_mut(level) {
+        membership.hear(now);
+    }
+    ctx.timers.clear(Timer::Doubt(level));
+}
+
+/// Asks the deputies of the cluster at `level` whether one of them has replaced the agent.
+fn ask_deputies(ctx: &mut Ctx, now: Time, level: u8) {
+    let Some(membership) = ctx.tree.membership(level) else {
+        return;
+    };
+    let (view, me) = (&membership.view, ctx.id());
+    let deputies = view.deputies.0.iter().take(DEPUTIES);
+    let deputies = deputies.filter_map(|&slot| view.roster.get(slot));
+    let others = deputies.filter(|seat| seat.id() != me && seat.id() != view.agent.id);
+    let others: Vec<Contact> = others.map(|seat| seat.contact.clone()).collect();
+    let tag = view.cluster.tag();
+    for to in others {
+        // If the agent is silent, all connections of this node may be dead.
+        ctx.report_unresponsive(now, to.id);
+        ctx.send_to(now, &to, Message::Ask(tag));
+    }
+}

@@ -1,0 +1,97 @@
+//! The timers of the machine, and the limits and jitter that go with them.
+
+use std::time::Duration;
+
+use opus_core::LEVELS_MAX;
+
+/// Maximum number of pings in progress. Overflow: the new ping is not sent.
+pub(crate) const CHECKS_MAX: usize = 128;
+
+/// Maximum number of measurements, and of indirect pings, in progress. Overflow: the oldest is
+/// dropped.
+pub(crate) const ASKED_MAX: usize = 64;
+
+/// One timer each for the tick, relocation and the key table, eight per level, and one per request
+/// in progress.
+pub(crate) const TIMERS_MAX: usize = 3 + 8 * (LEVELS_MAX as usize + 2) + CHECKS_MAX + 2 * ASKED_MAX;
+
+/// Jitter range of announcement and query intervals.
+pub(crate) const PAUSES: (f64, f64) = (0.75, 1.25);
+
+/// Maximum number of doublings of an interval.
+const DOUBLINGS_MAX: u32 = 16;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Timer {
+    /// The heartbeat interval has elapsed.
+    Tick,
+    /// The join search for this level makes its next attempt.
+    Seek(u8),
+    /// The next relocation attempt is due.
+    Scout,
+    /// The agent at this level may have exceeded its silence timeout.
+    Silence(u8),
+    /// A member of the cluster at this level may be late or due for eviction.
+    Judge(u8),
+    /// The next step against the silent agent at this level is due.
+    Doubt(u8),
+    /// A split, merge or role transfer at this level must be retried or has timed out.
+    Change(u8),
+    /// A role transfer was not confirmed.
+    Handover(u8),
+    /// A ping timed out.
+    Check(u64),
+    /// An indirect ping timed out.
+    Question(u64),
+    /// A measurement timed out.
+    Measure(u64),
+    /// A report to the agent at this level is due.
+    Report(u8),
+    /// A push to the members at this level is due.
+    Push(u8),
+    /// A changed key table must be sent to the neighbours.
+    Keys,
+}
+
+impl Timer {
+    /// Describes the timer for diagnostics.
+    pub(crate) const fn reason(self) -> &'static str {
+        match self {
+            Self::Tick => "heartbeat",
+            Self::Seek(_) => "join search",
+            Self::Scout => "relocation",
+            Self::Silence(_) => "agent silence",
+            Self::Judge(_) => "member silence",
+            Self::Doubt(_) => "claim",
+            Self::Change(_) => "split, merge or role transfer",
+            Self::Handover(_) => "role transfer retransmission",
+            Self::Check(_) => "ping timeout",
+            Self::Question(_) => "indirect ping timeout",
+            Self::Measure(_) => "measurement timeout",
+            Self::Report(_) => "report",
+            Self::Push(_) => "push",
+            Self::Keys => "key table flood",
+        }
+    }
+
+    /// Whether the timer signals a missing reply.
+    pub(crate) const fn awaits_others(self) -> bool {
+        match self {
+            Self::Seek(_)
+            | Self::Silence(_)
+            | Self::Judge(_)
+            | Self::Doubt(_)
+            | Self::Change(_)
+            | Self::Handover(_)
+            | Self::Check(_)
+            | Self::Question(_)
+            | Self::Measure(_) => true,
+            Self::Tick | Self::Scout | Self::Report(_) | Self::Push(_) | Self::Keys => false,
+        }
+    }
+}
+
+/// Returns `first` doubled `times` times, but at most `longest`.
+pub(crate) fn doubled(first: Duration, times: u32, longest: Duration) -> Duration {
+    (first * (1 << times.min(DOUBLINGS_MAX))).min(longest)
+}

@@ -1,0 +1,127 @@
+//! The records that an agent publishes to its members, numbered for cumulative acknowledgement.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use opus_core::Time;
+
+use crate::aggregate::{Down, KeyId, Origin};
+
+/// The latest published record for each key and origin.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Published {
+    /// Number of the latest record.
+    pushed: u32,
+    table: BTreeMap<(KeyId, Origin), Told>,
+    /// First record number after the last removal. A member with an older acknowledgement must
+    /// replace all its records.
+    anew: u32,
+    /// When the sibling records were last refreshed.
+    beside_at: Time,
+    /// Published siblings that had no record at that time.
+    unknown: Vec<(KeyId, Origin)>,
+}
+
+impl Published {
+    /// Returns the number of the latest record.
+    pub(crate) const fn latest(&self) -> u32 {
+        self.pushed
+    }
+
+    /// Whether the sibling records were last refreshed at least `interval` ago. If so, the
+    /// interval restarts.
+    pub(crate) fn start_sibling_refresh(&mut self, now: Time, interval: Duration) -> bool {
+        let due = now.since(self.beside_at) >= interval;
+        if due {
+            self.beside_at = now;
+        }
+        due
+    }
+
+    /// Stores the published siblings that have no record, and returns the previous list.
+    pub(crate) fn replace_absent(&mut self, absent: Vec<(KeyId, Origin)>) -> Vec<(KeyId, Origin)> {
+        std::mem::replace(&mut self.unknown, absent)
+    }
+
+    /// Returns the last published record for a key and origin, and its publication time.
+    pub(crate) fn told(&self, at: (KeyId, Origin)) -> Option<(&Down, Time)> {
+        self.table.get(&at).map(|told| (&told.down, told.at))
+    }
+
+    /// Returns the highest record number among the selected keys, or 0.
+    pub(crate) fn newest(&self, meant: impl Fn(KeyId) -> bool) -> u32 {
+        let of = self.table.iter().filter(|((key, _), _)| meant(*key));
+        of.map(|(_, told)| told.number).max().unwrap_or(0)
+    }
+
+    /// Publishes a record to the members.
+    pub(crate) fn tell(&mut self, now: Time, down: Down) {
+        self.pushed = self.pushed.saturating_add(1);
+        let (at, number) = (now, self.pushed);
+        let whose = (down.key(), down.origin());
+        self.table.insert(whose, Told { number, at, down });
+    }
+
+    /// Keeps only the selected records. If any is removed, all others are published again.
+    pub(crate) fn retain(&mut self, keep: impl Fn(&(KeyId, Origin)) -> bool) {
+        let before = self.table.len();
+        self.table.retain(|at, _| keep(at));
+        if self.table.len() == before {
+            return;
+        }
+        // New numbers ensure that no member has acknowledged them.
+        self.anew = self.pushed.saturating_add(1);
+        for told in self.table.values_mut() {
+            self.pushed = self.pushed.saturating_add(1);
+            told.number = self.pushed;
+        }
+    }
+
+    /// Returns the base of a push to a member that acknowledged `acked`; base 0 replaces all its
+    /// records. Acknowledgements from before the last removal are void.
+    pub(crate) const fn base(&self, acked: u32) -> u32 {
+        if acked < self.anew { 0 } else { acked }
+    }
+
+    /// Returns the records after `base`, oldest first, with their current ages.
+    pub(crate) fn since(&self, now: Time, base: u32) -> Vec<(u32, Down)> {
+        // A complete replacement needs no tombstones.
+        let meant = |told: &&Told| told.number > base && (base > 0 || !told.down.is_gone());
+        let newer = self.table.values().filter(meant);
+        let mut records: Vec<_> = newer.map(|told| (told.number, told.aged(now))).collect();
+        records.sort_unstable_by_key(|(number, _)| *number);
+        records
+    }
+
+    /// Iterates over the published sibling records.
+    pub(crate) fn all_beside(&self) -> impl Iterator<Item = &Down> {
+        let beside = |told: &&Told| told.down.origin().beside;
+        self.table.values().filter(beside).map(|told| &told.down)
+    }
+
+    /// Iterates over the published records, each with the age that it has without confirmation.
+    pub(crate) fn all_told(&self, now: Time) -> impl Iterator<Item = (&Down, Duration)> {
+        self.table
+            .values()
+            .map(move |told| (&told.down, told.age(now)))
+    }
+}
+
+/// A record published to the members.
+#[derive(Clone, Debug)]
+struct Told {
+    number: u32,
+    at: Time,
+    down: Down,
+}
+
+impl Told {
+    fn age(&self, now: Time) -> Duration {
+        self.down.age().saturating_add(now.since(self.at))
+    }
+
+    fn aged(&self, now: Time) -> Down {
+        let mut down = self.down.clone();
+        down.freshen(self.age(now));
+        down
+    }
+}

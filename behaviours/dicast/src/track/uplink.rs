@@ -1,0 +1,112 @@
+//! A member's side of aggregation.
+
+use std::time::Duration;
+
+use opus_core::{ClusterRef, NodeId, Time};
+use opus_model::Place;
+
+use super::{Echo, Inbox, Words, first_8};
+use crate::{
+    aggregate::{self, KeyId, Reporter},
+    cluster::View,
+};
+
+/// A member's aggregation state: its reports to the agent, and the records received from it.
+#[derive(Clone, Debug)]
+pub(crate) struct Uplink {
+    pub(crate) reporter: Reporter,
+    /// Cluster and folded agent id of the current term.
+    with: Option<(ClusterRef, u64)>,
+    pub(crate) words: Words,
+    heard: Option<(u32, Time)>,
+    /// The last round-trip time.
+    pub(crate) rtt: Duration,
+    /// Number and attempt count of an unacknowledged urgent heartbeat.
+    pub(crate) unheard: Option<(u32, u8)>,
+    pub(crate) inbox: Inbox,
+    /// The latest snapshot of the members' values.
+    pub(crate) roll: aggregate::Told,
+    /// The last position reported to the agent, and the number of heartbeats that will repeat it.
+    place: (Place, u8),
+}
+
+/// Number of heartbeats that carry a new position, to tolerate loss.
+const PLACE_TELLS: u8 = 3;
+
+impl Uplink {
+    pub(crate) fn new(now: Time, node: NodeId) -> Self {
+        Self {
+            reporter: Reporter::new(first_8(node)),
+            with: None,
+            words: Words::new(now),
+            heard: None,
+            rtt: Duration::ZERO,
+            unheard: None,
+            inbox: Inbox::default(),
+            roll: aggregate::Told::default(),
+            place: (Place::default(), 0),
+        }
+    }
+
+    /// Returns the position for the next heartbeat, or the unknown position if the agent is up to
+    /// date.
+    pub(crate) fn place_to_tell(&mut self, here: Place) -> Place {
+        let (told, tells) = &mut self.place;
+        if told.has_moved(here) {
+            (*told, *tells) = (here, PLACE_TELLS);
+        }
+        if *tells == 0 {
+            return Place::default();
+        }
+        *tells -= 1;
+        *told
+    }
+
+    /// Discards all state of redefined keys.
+    pub(crate) fn change_keys(&mut self, keys: &[KeyId]) {
+        self.reporter.on_asked();
+        self.inbox.forget(keys);
+        self.roll.forget(keys);
+    }
+
+    /// Starts a new term if the cluster or its agent changed.
+    pub(crate) fn sync(&mut self, view: &View) {
+        let with = Some((view.cluster, view.agent.id.folded()));
+        if self.with == with {
+            return;
+        }
+        self.with = with;
+        self.reporter.begin_term();
+        self.heard = None;
+        self.unheard = None;
+        self.inbox.pushed = 0;
+        self.roll = aggregate::Told::default();
+        // A new agent may know only the position from the join.
+        self.place = (Place::default(), 0);
+    }
+
+    /// Makes the next report start a new term, after the represented cluster was renamed.
+    pub(crate) fn renew(&mut self) {
+        self.with = None;
+    }
+
+    pub(crate) fn echo(&self, now: Time) -> Echo {
+        self.heard.map_or_else(Echo::default, |(number, at)| Echo {
+            number,
+            dwell: now.since(at),
+        })
+    }
+
+    /// Records message `number` from the agent, which echoes one from this node. Returns an upper
+    /// bound of its transit time.
+    pub(crate) fn hear(&mut self, now: Time, number: u32, echo: Echo) -> Duration {
+        self.heard = Some((number, now));
+        if let Some(rtt) = self.words.round_trip(now, echo) {
+            self.rtt = rtt;
+        }
+        if self.unheard.is_some_and(|(beat, _)| echo.number >= beat) {
+            self.unheard = None;
+        }
+        self.words.transit(now, echo)
+    }
+}

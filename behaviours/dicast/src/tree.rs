@@ -1,0 +1,313 @@
+//! This node's position in the tree: its memberships, its agent roles and its join searches.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use opus_core::{BoundedQueue, ClusterRef, Contact, NodeId, Time};
+
+use self::{
+    membership::{Doubt, Membership},
+    role::{Phase, Post},
+    search::Seek,
+};
+use crate::{
+    cluster::{Ancestor, View},
+    wire::Office,
+};
+
+pub(crate) mod membership;
+pub(crate) mod role;
+pub(crate) mod search;
+
+/// Maximum number of forwarding entries. Overflow: the oldest is dropped.
+pub(crate) const FORMERS_MAX: usize = 16;
+
+/// Lifetime of a forwarding entry.
+pub(crate) const FORMER: Duration = Duration::from_secs(30);
+
+/// The clusters that this node belongs to, leads or is trying to join.
+#[derive(Clone, Debug)]
+pub(crate) struct Tree {
+    /// This node's membership in a level-1 cluster.
+    pub(crate) leaf: Option<Membership>,
+    /// Agent roles, by level. Boxed, because a map allocates space for eleven values at once.
+    pub(crate) posts: BTreeMap<u8, Box<Post>>,
+    /// Join searches, by the level of the wanted cluster.
+    pub(crate) seeks: BTreeMap<u8, Seek>,
+    /// Unconfirmed role transfers, by level.
+    pub(crate) handovers: BTreeMap<u8, Handover>,
+    /// Successors of the clusters that this node renamed, took over or gave up.
+    pub(crate) formers: BoundedQueue<Former>,
+    /// The agent that evicted this node, until the node has joined a cluster again.
+    pub(crate) freed_by: Option<NodeId>,
+    /// When this node started to transfer its roles in order to leave.
+    pub(crate) leaving_since: Option<Time>,
+    /// The last known number of nodes in the tree, and its expiry time.
+    pub(crate) whole_known: Option<(u64, Time)>,
+}
+
+/// Forwards members that still use a cluster's previous name or epoch to its successor.
+#[derive(Clone, Debug)]
+pub(crate) struct Former {
+    pub(crate) old: ClusterRef,
+    pub(crate) cluster: ClusterRef,
+    pub(crate) agent: Contact,
+    /// The affected slots, or `None` for all.
+    pub(crate) slots: Option<Vec<u8>>,
+    pub(crate) until: Time,
+}
+
+/// A role transfer that awaits confirmation.
+#[derive(Clone, Debug)]
+pub(crate) struct Handover {
+    pub(crate) office: Office,
+    pub(crate) tries: u8,
+}
+
+impl Tree {
+    pub(crate) fn new() -> Self {
+        Self {
+            leaf: None,
+            posts: BTreeMap::new(),
+            seeks: BTreeMap::new(),
+            handovers: BTreeMap::new(),
+            formers: BoundedQueue::new(FORMERS_MAX),
+            freed_by: None,
+            leaving_since: None,
+            whole_known: None,
+        }
+    }
+
+    /// Drops all memberships, roles and searches.
+    pub(crate) fn clear(&mut self) {
+        self.leaf = None;
+        self.posts.clear();
+        self.seeks.clear();
+        self.handovers.clear();
+        self.leaving_since = None;
+        self.whole_known = None;
+    }
+
+    /// Frees empty maps and expired forwarding entries.
+    pub(crate) fn release_memory(&mut self, now: Time) {
+        release_if_empty(&mut self.seeks);
+        release_if_empty(&mut self.handovers);
+        release_if_empty(&mut self.posts);
+        if self.formers.front().is_some_and(|it| it.until <= now) {
+            self.formers.retain(|it| it.until > now);
+        }
+    }
+
+    /// Returns the root cluster, as far as this node knows.
+    pub(crate) fn root(&self) -> Option<Ancestor> {
+        let highest = self.posts.values().next_back();
+        let membership = match highest.map(|post| (&post.up, post)) {
+            Some((None, post)) => return Some(post.view.ancestor()),
+            Some((Some(up), _)) => up,
+            None => self.leaf.as_ref()?,
+        };
+        let top = membership.path.0.last().cloned();
+        Some(top.unwrap_or_else(|| membership.view.ancestor()))
+    }
+
+    /// Returns the name and epoch of the root cluster.
+    pub(crate) fn root_cluster(&self) -> Option<ClusterRef> {
+        let membership = match self.posts.last_key_value() {
+            Some((_, post)) => match &post.up {
+                None => return Some(post.view.cluster),
+                Some(up) => up,
+            },
+            None => self.leaf.as_ref()?,
+        };
+        let top = membership.path.0.last();
+        Some(top.map_or(membership.view.cluster, |top| top.cluster))
+    }
+
+    /// Returns the level of the root cluster.
+    pub(crate) fn height(&self) -> Option<u8> {
+        let membership = match self.posts.last_key_value() {
+            Some((&level, post)) => match &post.up {
+                None => return Some(level),
+                Some(up) => up,
+            },
+            None => self.leaf.as_ref()?,
+        };
+        let top = membership.path.0.last();
+        Some(top.map_or(membership.view.level, |top| top.level))
+    }
+
+    /// Whether this node leads the cluster at `level`, and it neither has nor seeks a parent.
+    pub(crate) fn is_root(&self, level: u8) -> bool {
+        let orphan = self.seeks.contains_key(&(level + 1));
+        self.posts.get(&level).is_some_and(|post| post.up.is_none()) && !orphan
+    }
+
+    /// Returns the level of the root cluster if this node is its agent.
+    pub(crate) fn root_level(&self) -> Option<u8> {
+        let (&level, _) = self.posts.last_key_value()?;
+        self.is_root(level).then_some(level)
+    }
+
+    pub(crate) fn add_forwarding(
+        &mut self,
+        now: Time,
+        old: ClusterRef,
+        cluster: ClusterRef,
+        agent: Contact,
+    ) {
+        self.formers.push(Former {
+            old,
+            cluster,
+            agent,
+            slots: None,
+            until: now + FORMER,
+        });
+    }
+
+    /// Returns this node's membership at `level`.
+    pub(crate) fn membership(&self, level: u8) -> Option<&Membership> {
+        match level {
+            0 => None,
+            1 => self.leaf.as_ref(),
+            _ => self.posts.get(&(level - 1))?.up.as_ref(),
+        }
+    }
+
+    pub(crate) fn membership_mut(&mut self, level: u8) -> Option<&mut Membership> {
+        match level {
+            0 => None,
+            1 => self.leaf.as_mut(),
+            _ => self.posts.get_mut(&(level - 1))?.up.as_mut(),
+        }
+    }
+
+    /// Returns the levels at which this node is a member.
+    pub(crate) fn membership_levels(&self) -> Vec<u8> {
+        let leaf = self.leaf.iter().map(|_| 1);
+        let above = self.posts.iter().filter(|(_, post)| post.up.is_some());
+        leaf.chain(above.map(|(level, _)| level + 1)).collect()
+    }
+
+    /// Returns the level at which this node is a member of the cluster with this tag and agent.
+    pub(crate) fn level_of_tag(&self, tag: u16, agent: NodeId) -> Option<u8> {
+        let is_it = |level: &u8| {
+            let view = self.membership(*level).map(|m| &m.view);
+            view.is_some_and(|view| view.cluster.tag() == tag && view.agent.id == agent)
+        };
+        self.membership_levels().into_iter().find(is_it)
+    }
+
+    /// Returns the level of the role whose cluster has this tag.
+    pub(crate) fn role_of_tag(&self, tag: u16) -> Option<u8> {
+        let mut posts = self.posts.iter();
+        posts
+            .find(|(_, post)| post.view.cluster.tag() == tag)
+            .map(|(&level, _)| level)
+    }
+
+    /// Returns the level of the role whose cluster had this tag under an earlier name or epoch.
+    pub(crate) fn role_of_former_tag(&self, now: Time, tag: u16) -> Option<u8> {
+        let formers = self.formers.iter();
+        let mut formers = formers.filter(|it| it.old.tag() == tag && it.until > now);
+        let cluster = formers.next_back()?.cluster;
+        let mut posts = self.posts.iter();
+        let post = posts.find(|(_, post)| post.view.cluster == cluster);
+        post.map(|(&level, _)| level)
+    }
+
+    /// Returns the level at which this node is a member of the cluster with this id.
+    pub(crate) fn level_of(&self, id: u64) -> Option<u8> {
+        let is_it = |level: &u8| {
+            let cluster = self.membership(*level).map(|m| m.view.cluster);
+            cluster.is_some_and(|cluster| cluster.id == id)
+        };
+        self.membership_levels().into_iter().find(is_it)
+    }
+
+    /// Returns the level and slot of a child cluster, by its current name or the one before the
+    /// last grant.
+    pub(crate) fn child_of(&self, cluster: ClusterRef) -> Option<(u8, u8)> {
+        self.posts.iter().find_map(|(&level, post)| {
+            let by_name = post.view.roster.find_child(cluster);
+            let before = || {
+                let mut children = post.children.iter();
+                children.find(|(_, child)| child.before == Some(cluster))
+            };
+            let slot = by_name.or_else(|| before().map(|(&slot, _)| slot))?;
+            Some((level, slot))
+        })
+    }
+
+    /// Whether the role at `level` is about to pass to another agent, which will issue all further
+    /// grants.
+    pub(crate) fn is_role_ending(&self, level: u8) -> bool {
+        let post = self.posts.get(&level);
+        post.is_none_or(|post| matches!(post.phase, Phase::Merging { .. } | Phase::Leaving))
+    }
+
+    /// Returns the view of the cluster at `level` that this node leads or belongs to.
+    pub(crate) fn view_at(&self, level: u8) -> Option<&View> {
+        let post = self.posts.get(&level).map(|post| &post.view);
+        post.or_else(|| self.membership(level).map(|m| &m.view))
+    }
+
+    /// Whether this node holds an agent role or is not searching for a cluster.
+    pub(crate) fn is_in_tree(&self) -> bool {
+        !self.posts.is_empty() || !self.seeks.contains_key(&1)
+    }
+
+    /// Returns the level of the search that awaits a reply from this peer.
+    pub(crate) fn search_awaiting(&self, from: NodeId) -> Option<u8> {
+        let mut seeks = self.seeks.iter();
+        let (&target, _) = seeks.find(|(_, seek)| seek.asked == Some(from))?;
+        Some(target)
+    }
+
+    /// Whether the member in `slot` is under suspicion.
+    pub(crate) fn is_suspected(&self, level: u8, slot: u8) -> bool {
+        let post = self.posts.get(&level);
+        let child = post.and_then(|post| post.children.get(&slot));
+        child.is_some_and(|child| child.trial.is_some())
+    }
+
+    /// Whether `about` is an agent of this node and failed to answer its pings.
+    pub(crate) fn is_silent_agent(&self, about: NodeId) -> bool {
+        let levels = self.membership_levels().into_iter();
+        let mut seats = levels.filter_map(|level| self.membership(level));
+        seats.any(|it| {
+            let silent = matches!(it.doubt, Doubt::Claiming { .. } | Doubt::Accusing);
+            it.view.agent.id == about && silent
+        })
+    }
+
+    /// Whether `peer` is a member or the agent of one of this node's clusters.
+    pub(crate) fn shares_cluster_with(&self, peer: NodeId) -> bool {
+        let levels = self.membership_levels().into_iter();
+        let mut seats = levels.filter_map(|level| self.membership(level));
+        let mut posts = self.posts.values();
+        seats.any(|it| it.knows(peer)) || posts.any(|it| it.view.roster.find(peer).is_some())
+    }
+
+    pub(crate) fn has_agent(&self, id: NodeId) -> bool {
+        let levels = self.membership_levels().into_iter();
+        let mut memberships = levels.filter_map(|level| self.membership(level));
+        memberships.any(|membership| membership.view.agent.id == id)
+    }
+
+    /// Returns this node's agents and members.
+    pub(crate) fn neighbours(&self) -> Vec<NodeId> {
+        let levels = self.membership_levels().into_iter();
+        let agents = levels.filter_map(|level| Some(self.membership(level)?.view.agent.id));
+        let seats = self.posts.values().flat_map(|post| post.view.roster.iter());
+        let mut ids: Vec<NodeId> = agents.chain(seats.map(|(_, seat)| seat.id())).collect();
+        ids.sort_unstable();
+        ids.dedup();
+        ids
+    }
+}
+
+/// Frees an empty map. An emptied `BTreeMap` keeps its root node, which can exceed a kilobyte.
+pub(crate) fn release_if_empty<K, V>(map: &mut BTreeMap<K, V>) {
+    if map.is_empty() {
+        *map = BTreeMap::new();
+    }
+}
