@@ -8,7 +8,7 @@ use std::time::Duration;
 use divan::{Bencher, black_box};
 use opus_core::{Time, pack};
 use opus_dicast::aggregate::{
-    Change, Function, Item, KeyId, KeySpec, Occupant, Record, Reporter, Sample, Slots, Source,
+    Change, Function, Item, ItemSource, KeyId, KeySpec, Occupant, Record, Reporter, Sample, Slots,
     Summary, Term,
 };
 
@@ -56,7 +56,7 @@ fn item<'a>(spec: &'a KeySpec, sample: &'a Sample) -> Item<'a> {
     Item {
         key: KEY,
         spec,
-        source: Source::Own(sample),
+        source: ItemSource::Own(sample),
         wait: Duration::ZERO,
     }
 }
@@ -114,7 +114,7 @@ fn pack_a_clusters_mean(bencher: Bencher<'_, '_>) {
     let record = Record {
         summary: Summary::Sum(1e6),
         count: 10_000,
-        slack: 1.0,
+        error_bound: 1.0,
         ..Record::NOTHING
     };
     bencher.bench(|| pack::to_bytes(&Change::of_record(KEY, black_box(&record))));

@@ -14,7 +14,7 @@
 //!    assumes a narrower filter than its child uses.
 //! 3. A report confirms the keys that it omits (`report`). It refreshes a slot only if no change
 //!    was lost or deferred.
-//! 4. Numbers round to the safe side (`float`, `change`, `down`). The error bound of a number
+//! 4. Numbers round to the safe side (`float`, `change`, `pushed`). The error bound of a number
 //!    includes the precision lost in encoding.
 //!
 //! Source: Opus 3.3; Olston, Jiang, Widom 2003, "Adaptive filters for continuous queries"; Jain et
@@ -25,36 +25,36 @@ mod audit;
 mod bits;
 pub mod budget;
 mod change;
-mod down;
 mod filter;
 mod float;
 mod grants;
 mod key;
+mod pushed;
 mod record;
 mod report;
-mod roll;
 mod slots;
+mod snapshot;
 mod summary;
 #[cfg(test)]
 mod tests;
 
 pub use self::{
     answer::{Answer, Value},
-    audit::Row,
+    audit::AuditRow,
     change::Change,
-    down::{Down, Origin},
     filter::Filter,
     float::{Up8, Up16, Up24},
     grants::Grants,
     key::{Adds, Function, KeyError, KeyId, KeySpec, Mode, NODES_MAX, TOP_MAX, Tolerance, Urgency},
+    pushed::{Down, Origin},
     record::{AGE_MAX, Fold, Record},
-    report::{Item, KEYS_MAX, Report, Reporter, Source},
-    roll::Roll,
-    slots::{Occupant, Outcome, Slots, Term, Vacated, Verdict},
+    report::{Item, ItemSource, KEYS_MAX, Report, Reporter},
+    slots::{Departure, Occupant, Outcome, ReportResult, Slots, Term},
+    snapshot::Snapshot,
     summary::{Distinct, Entry, Quantiles, Sample, Summary, Top},
 };
 pub(crate) use self::{
-    audit::{Off, Past, is_sum, refutes, refutes_count, refutes_entries},
-    down::Beside,
-    roll::{Rolls, Seen, Told, Values, is_told},
+    audit::{Deviation, ValueHistory, is_sum, refutes, refutes_count, refutes_entries},
+    pushed::SiblingRecords,
+    snapshot::{ObservedRanges, ReceivedValues, SnapshotLog, Values, is_in_snapshots},
 };

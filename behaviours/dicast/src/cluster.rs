@@ -14,9 +14,9 @@ use opus_core::{
 };
 use opus_model::Place;
 
-mod seat;
+mod entry;
 
-pub use self::seat::{Seat, Standing};
+pub use self::entry::{EntryStatus, MemberEntry};
 
 /// Maximum number of members, reached only during a split: four times the minimum size.
 // RENAME-PUB SEATS_MAX SLOTS_MAX
@@ -38,8 +38,8 @@ fn slots() -> impl DoubleEndedIterator<Item = u8> {
 
 /// Maximum number of nodes that one member of a cluster at `level` can represent.
 pub(crate) fn nodes_max(level: u8) -> u32 {
-    let seats = u32::try_from(SEATS_MAX).expect("slot numbers fit one byte");
-    seats.saturating_pow(u32::from(level.saturating_sub(1)))
+    let entries = u32::try_from(SEATS_MAX).expect("slot numbers fit one byte");
+    entries.saturating_pow(u32::from(level.saturating_sub(1)))
 }
 
 /// The member entries of a cluster, by slot.
@@ -48,13 +48,13 @@ pub struct Roster {
     /// Bitmap of the occupied slots.
     taken: u64,
     /// Entries in slot order. Every node stores a roster, and a map would take 50 % more memory.
-    seats: Vec<Seat>,
+    entries: Vec<MemberEntry>,
 }
 
 impl Roster {
     /// Number of members.
     pub fn len(&self) -> usize {
-        self.seats.len()
+        self.entries.len()
     }
 
     /// Bitmap of the occupied slots.
@@ -64,31 +64,31 @@ impl Roster {
 
     /// Whether the roster has no members.
     pub fn is_empty(&self) -> bool {
-        self.seats.is_empty()
+        self.entries.is_empty()
     }
 
     /// Returns the occupied slots that are empty or hold another node in `after`.
     pub(crate) fn changed(&self, after: &Self) -> Vec<u8> {
-        let same = |slot: u8, id| after.get(slot).is_some_and(|seat| seat.id() == id);
-        let seats = self.iter().filter(|(slot, seat)| !same(*slot, seat.id()));
-        seats.map(|(slot, _)| slot).collect()
+        let same = |slot: u8, id| after.get(slot).is_some_and(|entry| entry.id() == id);
+        let entries = self.iter().filter(|(slot, entry)| !same(*slot, entry.id()));
+        entries.map(|(slot, _)| slot).collect()
     }
 
     /// Iterates over the entries in slot order.
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = (u8, &Seat)> {
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = (u8, &MemberEntry)> {
         slots().filter_map(|slot| Some((slot, self.get(slot)?)))
     }
 
     /// Returns the entry in `slot`.
-    pub fn get(&self, slot: u8) -> Option<&Seat> {
+    pub fn get(&self, slot: u8) -> Option<&MemberEntry> {
         let at = self.position(slot).ok()?;
-        self.seats.get(at)
+        self.entries.get(at)
     }
 
     /// Returns the entry in `slot` mutably.
-    pub fn get_mut(&mut self, slot: u8) -> Option<&mut Seat> {
+    pub fn get_mut(&mut self, slot: u8) -> Option<&mut MemberEntry> {
         let at = self.position(slot).ok()?;
-        self.seats.get_mut(at)
+        self.entries.get_mut(at)
     }
 
     /// Returns the list index of `slot`, or its insertion point.
@@ -104,72 +104,72 @@ impl Roster {
     }
 
     /// Returns the lowest slot whose entry matches.
-    fn place(&self, is_it: impl Fn(&Seat) -> bool) -> Option<u8> {
-        let at = self.seats.iter().position(is_it)?;
+    fn place(&self, is_it: impl Fn(&MemberEntry) -> bool) -> Option<u8> {
+        let at = self.entries.iter().position(is_it)?;
         slots().find(|&slot| self.position(slot) == Ok(at))
     }
 
     /// Returns the slot of node `id`.
     pub fn find(&self, id: NodeId) -> Option<u8> {
-        self.place(|seat| seat.id() == id)
+        self.place(|entry| entry.id() == id)
     }
 
     /// Returns the slot of a child cluster.
     pub fn find_child(&self, child: ClusterRef) -> Option<u8> {
-        self.place(|seat| seat.child() == Some(child))
+        self.place(|entry| entry.child() == Some(child))
     }
 
     /// Returns the slot of the member that the entry represents: its cluster, or the node at level
     /// 1.
-    pub fn find_seat(&self, seat: &Seat) -> Option<u8> {
-        match seat.child() {
-            None => self.find(seat.id()),
+    pub fn find_entry(&self, entry: &MemberEntry) -> Option<u8> {
+        match entry.child() {
+            None => self.find(entry.id()),
             Some(child) => self.find_child(child),
         }
     }
 
     /// Adds an entry in the lowest free slot. Returns `None` if all [`SEATS_MAX`] slots are
     /// occupied.
-    pub fn add(&mut self, seat: Seat) -> Option<u8> {
-        self.add_but(seat, |_| false)
+    pub fn add(&mut self, entry: MemberEntry) -> Option<u8> {
+        self.add_sparing(entry, |_| false)
     }
 
-    /// Like [`Roster::add`], but uses a `spared` slot only if no other is free.
-    pub fn add_but(&mut self, seat: Seat, spared: impl Fn(u8) -> bool) -> Option<u8> {
+    /// Like [`Roster::add`], but uses a `reserved` slot only if no other is free.
+    pub fn add_sparing(&mut self, entry: MemberEntry, reserved: impl Fn(u8) -> bool) -> Option<u8> {
         let free = slots().filter(|&slot| self.position(slot).is_err());
-        let slot = free.min_by_key(|&slot| (spared(slot), slot))?;
-        self.put(slot, seat);
+        let slot = free.min_by_key(|&slot| (reserved(slot), slot))?;
+        self.put(slot, entry);
         Some(slot)
     }
 
     /// Puts an entry into the given slot. Slots from [`SEATS_MAX`] on are ignored.
-    pub fn put(&mut self, slot: u8, seat: Seat) {
+    pub fn put(&mut self, slot: u8, entry: MemberEntry) {
         if usize::from(slot) >= SEATS_MAX {
             return;
         }
         match self.position(slot) {
-            Ok(at) => self.seats[at] = seat,
+            Ok(at) => self.entries[at] = entry,
             Err(at) => {
                 // Joins are rare and every member stores this list, so it has no spare capacity.
-                self.seats.reserve_exact(1);
-                self.seats.insert(at, seat);
+                self.entries.reserve_exact(1);
+                self.entries.insert(at, entry);
                 self.taken |= 1 << slot;
             }
         }
     }
 
     /// Removes and returns the entry in `slot`.
-    pub fn remove(&mut self, slot: u8) -> Option<Seat> {
+    pub fn remove(&mut self, slot: u8) -> Option<MemberEntry> {
         let at = self.position(slot).ok()?;
         self.taken &= !(1 << slot);
-        Some(self.seats.remove(at))
+        Some(self.entries.remove(at))
     }
 
     /// Keeps only the highest slot of each node. A member's copy can list a node twice after late
     /// or lost updates, and the node's replies for one slot would keep the other from expiring.
-    pub fn free_twice(&mut self) {
+    pub fn remove_duplicates(&mut self) {
         let mut seen = BTreeSet::new();
-        let again = |(_, seat): &(u8, &Seat)| !seen.insert(seat.id());
+        let again = |(_, entry): &(u8, &MemberEntry)| !seen.insert(entry.id());
         let twice: Vec<u8> = self.iter().rev().filter(again).map(|it| it.0).collect();
         for slot in twice {
             self.remove(slot);
@@ -178,20 +178,20 @@ impl Roster {
 
     /// Total number of nodes in the subtree.
     pub fn size(&self) -> u32 {
-        let add = |sum: u32, (_, seat): (u8, &Seat)| sum.saturating_add(seat.size);
+        let add = |sum: u32, (_, entry): (u8, &MemberEntry)| sum.saturating_add(entry.size);
         self.iter().fold(0, add)
     }
 }
 
-impl FromIterator<(u8, Seat)> for Roster {
-    fn from_iter<I: IntoIterator<Item = (u8, Seat)>>(seats: I) -> Self {
+impl FromIterator<(u8, MemberEntry)> for Roster {
+    fn from_iter<I: IntoIterator<Item = (u8, MemberEntry)>>(entries: I) -> Self {
         let mut roster = Self::default();
-        let seats = seats.into_iter();
+        let entries = entries.into_iter();
         roster
-            .seats
-            .reserve_exact(seats.size_hint().0.min(SEATS_MAX));
-        for (slot, seat) in seats {
-            roster.put(slot, seat);
+            .entries
+            .reserve_exact(entries.size_hint().0.min(SEATS_MAX));
+        for (slot, entry) in entries {
+            roster.put(slot, entry);
         }
         roster
     }
@@ -199,18 +199,20 @@ impl FromIterator<(u8, Seat)> for Roster {
 
 impl Pack for Roster {
     fn pack(&self, to: &mut Writer) {
-        let seats = self.iter().map(|(slot, seat)| (slot, seat.clone()));
-        Few::<_, SEATS_MAX>(seats.collect()).pack(to);
+        let entries = self.iter().map(|(slot, entry)| (slot, entry.clone()));
+        Few::<_, SEATS_MAX>(entries.collect()).pack(to);
     }
 
     fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let Few(seats) = Few::<(u8, Seat), SEATS_MAX>::unpack(from)?;
-        let rising = seats.windows(2).all(|pair| pair[0].0 < pair[1].0);
-        let in_range = seats.iter().all(|(slot, _)| usize::from(*slot) < SEATS_MAX);
-        if !rising || !in_range {
+        let Few(entries) = Few::<(u8, MemberEntry), SEATS_MAX>::unpack(from)?;
+        let ascending = entries.windows(2).all(|pair| pair[0].0 < pair[1].0);
+        let in_range = entries
+            .iter()
+            .all(|(slot, _)| usize::from(*slot) < SEATS_MAX);
+        if !ascending || !in_range {
             return Err(Malformed::Invalid("slots are out of order or range"));
         }
-        Ok(seats.into_iter().collect())
+        Ok(entries.into_iter().collect())
     }
 }
 
@@ -244,8 +246,8 @@ impl View {
             self.cluster.pack(to);
             self.agent.pack(to);
             self.deputies.pack(to);
-            for (slot, seat) in self.roster.iter() {
-                seat.note(slot, to);
+            for (slot, entry) in self.roster.iter() {
+                entry.note(slot, to);
             }
         })
     }
@@ -259,8 +261,8 @@ impl View {
     /// Returns this cluster's entry for the paths of its descendants.
     pub fn ancestor(&self) -> Ancestor {
         let Few(deputies) = &self.deputies;
-        let seats = deputies.iter().filter_map(|&slot| self.roster.get(slot));
-        let contacts = seats.map(|seat| seat.contact.clone());
+        let entries = deputies.iter().filter_map(|&slot| self.roster.get(slot));
+        let contacts = entries.map(|entry| entry.contact.clone());
         let mut contacts: Vec<_> = contacts.take(DEPUTIES).collect();
         contacts.shrink_to_fit();
         Ancestor {
@@ -323,29 +325,29 @@ pub fn path_digest(path: &Path) -> u16 {
 pub(crate) fn digest(write: impl FnOnce(&mut Writer)) -> u16 {
     let mut writer = Writer::with_capacity(DIGESTED_BYTES);
     write(&mut writer);
-    let (words, rest) = writer.as_bytes().as_chunks::<8>();
+    let (send_times, rest) = writer.as_bytes().as_chunks::<8>();
     let mut last = [0; 8];
     last[..rest.len()].copy_from_slice(rest);
-    let words = words.iter().chain([&last]);
+    let send_times = send_times.iter().chain([&last]);
     let mix = |hash: u64, word: &[u8; 8]| {
         let mixed = hash.rotate_left(23) ^ u64::from_le_bytes(*word);
         mixed.wrapping_mul(0x9e37_79b9_7f4a_7c15)
     };
-    let whole = words.fold(writer.len() as u64, mix);
+    let whole = send_times.fold(writer.len() as u64, mix);
     u16::try_from(whole >> 48).expect("16 bits are left")
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::label::Marks;
+    use crate::label::MemberFlags;
 
-    pub(crate) fn seat(index: u32) -> Seat {
-        Seat {
+    pub(crate) fn entry(index: u32) -> MemberEntry {
+        MemberEntry {
             contact: Contact::bare(NodeId::from_index(index)),
             incarnation: 1,
             place: Place::default(),
-            standing: Standing::of(Marks::of(true), None),
+            status: EntryStatus::of(MemberFlags::of(true), None),
             size: 1,
         }
     }
@@ -354,33 +356,33 @@ pub(crate) mod tests {
     fn roster_assigns_lowest_free_slot_until_full() {
         let mut roster = Roster::default();
         for index in 0..SEATS_MAX {
-            let slot = roster.add(seat(u32::try_from(index).unwrap()));
+            let slot = roster.add(entry(u32::try_from(index).unwrap()));
             assert_eq!(slot.map(usize::from), Some(index));
         }
-        assert_eq!(roster.add(seat(99)), None);
+        assert_eq!(roster.add(entry(99)), None);
         roster.remove(7);
-        assert_eq!(roster.add(seat(99)), Some(7));
+        assert_eq!(roster.add(entry(99)), Some(7));
         assert_eq!(roster.find(NodeId::from_index(99)), Some(7));
     }
 
     #[test]
     fn spared_slot_is_assigned_last() {
-        let mut roster: Roster = [(0, seat(0))].into_iter().collect();
+        let mut roster: Roster = [(0, entry(0))].into_iter().collect();
         for index in 1..SEATS_MAX {
             let next = (index + 1) % SEATS_MAX;
             let expected = if next == 0 { 1 } else { next };
-            let seat = seat(u32::try_from(index).unwrap());
-            let slot = roster.add_but(seat, |slot| slot == 1);
+            let entry = entry(u32::try_from(index).unwrap());
+            let slot = roster.add_sparing(entry, |slot| slot == 1);
             assert_eq!(slot.map(usize::from), Some(expected));
         }
-        assert_eq!(roster.add_but(seat(99), |_| false), None);
+        assert_eq!(roster.add_sparing(entry(99), |_| false), None);
     }
 
     #[test]
     fn duplicate_member_keeps_highest_slot() {
-        let seats = [(0, seat(1)), (1, seat(2)), (4, seat(1)), (5, seat(3))];
-        let mut roster: Roster = seats.into_iter().collect();
-        roster.free_twice();
+        let entries = [(0, entry(1)), (1, entry(2)), (4, entry(1)), (5, entry(3))];
+        let mut roster: Roster = entries.into_iter().collect();
+        roster.remove_duplicates();
         let left: Vec<u8> = roster.iter().map(|(slot, _)| slot).collect();
         assert_eq!(left, [1, 4, 5]);
     }
@@ -392,7 +394,7 @@ pub(crate) mod tests {
             level: 1,
             agent: Contact::bare(NodeId::from_index(0)),
             deputies: Few(vec![1]),
-            roster: [(0, seat(0)), (1, seat(1))].into_iter().collect(),
+            roster: [(0, entry(0)), (1, entry(1))].into_iter().collect(),
         };
         let before = view.digest();
         view.roster.get_mut(1).unwrap().size = 9;

@@ -18,55 +18,55 @@ use crate::{
     Event, Message, Name,
     cluster::{SEATS_MAX, nodes_max},
     ctx::Ctx,
-    label::{self, Gather, Kin, Label},
-    membership::relocation::Scout,
-    timer::{PAUSES, doubled},
+    label::{self, Colocate, Label, LabelCount},
+    membership::relocation::Relocation,
+    timer::{JITTER, doubled},
 };
 
 /// Range of the delay before the first lookup of a label, as a fraction of the announcement
 /// interval.
-const SOON: (f64, f64) = (0.02, 0.1);
+const FIRST_QUERY_DELAY: (f64, f64) = (0.02, 0.1);
 
 /// Delay between a lookup and the publication, which is cancelled if a larger group is found.
-const LOOKED: Duration = Duration::from_secs(2);
+const PUBLISH_DELAY: Duration = Duration::from_secs(2);
 
 /// Interval at which the instruction to move is repeated.
-const AGAIN: Duration = Duration::from_secs(4);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(4);
 
 /// Directory contacts asked per lookup, and the limit including the agents that they refer to.
-const ASKED: usize = 2;
+const ASKED_PER_LOOKUP: usize = 2;
 
-const ASKED_MAX: usize = 4;
+const ASKED_TOTAL_MAX: usize = 4;
 
 /// Lookups without any move after which this agent publishes anyway, because the larger group may
 /// be a false claim.
 const IDLE_MAX: u32 = 4;
 
 /// Lookups per heartbeat; further labels wait for the next one.
-const LOOKS_MAX: usize = 4;
+const QUERIES_MAX: usize = 4;
 
 /// First interval between lookups, as a fraction of the announcement interval. It is short, so that
 /// groups separated while the tree formed unite soon.
-const FIRST: f64 = 0.25;
+const FIRST_INTERVAL: f64 = 0.25;
 
 /// A level-1 agent's searches for the other nodes of its members' labels.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Colocation {
     /// One search per label in the roster.
-    searches: BTreeMap<Label, Watch>,
+    searches: BTreeMap<Label, LabelSearch>,
 }
 
 /// An agent's search for the other nodes of one label.
 #[derive(Clone, Debug)]
-struct Watch {
-    look_at: Time,
-    looks: u32,
+struct LabelSearch {
+    query_at: Time,
+    queries: u32,
     publish_at: Option<Time>,
     asked: Vec<NodeId>,
     /// Whether this agent has the label and must follow its members to the larger group.
-    away: bool,
+    must_follow: bool,
     /// When members were last sent to a sibling.
-    told_at: Time,
+    instructed_at: Time,
     /// When an unsolicited message last reported a larger group.
     hinted_at: Time,
     /// The parent's id and whether the cluster was dedicated when the search started.
@@ -77,8 +77,8 @@ struct Watch {
 }
 
 /// The size and location of a label's local group.
-struct Home {
-    /// See [`Kin::nodes`].
+struct LabelGroup {
+    /// See [`LabelCount::nodes`].
     nodes: u32,
     cluster: ClusterRef,
     agent: Contact,
@@ -88,9 +88,9 @@ struct Home {
     parent: Option<Contact>,
 }
 
-impl Home {
-    fn kin(&self, label: Label, asks: bool) -> Kin {
-        Kin {
+impl LabelGroup {
+    fn to_message(&self, label: Label, asks: bool) -> LabelCount {
+        LabelCount {
             label,
             nodes: self.nodes,
             cluster: self.cluster,
@@ -104,103 +104,108 @@ impl Home {
 impl Colocation {
     /// Advances the search for each label in the cluster. Called once per heartbeat.
     pub(crate) fn advance_searches(&mut self, ctx: &mut Ctx, now: Time) {
-        let post = ctx
+        let role = ctx
             .tree
-            .posts
+            .roles
             .get(&1)
             .filter(|_| ctx.tree.leaving_since.is_none());
-        let groups = post.map_or_else(BTreeMap::new, |post| label::groups(&post.view.roster));
+        let groups = role.map_or_else(BTreeMap::new, |role| label::groups(&role.view.roster));
         self.searches.retain(|label, _| groups.contains_key(label));
-        let mut looks = 0;
+        let mut queries = 0;
         for label in groups.into_keys() {
             self.restart_if_outdated(ctx, now, label);
             if self.send_to_dedicated_sibling(ctx, now, label) {
                 continue;
             }
-            let watch = self.searches.get_mut(&label);
-            let publishes = watch.and_then(|watch| watch.publish_at.take_if(|at| now >= *at));
+            let search = self.searches.get_mut(&label);
+            let publishes = search.and_then(|search| search.publish_at.take_if(|at| now >= *at));
             if publishes.is_some() {
                 publish_label(ctx, label);
             }
             let due = self
                 .searches
                 .get(&label)
-                .is_some_and(|watch| now >= watch.look_at);
-            if due && looks < LOOKS_MAX {
-                looks += 1;
+                .is_some_and(|search| now >= search.query_at);
+            if due && queries < QUERIES_MAX {
+                queries += 1;
                 self.look_up(ctx, now, label);
             }
         }
     }
 
     fn look_up(&mut self, ctx: &mut Ctx, now: Time, label: Label) {
-        let draw = ctx.rng.random_range(PAUSES.0..PAUSES.1);
+        let draw = ctx.rng.random_range(JITTER.0..JITTER.1);
         let (first, longest) = (
-            ctx.config.discovery.announce_interval.mul_f64(FIRST),
+            ctx.config
+                .discovery
+                .announce_interval
+                .mul_f64(FIRST_INTERVAL),
             ctx.config.discovery.publish_interval,
         );
-        let nodes = local_group(ctx, label).map_or(0, |home| home.nodes);
-        let Some(watch) = self.searches.get_mut(&label) else {
+        let nodes = local_group(ctx, label).map_or(0, |group| group.nodes);
+        let Some(search) = self.searches.get_mut(&label) else {
             return;
         };
-        let pause = doubled(first, watch.looks, longest);
-        watch.look_at = now + pause.mul_f64(draw);
-        watch.looks = watch.looks.saturating_add(1);
-        watch.publish_at = Some(now + LOOKED);
-        watch.asked.clear();
-        watch.idle = if watch.nodes == nodes {
-            watch.idle + 1
+        let pause = doubled(first, search.queries, longest);
+        search.query_at = now + pause.mul_f64(draw);
+        search.queries = search.queries.saturating_add(1);
+        search.publish_at = Some(now + PUBLISH_DELAY);
+        search.asked.clear();
+        search.idle = if search.nodes == nodes {
+            search.idle + 1
         } else {
             0
         };
-        watch.nodes = nodes;
+        search.nodes = nodes;
         ctx.emit(Event::Want(Name::Label(label)));
     }
 
     /// Restarts the search if the parent or the dedication changed, or if more than half of the
     /// group has left.
     fn restart_if_outdated(&mut self, ctx: &mut Ctx, now: Time, label: Label) {
-        let Some(home) = local_group(ctx, label) else {
+        let Some(group) = local_group(ctx, label) else {
             return;
         };
-        let at = (home.above, home.parent.is_some());
-        let holds = |watch: &Watch| watch.at == at && home.nodes >= watch.nodes / 2;
+        let at = (group.above, group.parent.is_some());
+        let holds = |search: &LabelSearch| search.at == at && group.nodes >= search.nodes / 2;
         if self.searches.get(&label).is_some_and(holds) {
             return;
         }
-        let soon = ctx.rng.random_range(SOON.0..SOON.1);
-        let watch = Watch {
+        let soon = ctx
+            .rng
+            .random_range(FIRST_QUERY_DELAY.0..FIRST_QUERY_DELAY.1);
+        let search = LabelSearch {
             at,
-            look_at: now + ctx.config.discovery.announce_interval.mul_f64(soon),
-            looks: 0,
+            query_at: now + ctx.config.discovery.announce_interval.mul_f64(soon),
+            queries: 0,
             publish_at: None,
             asked: Vec::new(),
-            told_at: Time::ZERO,
+            instructed_at: Time::ZERO,
             hinted_at: Time::ZERO,
-            away: false,
+            must_follow: false,
             nodes: 0,
             idle: 0,
         };
-        self.searches.insert(label, watch);
+        self.searches.insert(label, search);
     }
 
     /// Sends a label's members from a shared cluster to a dedicated sibling. Returns whether there
     /// is one.
     fn send_to_dedicated_sibling(&mut self, ctx: &mut Ctx, now: Time, label: Label) -> bool {
-        let own = local_group(ctx, label).is_some_and(|home| home.parent.is_some());
-        let up = ctx.tree.posts.get(&1).and_then(|post| post.up.as_ref());
-        let beside = up.and_then(|up| {
-            let beside = up
+        let own = local_group(ctx, label).is_some_and(|group| group.parent.is_some());
+        let up = ctx.tree.roles.get(&1).and_then(|role| role.up.as_ref());
+        let dedicated = up.and_then(|up| {
+            let dedicated = up
                 .siblings()
-                .find(|(_, seat)| seat.marks().label == Some(label));
-            beside.map(|(_, seat)| seat.contact.clone())
+                .find(|(_, entry)| entry.marks().label == Some(label));
+            dedicated.map(|(_, entry)| entry.contact.clone())
         });
-        let Some(agent) = beside.filter(|_| !own) else {
+        let Some(agent) = dedicated.filter(|_| !own) else {
             return false;
         };
-        let watch = self.searches.get_mut(&label);
-        if let Some(watch) = watch.filter(|it| now.since(it.told_at) >= AGAIN) {
-            watch.told_at = now;
+        let search = self.searches.get_mut(&label);
+        if let Some(search) = search.filter(|it| now.since(it.instructed_at) >= REPEAT_INTERVAL) {
+            search.instructed_at = now;
             self.send_members(ctx, now, label, &agent);
         }
         true
@@ -215,92 +220,106 @@ impl Colocation {
         contacts: &[Contact],
     ) {
         let me = ctx.id();
-        let Some(post) = ctx.tree.posts.get(&1) else {
+        let Some(role) = ctx.tree.roles.get(&1) else {
             return;
         };
         if contacts.first().is_none_or(|agent| agent.id == me) {
             return;
         }
-        let roster = &post.view.roster;
+        let roster = &role.view.roster;
         let others = contacts
             .iter()
             .filter(|it| it.id != me && roster.find(it.id).is_none());
-        let others: Vec<Contact> = others.take(ASKED).cloned().collect();
+        let others: Vec<Contact> = others.take(ASKED_PER_LOOKUP).cloned().collect();
         for to in others {
             self.request_count(ctx, now, label, &to);
         }
     }
 
     /// Asks a contact for the size of its group.
-    fn request_count(&mut self, ctx: &mut Ctx, now: Time, label: Label, whom: &Contact) {
-        let (Some(home), Some(watch)) = (local_group(ctx, label), self.searches.get_mut(&label))
+    fn request_count(&mut self, ctx: &mut Ctx, now: Time, label: Label, peer: &Contact) {
+        let (Some(group), Some(search)) = (local_group(ctx, label), self.searches.get_mut(&label))
         else {
             return;
         };
-        if watch.asked.len() < ASKED_MAX && !watch.asked.contains(&whom.id) {
-            watch.asked.push(whom.id);
-            ctx.send_to(now, whom, Message::Kin(home.kin(label, true)));
+        if search.asked.len() < ASKED_TOTAL_MAX && !search.asked.contains(&peer.id) {
+            search.asked.push(peer.id);
+            ctx.send_to(
+                now,
+                peer,
+                Message::LabelCount(group.to_message(label, true)),
+            );
         }
     }
 
     pub(crate) fn on_label_count(
         &mut self,
         ctx: &mut Ctx,
-        relocation: &mut Scout,
+        relocation: &mut Relocation,
         now: Time,
         from: NodeId,
-        kin: &Kin,
+        count: &LabelCount,
     ) {
-        let label = kin.label;
-        let Some(home) = local_group(ctx, label) else {
+        let label = count.label;
+        let Some(group) = local_group(ctx, label) else {
             return;
         };
-        if kin.asks {
-            ctx.send(now, from, Message::Kin(home.kin(label, false)));
+        if count.asks {
+            ctx.send(
+                now,
+                from,
+                Message::LabelCount(group.to_message(label, false)),
+            );
         }
         let apart = ctx.config.discovery.query_interval;
-        let Some(watch) = self.searches.get_mut(&label) else {
+        let Some(search) = self.searches.get_mut(&label) else {
             return;
         };
-        let ours = home.kin(label, false);
-        let together = ours.parent.is_some() && parent_of(&ours) == parent_of(kin);
-        if together || ours.cluster.id == kin.cluster.id {
-            watch.publish_at.take_if(|_| !kin.asks);
+        let ours = group.to_message(label, false);
+        let together = ours.parent.is_some() && parent_of(&ours) == parent_of(count);
+        if together || ours.cluster.id == count.cluster.id {
+            search.publish_at.take_if(|_| !count.asks);
             return;
         }
-        let more = rank(kin) > rank(&ours);
-        if kin.asks {
-            if more && now.since(watch.hinted_at) >= apart {
+        let more = rank(count) > rank(&ours);
+        if count.asks {
+            if more && now.since(search.hinted_at) >= apart {
                 // The sender publishes once it has the reply, and the next lookup finds it.
-                watch.hinted_at = now;
-                watch.look_at = watch.look_at.min(now + AGAIN);
+                search.hinted_at = now;
+                search.query_at = search.query_at.min(now + REPEAT_INTERVAL);
             }
             return;
         }
-        if !watch.asked.contains(&from) {
+        if !search.asked.contains(&from) {
             return;
         }
-        if from != kin.agent.id {
+        if from != count.agent.id {
             // A deputy knows too little about the parent cluster.
-            self.request_count(ctx, now, label, &kin.agent);
-        } else if more && watch.idle < IDLE_MAX {
-            watch.publish_at = None;
-            watch.look_at = watch.look_at.min(now + AGAIN);
-            self.join_larger_group(ctx, relocation, now, kin);
+            self.request_count(ctx, now, label, &count.agent);
+        } else if more && search.idle < IDLE_MAX {
+            search.publish_at = None;
+            search.query_at = search.query_at.min(now + REPEAT_INTERVAL);
+            self.join_larger_group(ctx, relocation, now, count);
         } else if !more {
-            watch.away = false;
-            watch.publish_at = Some(now);
+            search.must_follow = false;
+            search.publish_at = Some(now);
         }
     }
 
     /// Moves a label's members to the larger group, or the whole cluster if it has no other
     /// members.
-    fn join_larger_group(&mut self, ctx: &mut Ctx, relocation: &mut Scout, now: Time, kin: &Kin) {
-        let post = ctx.tree.posts.get(&1);
-        let alone = post.is_some_and(|post| label::common(&post.view.roster) == Some(kin.label));
-        match kin.parent.as_ref().filter(|_| alone) {
+    fn join_larger_group(
+        &mut self,
+        ctx: &mut Ctx,
+        relocation: &mut Relocation,
+        now: Time,
+        count: &LabelCount,
+    ) {
+        let role = ctx.tree.roles.get(&1);
+        let alone = role.is_some_and(|role| label::common(&role.view.roster) == Some(count.label));
+        match count.parent.as_ref().filter(|_| alone) {
             Some(parent) => relocation.follow_label(ctx, now, parent),
-            None => self.send_members(ctx, now, kin.label, &kin.agent),
+            None => self.send_members(ctx, now, count.label, &count.agent),
         }
     }
 
@@ -308,23 +327,23 @@ impl Colocation {
     /// its role.
     fn send_members(&mut self, ctx: &mut Ctx, now: Time, label: Label, agent: &Contact) {
         let me = ctx.id();
-        let Some(post) = ctx.tree.posts.get(&1) else {
+        let Some(role) = ctx.tree.roles.get(&1) else {
             return;
         };
-        let alone = label::common(&post.view.roster) == Some(label);
-        let gather = Gather {
-            tag: post.view.cluster.tag(),
+        let alone = label::common(&role.view.roster) == Some(label);
+        let colocate = Colocate {
+            tag: role.view.cluster.tag(),
             label,
             agent: agent.clone(),
         };
-        let seats = post.view.roster.iter();
-        let of_label = seats.filter(|(_, seat)| seat.marks().label == Some(label));
-        let members: Vec<NodeId> = of_label.map(|(_, seat)| seat.id()).collect();
+        let entries = role.view.roster.iter();
+        let of_label = entries.filter(|(_, entry)| entry.marks().label == Some(label));
+        let members: Vec<NodeId> = of_label.map(|(_, entry)| entry.id()).collect();
         for to in members {
             if to != me {
-                ctx.send(now, to, Message::Gather(gather.clone()));
-            } else if let Some(watch) = self.searches.get_mut(&label).filter(|_| !alone) {
-                watch.away = true;
+                ctx.send(now, to, Message::Colocate(colocate.clone()));
+            } else if let Some(search) = self.searches.get_mut(&label).filter(|_| !alone) {
+                search.must_follow = true;
             }
         }
     }
@@ -332,77 +351,79 @@ impl Colocation {
     /// Whether this node must transfer its level-1 role to follow the other nodes of its label.
     pub(crate) fn has_to_follow(&self, ctx: &Ctx, level: u8) -> bool {
         let ours = ctx.me.label.and_then(|label| self.searches.get(&label));
-        level == 1 && ours.is_some_and(|watch| watch.away)
+        level == 1 && ours.is_some_and(|search| search.must_follow)
     }
 }
 
 /// Whether the cluster at `level` admits a node with this label. A tree of one cluster admits
 /// all.
 pub(crate) fn admits(ctx: &Ctx, level: u8, label: Option<Label>) -> bool {
-    level > 1 || ctx.tree.is_root(level) || ctx.flags_of_role(level).lets_in(label)
+    level > 1 || ctx.tree.is_root(level) || ctx.flags_of_role(level).admits(label)
 }
 
 /// Returns the slots to split off when d or more members of a label share the cluster with
 /// others: either that group or the others. Returns `None` if the others would fit nowhere, or
 /// if no departing member is fit.
 pub(crate) fn slots_to_split_off(ctx: &Ctx, level: u8) -> Option<Vec<u8>> {
-    let post = ctx.tree.posts.get(&level).filter(|_| level == 1)?;
-    let (size_min, roster) = (ctx.config.size_min, &post.view.roster);
+    let role = ctx.tree.roles.get(&level).filter(|_| level == 1)?;
+    let (size_min, roster) = (ctx.config.size_min, &role.view.roster);
     label::groups(roster)
         .into_iter()
-        .find_map(|(label, group)| {
-            let others = roster.len() - group.len();
-            let room = others >= size_min || others > 0 && sibling_has_capacity(ctx, others);
-            if group.len() < size_min || !room || others == 0 {
+        .find_map(|(label, slots)| {
+            let others = roster.len() - slots.len();
+            let has_capacity =
+                others >= size_min || others > 0 && sibling_has_capacity(ctx, others);
+            if slots.len() < size_min || !has_capacity || others == 0 {
                 return None;
             }
             let away: Vec<u8> = if ctx.me.label == Some(label) {
                 let others = roster.iter().map(|(slot, _)| slot);
-                others.filter(|slot| !group.contains(slot)).collect()
+                others.filter(|slot| !slots.contains(slot)).collect()
             } else {
-                group
+                slots
             };
-            let fit = |slot: &u8| roster.get(*slot).is_some_and(|seat| seat.marks().fit);
+            let fit = |slot: &u8| roster.get(*slot).is_some_and(|entry| entry.marks().fit);
             away.iter().any(fit).then_some(away)
         })
 }
 
 /// Whether a sibling of the level-1 cluster could admit this many nodes without a label.
 fn sibling_has_capacity(ctx: &Ctx, nodes: usize) -> bool {
-    let up = ctx.tree.posts.get(&1).and_then(|post| post.up.as_ref());
+    let up = ctx.tree.roles.get(&1).and_then(|role| role.up.as_ref());
     up.is_some_and(|up| {
         let mut others = up.siblings();
-        others
-            .any(|(_, seat)| seat.marks().lets_in(None) && seat.size as usize + nodes <= SEATS_MAX)
+        others.any(|(_, entry)| {
+            entry.marks().admits(None) && entry.size as usize + nodes <= SEATS_MAX
+        })
     })
 }
 
 fn publish_label(ctx: &mut Ctx, label: Label) {
-    let Some(post) = ctx.tree.posts.get(&1) else {
+    let Some(role) = ctx.tree.roles.get(&1) else {
         return;
     };
     ctx.emit(Event::Publish {
         name: Name::Label(label),
-        contacts: post.view.ancestor().posts().cloned().collect(),
+        contacts: role.view.ancestor().posts().cloned().collect(),
     });
 }
 
 /// Describes a label's group in the level-1 cluster that this node leads or belongs to.
-fn local_group(ctx: &Ctx, label: Label) -> Option<Home> {
-    let post = ctx.tree.posts.get(&1);
+fn local_group(ctx: &Ctx, label: Label) -> Option<LabelGroup> {
+    let role = ctx.tree.roles.get(&1);
     let leaf = ctx.tree.leaf.as_ref().map(|leaf| &leaf.view);
-    let view = post.map(|post| &post.view).or(leaf)?;
-    let up = post.and_then(|post| post.up.as_ref());
+    let view = role.map(|role| &role.view).or(leaf)?;
+    let up = role.and_then(|role| role.up.as_ref());
     let own = ctx.flags_of_role(1).label == Some(label);
     let theirs = up.filter(|_| own);
     let siblings = theirs.map_or(0, |up| {
-        let kin = up
+        let same_label = up
             .siblings()
-            .filter(|(_, seat)| seat.marks().label == Some(label));
-        kin.fold(0, |sum: u32, (_, seat)| sum.saturating_add(seat.size))
+            .filter(|(_, entry)| entry.marks().label == Some(label));
+        same_label.fold(0, |sum: u32, (_, entry)| sum.saturating_add(entry.size))
     });
     let here = u32::try_from(label::count(&view.roster, label)).unwrap_or(u32::MAX);
-    Some(Home {
+    Some(LabelGroup {
         nodes: here.saturating_add(siblings),
         cluster: view.cluster,
         agent: view.agent.clone(),
@@ -411,14 +432,18 @@ fn local_group(ctx: &Ctx, label: Label) -> Option<Home> {
     })
 }
 
-fn parent_of(kin: &Kin) -> Option<NodeId> {
-    kin.parent.as_ref().map(|parent| parent.id)
+fn parent_of(count: &LabelCount) -> Option<NodeId> {
+    count.parent.as_ref().map(|parent| parent.id)
 }
 
 /// Orders two groups; the lower one moves. Dedicated clusters rank above shared ones, then larger
 /// groups above smaller ones. The parent's id breaks ties, so that siblings move together.
-fn rank(kin: &Kin) -> (bool, u32, NodeId) {
-    let whose = parent_of(kin).unwrap_or(kin.agent.id);
+fn rank(count: &LabelCount) -> (bool, u32, NodeId) {
+    let key_and_origin = parent_of(count).unwrap_or(count.agent.id);
     // Clamp the claimed size to what fits below one parent.
-    (kin.parent.is_some(), kin.nodes.min(nodes_max(3)), whose)
+    (
+        count.parent.is_some(),
+        count.nodes.min(nodes_max(3)),
+        key_and_origin,
+    )
 }

@@ -63,7 +63,7 @@ impl Config {
 
     /// Longest expected gap between messages from a peer that sends every heartbeat, allowing for
     /// tolerated losses.
-    pub(crate) fn often(&self) -> Duration {
+    pub(crate) fn gap_max(&self) -> Duration {
         self.heartbeat * self.liveness.missed_max + self.liveness.grace
     }
 

@@ -7,7 +7,7 @@ use opus_core::{BoundedQueue, Contact, FlatMap, NodeId, Time};
 use crate::{Name, cluster::Path};
 
 /// Maximum number of contacts in other subtrees. Overflow: the oldest is dropped.
-pub(crate) const FAR_MAX: usize = 8;
+pub(crate) const REMOTE_MAX: usize = 8;
 
 /// Nodes outside this node's clusters that may lead to a tree.
 #[derive(Clone, Debug)]
@@ -24,7 +24,7 @@ impl Contacts {
     pub(crate) fn new(seeds_max: usize) -> Self {
         Self {
             seeds: BoundedQueue::new(seeds_max),
-            remote: BoundedQueue::new(FAR_MAX),
+            remote: BoundedQueue::new(REMOTE_MAX),
             queried: FlatMap::new(),
         }
     }
@@ -46,7 +46,7 @@ impl Contacts {
         let listed: Vec<&Contact> = root.posts().filter(|contact| contact.id != me).collect();
         let is_older = |old: &&Contact| listed.iter().all(|new| new.id != old.id);
         let older = self.remote.iter().filter(is_older);
-        let mut remote = BoundedQueue::new(FAR_MAX);
+        let mut remote = BoundedQueue::new(REMOTE_MAX);
         for contact in older.chain(listed.iter().copied()) {
             remote.push(contact.clone());
         }

@@ -9,24 +9,24 @@ use opus_model::Place;
 use rand::RngExt;
 
 #[cfg(test)]
-use crate::misreport::Lie;
+use crate::misreport::Misreport;
 use crate::{
     Config, Event, Message, Name, Refusal,
     audit::barred::BarredNodes,
-    cluster::{Path, Seat, Standing},
+    cluster::{EntryStatus, MemberEntry, Path},
+    connections::{Connections, LinkAction},
     contacts::Contacts,
     decide,
     health::Health,
     keys::Keys,
-    label::{self, Label, Marks},
-    links::{Links, Order},
-    timer::{CHECKS_MAX, TIMERS_MAX, Timer},
-    tree::Tree,
+    label::{self, Label, MemberFlags},
+    timer::{PINGS_MAX, TIMERS_MAX, Timer},
+    tree::TreePosition,
     values::own::OwnValues,
 };
 
 /// Minimum interval between two reports of the same unresponsive peer.
-const UNRESPONSIVE_APART: Duration = Duration::from_secs(5);
+const UNRESPONSIVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The shared part of the machine. All parts draw from its generator and append to its outputs.
 #[derive(Debug)]
@@ -39,23 +39,23 @@ pub(crate) struct Ctx {
     outputs: VecDeque<Output<Message, Event>>,
     /// Messages to this node itself: an agent is an ordinary member of its level-1 cluster.
     local: VecDeque<Message>,
-    pub(crate) links: Links,
+    pub(crate) links: Connections,
     /// When each peer was last reported as unresponsive.
     unresponsive: FlatMap<NodeId, Time>,
-    pub(crate) me: Me,
+    pub(crate) me: LocalNode,
     pub(crate) health: Health,
-    pub(crate) tree: Tree,
+    pub(crate) tree: TreePosition,
     pub(crate) contacts: Contacts,
     pub(crate) keys: Keys,
     pub(crate) values: OwnValues,
     pub(crate) barred: BarredNodes,
     #[cfg(test)]
-    pub(crate) lie: std::cell::Cell<Lie>,
+    pub(crate) misreport: std::cell::Cell<Misreport>,
 }
 
 /// The identity and attributes of the local node.
 #[derive(Clone, Debug)]
-pub(crate) struct Me {
+pub(crate) struct LocalNode {
     pub(crate) contact: Contact,
     pub(crate) incarnation: u64,
     pub(crate) place: Place,
@@ -87,7 +87,7 @@ impl Clone for Ctx {
             keys: self.keys.clone(),
             values: self.values.clone(),
             barred: self.barred.clone(),
-            lie: self.lie.clone(),
+            misreport: self.misreport.clone(),
         }
     }
 }
@@ -99,9 +99,9 @@ impl Ctx {
             timers: Timers::new(TIMERS_MAX),
             outputs: VecDeque::new(),
             local: VecDeque::new(),
-            links: Links::new((config.messages_per_s, config.messages_burst)),
+            links: Connections::new((config.messages_per_s, config.messages_burst)),
             unresponsive: FlatMap::new(),
-            me: Me {
+            me: LocalNode {
                 contact,
                 incarnation,
                 place: Place::default(),
@@ -111,13 +111,13 @@ impl Ctx {
                 started: Time::ZERO,
             },
             health: Health::default(),
-            tree: Tree::new(),
+            tree: TreePosition::new(),
             contacts: Contacts::new(config.discovery.seeds_max),
             keys: Keys::default(),
             values: OwnValues::default(),
             barred: BarredNodes::new(),
             #[cfg(test)]
-            lie: std::cell::Cell::default(),
+            misreport: std::cell::Cell::default(),
             config,
         }
     }
@@ -151,11 +151,11 @@ impl Ctx {
 
     /// Appends the pending dials, releases and messages to the outputs.
     pub(crate) fn flush_links(&mut self) {
-        while let Some(order) = self.links.poll() {
-            self.outputs.push_back(match order {
-                Order::Dial(peer) => Output::Dial(peer),
-                Order::Release(peer) => Output::Release(peer),
-                Order::Send(to, message) => Output::Send {
+        while let Some(action) = self.links.poll() {
+            self.outputs.push_back(match action {
+                LinkAction::Dial(peer) => Output::Dial(peer),
+                LinkAction::Release(peer) => Output::Release(peer),
+                LinkAction::Send(to, message) => Output::Send {
                     to,
                     lane: lane(&message),
                     message: *message,
@@ -223,50 +223,50 @@ impl Ctx {
     }
 
     /// Builds this node's member entry, as the agent of `child` if one is given.
-    pub(crate) fn own_entry(&self, now: Time, child: Option<ClusterRef>, size: u32) -> Seat {
+    pub(crate) fn own_entry(&self, now: Time, child: Option<ClusterRef>, size: u32) -> MemberEntry {
         let up_s = now.since(self.me.started).as_secs();
         let up_s = u32::try_from(up_s).unwrap_or(u32::MAX);
-        let marks = Marks {
+        let flags = MemberFlags {
             label: self.me.label.filter(|_| child.is_none()),
-            ..Marks::of(self.is_fit())
+            ..MemberFlags::of(self.is_fit())
         };
-        Seat {
+        MemberEntry {
             contact: self.me.contact.clone(),
             incarnation: self.me.incarnation,
             place: self.me.place,
-            standing: Standing::of(marks, child).after(up_s),
+            status: EntryStatus::of(flags, child).after(up_s),
             size,
         }
     }
 
     /// Builds the entry of the cluster that this node leads at `level`, for its parent.
-    pub(crate) fn entry_of_role(&self, now: Time, level: u8) -> Option<Seat> {
-        let view = &self.tree.posts.get(&level)?.view;
-        let mut seat = self.own_entry(now, Some(view.cluster), view.roster.size());
-        let places = view.roster.iter().map(|(_, seat)| seat.place);
-        seat.place = decide::centre(places);
-        seat.mark(self.flags_of_role(level));
-        Some(seat)
+    pub(crate) fn entry_of_role(&self, now: Time, level: u8) -> Option<MemberEntry> {
+        let view = &self.tree.roles.get(&level)?.view;
+        let mut entry = self.own_entry(now, Some(view.cluster), view.roster.size());
+        let places = view.roster.iter().map(|(_, entry)| entry.place);
+        entry.place = decide::centre(places);
+        entry.set_flags(self.flags_of_role(level));
+        Some(entry)
     }
 
     /// Returns the flags of the cluster that this node leads at `level`.
-    pub(crate) fn flags_of_role(&self, level: u8) -> Marks {
-        let fit = Marks::of(self.is_fit());
-        let Some(post) = self.tree.posts.get(&level) else {
+    pub(crate) fn flags_of_role(&self, level: u8) -> MemberFlags {
+        let fit = MemberFlags::of(self.is_fit());
+        let Some(role) = self.tree.roles.get(&level) else {
             return fit;
         };
         if level == 1 {
-            let label = label::owner(&post.view.roster, self.config.size_min);
+            let label = label::owner(&role.view.roster, self.config.size_min);
             let closed = label.is_some();
-            return Marks {
+            return MemberFlags {
                 label,
                 closed,
                 ..fit
             };
         }
-        let mut seats = post.view.roster.iter();
-        let closed = seats.all(|(_, seat)| seat.marks().closed);
-        Marks { closed, ..fit }
+        let mut entries = role.view.roster.iter();
+        let closed = entries.all(|(_, entry)| entry.marks().closed);
+        MemberFlags { closed, ..fit }
     }
 
     /// Stores a seed contact. Returns whether it is new.
@@ -292,9 +292,9 @@ impl Ctx {
     /// Reports a connected peer that did not reply in time to the node.
     pub(crate) fn report_unresponsive(&mut self, now: Time, peer: NodeId) {
         let reported = &mut self.unresponsive;
-        reported.retain(|_, at| now.since(*at) < UNRESPONSIVE_APART);
-        let room = reported.len() < CHECKS_MAX && !reported.contains_key(&peer);
-        if room && self.links.is_connected(peer) {
+        reported.retain(|_, at| now.since(*at) < UNRESPONSIVE_INTERVAL);
+        let capacity = reported.len() < PINGS_MAX && !reported.contains_key(&peer);
+        if capacity && self.links.is_connected(peer) {
             self.unresponsive.insert(peer, now);
             self.emit(Event::Unresponsive(peer));
         }
@@ -317,8 +317,8 @@ fn lane(message: &Message) -> Lane {
         message,
         Message::Welcome(_)
             | Message::Path(_)
-            | Message::Places(_)
-            | Message::Office(_)
+            | Message::Redirect(_)
+            | Message::RoleTransfer(_)
             | Message::Merge(_)
     );
     if roster { Lane::Bulk } else { Lane::Control }

@@ -6,7 +6,7 @@ use opus_core::{Contact, NodeId};
 use opus_model::{Place, Position};
 
 use crate::{
-    cluster::{Roster, Seat},
+    cluster::{MemberEntry, Roster},
     label::{self, Label},
 };
 
@@ -22,16 +22,20 @@ const ROUNDS: usize = 8;
 ///
 /// `may` excludes entries such as the current agent. If any remaining member is fit, only fit
 /// members are returned.
-pub(crate) fn rank(roster: &Roster, proven: Duration, may: impl Fn(&Seat) -> bool) -> Vec<u8> {
+pub(crate) fn rank(
+    roster: &Roster,
+    proven: Duration,
+    may: impl Fn(&MemberEntry) -> bool,
+) -> Vec<u8> {
     let own = label::common(roster).is_some();
-    let candidates = || roster.iter().filter(|(_, seat)| may(seat));
-    let any_fit = candidates().any(|(_, seat)| seat.marks().fit);
+    let candidates = || roster.iter().filter(|(_, entry)| may(entry));
+    let any_fit = candidates().any(|(_, entry)| entry.marks().fit);
     let mut ranked: Vec<_> = candidates()
-        .filter(|(_, seat)| seat.marks().fit || !any_fit)
-        .map(|(slot, seat)| {
-            let proven = u64::from(seat.standing.up_s) >= proven.as_secs();
-            let goes = !own && seat.marks().label.is_some();
-            let key = (Reverse(proven), goes, mean_us(roster, seat), seat.id());
+        .filter(|(_, entry)| entry.marks().fit || !any_fit)
+        .map(|(slot, entry)| {
+            let proven = u64::from(entry.status.up_s) >= proven.as_secs();
+            let goes = !own && entry.marks().label.is_some();
+            let key = (Reverse(proven), goes, mean_us(roster, entry), entry.id());
             (key, slot)
         })
         .collect();
@@ -47,7 +51,7 @@ pub(crate) fn deputies(
     before: &[u8],
     roster: &Roster,
     proven: Duration,
-    may: impl Fn(&Seat) -> bool,
+    may: impl Fn(&MemberEntry) -> bool,
 ) -> Vec<u8> {
     let ranked = rank(roster, proven, may);
     let mut deputies: Vec<u8> = before.to_vec();
@@ -56,8 +60,8 @@ pub(crate) fn deputies(
         return ranked;
     };
     let is_proven = |slot: u8| {
-        let seat = roster.get(slot);
-        seat.is_some_and(|seat| u64::from(seat.standing.up_s) >= proven.as_secs())
+        let entry = roster.get(slot);
+        entry.is_some_and(|entry| u64::from(entry.status.up_s) >= proven.as_secs())
     };
     let better = is_more_central(roster, best, first) || is_proven(best) && !is_proven(first);
     if better {
@@ -70,8 +74,8 @@ pub(crate) fn deputies(
     deputies
 }
 
-fn mean_us(roster: &Roster, seat: &Seat) -> u64 {
-    let us = |(_, other): (u8, &Seat)| u64::from(seat.place.estimate_us(other.place));
+fn mean_us(roster: &Roster, entry: &MemberEntry) -> u64 {
+    let us = |(_, other): (u8, &MemberEntry)| u64::from(entry.place.estimate_us(other.place));
     roster.iter().map(us).sum::<u64>() / roster.len().max(1) as u64
 }
 
@@ -89,21 +93,21 @@ const FARTHER: u32 = 2;
 
 /// Ranks a sibling as a merge target; the smallest rank wins.
 ///
-/// The tuple describes the merging cluster: member count, position and uptime of its agent. `room`
-/// is the range of sizes that need neither merge nor split.
+/// The tuple describes the merging cluster: member count, position and uptime of its agent.
+/// `valid_sizes` is the range of sizes that need neither merge nor split.
 ///
 /// A sibling that must split already comes last, because it accepts no members until then. One that
 /// would have to split afterwards is penalised, because each change interrupts trading in the cell
 /// for seconds. An undersized sibling is penalised too, because both might ask each other.
 pub(crate) fn host_rank(
-    seat: &Seat,
+    entry: &MemberEntry,
     (members, place, up): (usize, Place, Duration),
-    room: &Range<usize>,
+    valid_sizes: &Range<usize>,
 ) -> (bool, u32) {
-    let (size, us) = (seat.size as usize, seat.place.estimate_us(place));
-    let fits = room.contains(&size) && room.contains(&size.saturating_add(members));
+    let (size, us) = (entry.size as usize, entry.place.estimate_us(place));
+    let fits = valid_sizes.contains(&size) && valid_sizes.contains(&size.saturating_add(members));
     let farther = if up >= FORMED && !fits { FARTHER } else { 1 };
-    (size >= room.end, us.saturating_mul(farther))
+    (size >= valid_sizes.end, us.saturating_mul(farther))
 }
 
 /// Whether `one` is clearly more central than `other`. The margin keeps coordinate errors from
@@ -139,8 +143,8 @@ pub(crate) fn centre(places: impl Iterator<Item = Place>) -> Place {
 pub(crate) fn poles(roster: &Roster) -> Option<(u8, u8)> {
     let placed: Roster = roster
         .iter()
-        .filter(|(_, seat)| seat.place.is_known())
-        .map(|(slot, seat)| (slot, seat.clone()))
+        .filter(|(_, entry)| entry.place.is_known())
+        .map(|(slot, entry)| (slot, entry.clone()))
         .collect();
     let among = if placed.len() < 2 { roster } else { &placed };
     let first = among.iter().next()?.0;
@@ -149,7 +153,7 @@ pub(crate) fn poles(roster: &Roster) -> Option<(u8, u8)> {
     for _ in 0..ROUNDS {
         let (near_one, near_other): (Vec<_>, Vec<_>) = among
             .iter()
-            .partition(|(_, seat)| is_nearer(among, seat, one, other));
+            .partition(|(_, entry)| is_nearer(among, entry, one, other));
         let (Some(next_one), Some(next_other)) = (medoid(&near_one), medoid(&near_other)) else {
             break;
         };
@@ -164,25 +168,25 @@ pub(crate) fn poles(roster: &Roster) -> Option<(u8, u8)> {
 fn farthest(roster: &Roster, from: u8) -> Option<u8> {
     let place = roster.get(from)?.place;
     let others = roster.iter().filter(|&(slot, _)| slot != from);
-    let far = others.max_by_key(|(slot, seat)| (seat.place.estimate_us(place), *slot));
+    let far = others.max_by_key(|(slot, entry)| (entry.place.estimate_us(place), *slot));
     far.map(|(slot, _)| slot)
 }
 
-fn is_nearer(roster: &Roster, seat: &Seat, one: u8, other: u8) -> bool {
+fn is_nearer(roster: &Roster, entry: &MemberEntry, one: u8, other: u8) -> bool {
     let us = |pole| {
         roster
             .get(pole)
-            .map(|pole: &Seat| seat.place.estimate_us(pole.place))
+            .map(|pole: &MemberEntry| entry.place.estimate_us(pole.place))
     };
     us(one) <= us(other)
 }
 
 /// Returns the slot nearest to the centroid.
-fn medoid(seats: &[(u8, &Seat)]) -> Option<u8> {
-    let middle = centre(seats.iter().map(|(_, seat)| seat.place));
-    let nearest = seats
+fn medoid(entries: &[(u8, &MemberEntry)]) -> Option<u8> {
+    let middle = centre(entries.iter().map(|(_, entry)| entry.place));
+    let nearest = entries
         .iter()
-        .min_by_key(|(slot, seat)| (seat.place.estimate_us(middle), *slot));
+        .min_by_key(|(slot, entry)| (entry.place.estimate_us(middle), *slot));
     nearest.map(|&(slot, _)| slot)
 }
 
@@ -194,25 +198,25 @@ pub(crate) fn cut(
     label: impl Fn(u8) -> Option<Label>,
     size_min: usize,
 ) -> Vec<u8> {
-    let seats = sides.len();
+    let total = sides.len();
     let mut groups = together(sides, label);
     groups.sort_unstable_by_key(|group| (group.lean, group.slots.first().copied()));
-    let least = size_min.min(seats / 2);
+    let lower = size_min.min(total / 2);
     let natural: usize = groups
         .iter()
         .filter(|group| group.lean <= 0)
         .map(|group| group.slots.len())
         .sum();
-    let wanted = natural.clamp(least, seats - least);
+    let wanted = natural.clamp(lower, total - lower);
     let mut before = 0;
     let ends = groups.iter().zip(1..).map(|(group, end)| {
         before += group.slots.len();
         (before, end)
     });
     // Neither half may be empty.
-    let ends = ends.filter(|(before, _)| *before < seats);
+    let ends = ends.filter(|(before, _)| *before < total);
     let best = ends.min_by_key(|(before, _)| {
-        let outside = before.abs_diff(*before.clamp(&least, &(seats - least)));
+        let outside = before.abs_diff(*before.clamp(&lower, &(total - lower)));
         (outside, before.abs_diff(wanted))
     });
     let at = best.map_or(groups.len(), |(_, end)| end);
@@ -223,15 +227,15 @@ pub(crate) fn cut(
 /// Moves fit members between the halves of a split, so that each has a reachable agent and, if
 /// possible, a deputy. `away` lists the slots that leave; `agent` stays.
 pub(crate) fn share_fit(roster: &Roster, away: &mut Vec<u8>, agent: NodeId) {
-    let fit = roster.iter().filter(|(_, seat)| seat.marks().fit);
-    let fit: Vec<(u8, NodeId)> = fit.map(|(slot, seat)| (slot, seat.id())).collect();
-    let least = (fit.len() / 2).min(FIT_SHARE);
+    let fit = roster.iter().filter(|(_, entry)| entry.marks().fit);
+    let fit: Vec<(u8, NodeId)> = fit.map(|(slot, entry)| (slot, entry.id())).collect();
+    let lower = (fit.len() / 2).min(FIT_SHARE);
     let mut gone = fit.iter().filter(|(slot, _)| away.contains(slot)).count();
     for &(slot, id) in &fit {
-        if gone < least && id != agent && !away.contains(&slot) {
+        if gone < lower && id != agent && !away.contains(&slot) {
             away.push(slot);
             gone += 1;
-        } else if fit.len() - gone < least && away.contains(&slot) {
+        } else if fit.len() - gone < lower && away.contains(&slot) {
             away.retain(|it| *it != slot);
             gone -= 1;
         }
@@ -239,29 +243,31 @@ pub(crate) fn share_fit(roster: &Roster, away: &mut Vec<u8>, agent: NodeId) {
 }
 
 /// Members that must end up in the same half.
-struct Together {
+struct SplitGroup {
     /// How much nearer they are to the second pole, in microseconds.
     lean: i64,
     slots: Vec<u8>,
 }
 
 /// Groups members by label, unless all have the same one.
-fn together(sides: Vec<(u8, u32, u32)>, label: impl Fn(u8) -> Option<Label>) -> Vec<Together> {
+fn together(sides: Vec<(u8, u32, u32)>, label: impl Fn(u8) -> Option<Label>) -> Vec<SplitGroup> {
     let mut labels = sides.iter().map(|&(slot, ..)| label(slot));
     let first = labels.next().flatten();
     let one_label = first.is_some() && labels.all(|it| it == first);
     let mut alone = Vec::new();
-    let mut of_label: BTreeMap<Label, Together> = BTreeMap::new();
+    let mut of_label: BTreeMap<Label, SplitGroup> = BTreeMap::new();
     for (slot, one, other) in sides {
         let lean = i64::from(one) - i64::from(other);
         match label(slot).filter(|_| !one_label) {
             Some(label) => {
                 let slots = Vec::new();
-                let group = of_label.entry(label).or_insert(Together { lean: 0, slots });
+                let group = of_label
+                    .entry(label)
+                    .or_insert(SplitGroup { lean: 0, slots });
                 group.lean += lean;
                 group.slots.push(slot);
             }
-            None => alone.push(Together {
+            None => alone.push(SplitGroup {
                 lean,
                 slots: vec![slot],
             }),
@@ -276,69 +282,69 @@ fn together(sides: Vec<(u8, u32, u32)>, label: impl Fn(u8) -> Option<Label>) -> 
 
 /// Returns up to `max` members, nearest to `place` first.
 pub(crate) fn nearest<'a>(
-    seats: impl Iterator<Item = (u8, &'a Seat)>,
+    entries: impl Iterator<Item = (u8, &'a MemberEntry)>,
     place: Place,
     max: usize,
 ) -> Vec<(Contact, Place)> {
-    let mut seats: Vec<_> = seats.collect();
-    seats.sort_by_key(|(slot, seat)| (seat.place.estimate_us(place), *slot));
-    let named = seats.into_iter().take(max);
+    let mut entries: Vec<_> = entries.collect();
+    entries.sort_by_key(|(slot, entry)| (entry.place.estimate_us(place), *slot));
+    let named = entries.into_iter().take(max);
     named
-        .map(|(_, seat)| (seat.contact.clone(), seat.place))
+        .map(|(_, entry)| (entry.contact.clone(), entry.place))
         .collect()
 }
 
 /// Returns up to `max` members that are far apart, because their delays locate a new node best.
 /// `from` selects the first, and each next one is farthest from those already chosen.
 pub(crate) fn spread<'a>(
-    seats: impl Iterator<Item = (u8, &'a Seat)>,
+    entries: impl Iterator<Item = (u8, &'a MemberEntry)>,
     from: usize,
     max: usize,
 ) -> Vec<(Contact, Place)> {
-    let mut left: Vec<&Seat> = seats.map(|(_, seat)| seat).collect();
-    let mut chosen: Vec<&Seat> = Vec::new();
+    let mut left: Vec<&MemberEntry> = entries.map(|(_, entry)| entry).collect();
+    let mut chosen: Vec<&MemberEntry> = Vec::new();
     let mut next = (!left.is_empty()).then(|| from % left.len());
     while let Some(at) = next.filter(|_| chosen.len() < max) {
         chosen.push(left.swap_remove(at));
-        let apart = |seat: &Seat| {
-            let us = chosen.iter().map(|it| seat.place.estimate_us(it.place));
+        let apart = |entry: &MemberEntry| {
+            let us = chosen.iter().map(|it| entry.place.estimate_us(it.place));
             us.min()
         };
         next = (0..left.len()).max_by_key(|&at| apart(left[at]));
     }
     let named = chosen.into_iter();
     named
-        .map(|seat| (seat.contact.clone(), seat.place))
+        .map(|entry| (entry.contact.clone(), entry.place))
         .collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{cluster::Standing, label::Marks};
+    use crate::{cluster::EntryStatus, label::MemberFlags};
 
-    fn seat(index: u32, x_ms: i32, up_s: u32, fit: bool) -> Seat {
-        Seat {
+    fn entry(index: u32, x_ms: i32, up_s: u32, fit: bool) -> MemberEntry {
+        MemberEntry {
             contact: Contact::bare(NodeId::from_index(index)),
             incarnation: 1,
             place: Place::at(Position([x_ms * 1_000, 0, 0], 1_000, 10)),
-            standing: Standing::of(Marks::of(fit), None).after(up_s),
+            status: EntryStatus::of(MemberFlags::of(fit), None).after(up_s),
             size: 1,
         }
     }
 
-    fn roster(seats: Vec<Seat>) -> Roster {
-        (0..).zip(seats).collect()
+    fn roster(entries: Vec<MemberEntry>) -> Roster {
+        (0..).zip(entries).collect()
     }
 
     #[test]
     fn deputies_are_fit_proven_and_central_in_this_order() {
         let roster = roster(vec![
-            seat(0, 0, 60, false),
-            seat(1, 50, 60, true),
-            seat(2, 10, 5, true),
-            seat(3, 11, 60, true),
-            seat(4, 9, 60, true),
+            entry(0, 0, 60, false),
+            entry(1, 50, 60, true),
+            entry(2, 10, 5, true),
+            entry(3, 11, 60, true),
+            entry(4, 9, 60, true),
         ]);
         let ranked = rank(&roster, Duration::from_secs(30), |_| true);
         assert_eq!(ranked, [3, 4, 1, 2]);
@@ -347,22 +353,26 @@ mod tests {
     #[test]
     fn unfit_members_are_deputies_only_as_last_resort() {
         let fit = [false, true, false, false];
-        let seats = fit.iter().zip(0..);
-        let seats = seats.map(|(&fit, index)| seat(index, 10, 60, fit));
-        let roster = roster(seats.collect());
+        let entries = fit.iter().zip(0..);
+        let entries = entries.map(|(&fit, index)| entry(index, 10, 60, fit));
+        let roster = roster(entries.collect());
         let proven = Duration::from_secs(30);
         assert_eq!(deputies(&[0, 2], &roster, proven, |_| true), [1]);
         // The only fit member is the agent.
         let agent = NodeId::from_index(1);
-        let others = |seat: &Seat| seat.id() != agent;
+        let others = |entry: &MemberEntry| entry.id() != agent;
         assert_eq!(deputies(&[2], &roster, proven, others), [2, 0, 3]);
     }
 
     #[test]
     fn deputies_keep_their_order_unless_another_is_clearly_better() {
         let at = |x_ms: &[i32]| {
-            let seats = x_ms.iter().zip(0..);
-            roster(seats.map(|(&x, index)| seat(index, x, 60, true)).collect())
+            let entries = x_ms.iter().zip(0..);
+            roster(
+                entries
+                    .map(|(&x, index)| entry(index, x, 60, true))
+                    .collect(),
+            )
         };
         let proven = Duration::from_secs(30);
         // Slot 2 is the most central, by a small margin.
@@ -385,11 +395,11 @@ mod tests {
     fn merge_prefers_nearby_sibling_with_free_capacity() {
         let here = Place::at(Position([0, 0, 0], 1_000, 10));
         let host = |up_s, x_ms, size| {
-            let seat = Seat {
+            let entry = MemberEntry {
                 size,
-                ..seat(0, x_ms, 60, true)
+                ..entry(0, x_ms, 60, true)
             };
-            host_rank(&seat, (10, here, Duration::from_secs(up_s)), &(16..48))
+            host_rank(&entry, (10, here, Duration::from_secs(up_s)), &(16..48))
         };
         let old = |x_ms, size| host(60, x_ms, size);
         assert!(old(20, 30) < old(10, 40), "the nearer one would split");
@@ -406,11 +416,11 @@ mod tests {
     #[test]
     fn split_separates_two_distant_groups() {
         let places = [0, 1, 2, 3, 80, 81, 82, 83];
-        let seats = places
+        let entries = places
             .iter()
             .zip(0..)
-            .map(|(&x, index)| seat(index, x, 0, true));
-        let roster = roster(seats.collect());
+            .map(|(&x, index)| entry(index, x, 0, true));
+        let roster = roster(entries.collect());
         let (one, other) = poles(&roster).unwrap();
         assert_ne!(
             one < 4,
@@ -435,8 +445,8 @@ mod tests {
     #[test]
     fn both_sides_of_a_split_get_fit_members() {
         let roster = |fit: &[u8]| -> Roster {
-            let seats = (0..8).map(|slot| (slot, seat(slot.into(), 0, 60, fit.contains(&slot))));
-            seats.collect()
+            let entries = (0..8).map(|slot| (slot, entry(slot.into(), 0, 60, fit.contains(&slot))));
+            entries.collect()
         };
         let agent = NodeId::from_index(0);
         let fit_away = |fit: &[u8], mut away: Vec<u8>| {
@@ -488,17 +498,17 @@ mod tests {
 
     #[test]
     fn member_without_position_is_not_a_pole() {
-        let mut seats: Vec<Seat> = (0..6).map(|index| seat(index, 0, 0, true)).collect();
-        seats[3].place = Place::default();
-        let (one, other) = poles(&roster(seats)).unwrap();
+        let mut entries: Vec<MemberEntry> = (0..6).map(|index| entry(index, 0, 0, true)).collect();
+        entries[3].place = Place::default();
+        let (one, other) = poles(&roster(entries)).unwrap();
         assert!(one != other && one != 3 && other != 3, "{one} and {other}");
     }
 
     #[test]
     fn finds_poles_without_any_positions() {
-        let blind = |index| Seat {
+        let blind = |index| MemberEntry {
             place: Place::default(),
-            ..seat(index, 0, 0, true)
+            ..entry(index, 0, 0, true)
         };
         let (one, other) = poles(&roster((0..5).map(blind).collect())).unwrap();
         assert_ne!(one, other);
@@ -508,11 +518,11 @@ mod tests {
     #[test]
     fn spread_selects_distant_members_from_any_start() {
         let at = [0, 1, 2, 50, 51, 90, 91];
-        let seats = at
+        let entries = at
             .iter()
             .zip(0..)
-            .map(|(&x, index)| seat(index, x, 0, true));
-        let roster = roster(seats.collect());
+            .map(|(&x, index)| entry(index, x, 0, true));
+        let roster = roster(entries.collect());
         let firsts: Vec<u32> = (0..7)
             .map(|from| {
                 let named = spread(roster.iter(), from, 3);
@@ -532,11 +542,11 @@ mod tests {
 
     #[test]
     fn the_nearest_come_first() {
-        let seats = [40, 10, 30, 20]
+        let entries = [40, 10, 30, 20]
             .iter()
             .zip(0..)
-            .map(|(&x, index)| seat(index, x, 0, true));
-        let roster = roster(seats.collect());
+            .map(|(&x, index)| entry(index, x, 0, true));
+        let roster = roster(entries.collect());
         let here = Place::at(Position([0, 0, 0], 1_000, 10));
         let named = nearest(roster.iter(), here, 2);
         let ids: Vec<u32> = named

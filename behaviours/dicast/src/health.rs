@@ -29,38 +29,38 @@ pub(crate) struct Health {
     /// 0 is healthy.
     level: u8,
     /// Whether a timer was late or a suspicion was refuted since the last heartbeat.
-    amiss: bool,
+    had_problem: bool,
     /// Set above [`FIT_MAX`], and cleared at level zero.
     unfit: bool,
     /// When the last stall was detected. Earlier time is already accounted for.
-    awake_since: Time,
+    last_stall: Time,
 }
 
 impl Health {
     /// Returns the minimum duration of a stall if the deadline `due` is more than `late_max`
     /// overdue, and counts it against the health. Each stall is returned only once.
-    pub(crate) fn overslept(
+    pub(crate) fn detect_stall(
         &mut self,
         now: Time,
         due: Time,
         late_max: Duration,
     ) -> Option<Duration> {
-        let slept = now.since(due.max(self.awake_since));
-        (slept > late_max).then(|| {
-            self.awake_since = now;
-            self.amiss = true;
-            slept
+        let stalled = now.since(due.max(self.last_stall));
+        (stalled > late_max).then(|| {
+            self.last_stall = now;
+            self.had_problem = true;
+            stalled
         })
     }
 
     /// Notes that a suspect turned out to be alive.
     pub(crate) const fn on_refuted(&mut self) {
-        self.amiss = true;
+        self.had_problem = true;
     }
 
     /// Updates the level at the end of a heartbeat interval.
     pub(crate) fn end_round(&mut self) {
-        self.level = if std::mem::take(&mut self.amiss) {
+        self.level = if std::mem::take(&mut self.had_problem) {
             LEVEL_MAX.min(self.level + 1)
         } else {
             self.level.saturating_sub(1)
@@ -69,7 +69,7 @@ impl Health {
     }
 
     /// Stretches a timeout by the health level.
-    pub(crate) fn patience(&self, healthy: Duration) -> Duration {
+    pub(crate) fn stretch(&self, healthy: Duration) -> Duration {
         healthy.saturating_mul(1 + u32::from(self.level))
     }
 
@@ -139,8 +139,8 @@ mod tests {
     #[test]
     fn waits_grow_with_each_level() {
         let second = Duration::from_secs(1);
-        assert_eq!(after("").patience(second), second);
-        assert_eq!(after("xx").patience(second), 3 * second);
+        assert_eq!(after("").stretch(second), second);
+        assert_eq!(after("xx").stretch(second), 3 * second);
         assert!(!after("xxx").resigns());
         assert!(after("xxxx").resigns());
     }
@@ -150,7 +150,7 @@ mod tests {
         let mut health = Health::default();
         let due = Time::from_millis(1_000);
         assert_eq!(
-            health.overslept(Time::from_millis(1_250), due, LATE_MAX),
+            health.detect_stall(Time::from_millis(1_250), due, LATE_MAX),
             None
         );
         health.end_round();
@@ -161,13 +161,13 @@ mod tests {
     fn reports_each_stall_once() {
         let mut health = Health::default();
         let due = Time::from_millis(1_000);
-        let slept = health.overslept(Time::from_millis(5_000), due, LATE_MAX);
-        assert_eq!(slept, Some(Duration::from_secs(4)));
+        let stalled = health.detect_stall(Time::from_millis(5_000), due, LATE_MAX);
+        assert_eq!(stalled, Some(Duration::from_secs(4)));
         assert_eq!(
-            health.overslept(Time::from_millis(5_100), due, LATE_MAX),
+            health.detect_stall(Time::from_millis(5_100), due, LATE_MAX),
             None
         );
-        let slept = health.overslept(Time::from_millis(6_000), due, LATE_MAX);
-        assert_eq!(slept, Some(Duration::from_secs(1)));
+        let stalled = health.detect_stall(Time::from_millis(6_000), due, LATE_MAX);
+        assert_eq!(stalled, Some(Duration::from_secs(1)));
     }
 }

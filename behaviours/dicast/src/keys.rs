@@ -108,7 +108,7 @@ impl Keys {
     }
 
     /// Whether another key fits. The member count occupies one entry.
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         self.iter().count() < KEYS_MAX
     }
 
@@ -235,7 +235,7 @@ mod tests {
             learn(&mut keys, key, of(1, 1));
         }
         assert_eq!(keys.iter().count(), KEYS_MAX);
-        assert!(!keys.has_room());
+        assert!(!keys.has_capacity());
     }
 
     #[test]

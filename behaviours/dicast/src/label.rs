@@ -11,15 +11,15 @@ use std::collections::BTreeMap;
 
 use opus_core::{ClusterRef, Contact, packed};
 
-use crate::cluster::{Roster, Seat};
+use crate::cluster::{MemberEntry, Roster};
 
 mod flags;
 
-pub use self::flags::{Label, Marks};
+pub use self::flags::{Label, MemberFlags};
 
 /// The number and location of a label's nodes. Agents exchange it as both request and reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Kin {
+pub struct LabelCount {
     /// The label.
     pub label: Label,
     /// Nodes of the label in the sender's level-1 cluster. For a dedicated cluster, this includes
@@ -35,7 +35,7 @@ pub struct Kin {
     pub asks: bool,
 }
 
-packed!(Kin {
+packed!(LabelCount {
     label,
     nodes,
     cluster,
@@ -46,7 +46,7 @@ packed!(Kin {
 
 /// An agent's instruction to its members of a label: join another cluster, which has more of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Gather {
+pub struct Colocate {
     /// Tag of their current cluster.
     pub tag: u16,
     /// The label.
@@ -55,7 +55,7 @@ pub struct Gather {
     pub agent: Contact,
 }
 
-packed!(Gather { tag, label, agent });
+packed!(Colocate { tag, label, agent });
 
 /// Returns the label that all members share, if any.
 pub(crate) fn common(roster: &Roster) -> Option<Label> {
@@ -71,8 +71,8 @@ pub fn owner(roster: &Roster, size_min: usize) -> Option<Label> {
 /// Groups the slots by label.
 pub(crate) fn groups(roster: &Roster) -> BTreeMap<Label, Vec<u8>> {
     let mut groups: BTreeMap<Label, Vec<u8>> = BTreeMap::new();
-    for (slot, seat) in roster.iter() {
-        if let Some(label) = seat.marks().label {
+    for (slot, entry) in roster.iter() {
+        if let Some(label) = entry.marks().label {
             groups.entry(label).or_default().push(slot);
         }
     }
@@ -81,7 +81,7 @@ pub(crate) fn groups(roster: &Roster) -> BTreeMap<Label, Vec<u8>> {
 
 /// Counts the members with a label.
 pub(crate) fn count(roster: &Roster, label: Label) -> usize {
-    let of_label = |(_, seat): &(u8, &Seat)| seat.marks().label == Some(label);
+    let of_label = |(_, entry): &(u8, &MemberEntry)| entry.marks().label == Some(label);
     roster.iter().filter(of_label).count()
 }
 
@@ -91,26 +91,26 @@ mod tests {
     use opus_model::Place;
 
     use super::*;
-    use crate::cluster::Standing;
+    use crate::cluster::EntryStatus;
 
-    pub(crate) fn seat(index: u32, label: Option<u8>) -> Seat {
-        let marks = Marks {
+    pub(crate) fn entry(index: u32, label: Option<u8>) -> MemberEntry {
+        let flags = MemberFlags {
             label: label.map(|byte| Label([byte; 16])),
-            ..Marks::of(true)
+            ..MemberFlags::of(true)
         };
-        Seat {
+        MemberEntry {
             contact: Contact::bare(NodeId::from_index(index)),
             incarnation: 1,
             place: Place::default(),
-            standing: Standing::of(marks, None),
+            status: EntryStatus::of(flags, None),
             size: 1,
         }
     }
 
     fn roster(labels: &[Option<u8>]) -> Roster {
-        let seats = (0..).zip(labels);
-        seats
-            .map(|(slot, label)| (slot, seat(u32::from(slot), *label)))
+        let entries = (0..).zip(labels);
+        entries
+            .map(|(slot, label)| (slot, entry(u32::from(slot), *label)))
             .collect()
     }
 
@@ -138,14 +138,14 @@ mod tests {
 
     #[test]
     fn closed_cluster_admits_only_its_label() {
-        let mut own = seat(1, Some(7)).marks();
+        let mut own = entry(1, Some(7)).marks();
         let label = own.label;
-        assert!(own.lets_in(None) && own.lets_in(label));
+        assert!(own.admits(None) && own.admits(label));
         own.closed = true;
-        assert!(!own.lets_in(None) && own.lets_in(label));
-        assert!(!own.lets_in(Some(Label([8; 16]))));
+        assert!(!own.admits(None) && own.admits(label));
+        assert!(!own.admits(Some(Label([8; 16]))));
         own.label = None;
-        assert!(!own.lets_in(None) && !own.lets_in(label));
+        assert!(!own.admits(None) && !own.admits(label));
     }
 
     #[test]
@@ -153,14 +153,14 @@ mod tests {
         for fit in [false, true] {
             for closed in [false, true] {
                 for label in [None, Some(Label([9; 16]))] {
-                    let marks = Marks { fit, label, closed };
-                    let bytes = pack::to_bytes(&marks);
+                    let flags = MemberFlags { fit, label, closed };
+                    let bytes = pack::to_bytes(&flags);
                     assert_eq!(bytes.len(), if label.is_some() { 17 } else { 1 });
-                    assert_eq!(pack::from_bytes::<Marks>(&bytes).unwrap(), marks);
+                    assert_eq!(pack::from_bytes::<MemberFlags>(&bytes).unwrap(), flags);
                 }
             }
         }
-        assert!(pack::from_bytes::<Marks>(&[8]).is_err());
-        assert!(pack::from_bytes::<Marks>(&[3, 1]).is_err());
+        assert!(pack::from_bytes::<MemberFlags>(&[8]).is_err());
+        assert!(pack::from_bytes::<MemberFlags>(&[3, 1]).is_err());
     }
 }

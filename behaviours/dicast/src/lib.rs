@@ -73,8 +73,10 @@ mod agent;
 pub mod aggregate;
 mod audit;
 pub mod cluster;
+mod collector;
 mod colocation;
 mod config;
+mod connections;
 mod contacts;
 mod ctx;
 mod decide;
@@ -83,7 +85,6 @@ mod event;
 mod health;
 mod keys;
 pub mod label;
-mod links;
 mod machine;
 mod membership;
 #[cfg(test)]
@@ -92,17 +93,16 @@ mod requests;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 mod timer;
-mod track;
 mod tree;
 mod values;
 pub mod wire;
 
 pub use crate::{
+    collector::Echo,
     config::{AgentConfig, Config, DiscoveryConfig, LivenessConfig, MembershipConfig},
     event::{Command, Event, Name, Refusal},
     keys::Definition,
     machine::Dicast,
-    track::Echo,
     values::query::Scope,
     wire::Message,
 };

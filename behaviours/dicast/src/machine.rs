@@ -15,11 +15,11 @@ use crate::{
     cluster::{Ancestor, View},
     colocation::Colocation,
     ctx::Ctx,
-    discovery::{directory::Directory, tree_merge::TreeMerge},
-    membership::{offers::Offers, relocation::Scout},
+    discovery::{directory::RootPublisher, tree_merge::TreeMerge},
+    membership::{offers::Offers, relocation::Relocation},
     requests::Requests,
     values::{
-        key_sync::KeyCare,
+        key_sync::KeySync,
         query::{self, Scope},
     },
 };
@@ -35,15 +35,15 @@ mod replies;
 pub struct Dicast {
     ctx: Ctx,
     requests: Requests,
-    relocation: Scout,
+    relocation: Relocation,
     offers: Offers,
     colocation: Colocation,
     tree_merge: TreeMerge,
-    directory: Directory,
-    key_sync: KeyCare,
+    directory: RootPublisher,
+    key_sync: KeySync,
     audits: Audits,
     /// The root in the last [`Event::RootChanged`](crate::Event::RootChanged).
-    root_told: Option<ClusterRef>,
+    announced_root: Option<ClusterRef>,
 }
 
 impl Dicast {
@@ -58,14 +58,14 @@ impl Dicast {
         Self {
             ctx: Ctx::new(config.into(), contact, incarnation, rng),
             requests: Requests::default(),
-            relocation: Scout::default(),
+            relocation: Relocation::default(),
             offers: Offers::new(),
             colocation: Colocation::default(),
             tree_merge: TreeMerge::default(),
-            directory: Directory::default(),
-            key_sync: KeyCare::default(),
+            directory: RootPublisher::default(),
+            key_sync: KeySync::default(),
             audits: Audits::default(),
-            root_told: None,
+            announced_root: None,
         }
     }
 
@@ -108,14 +108,14 @@ impl Dicast {
     /// first.
     // RENAME-PUB posts agent_views
     pub fn posts(&self) -> impl Iterator<Item = &View> {
-        self.ctx.tree.posts.values().map(|post| &post.view)
+        self.ctx.tree.roles.values().map(|role| &role.view)
     }
 
     /// Returns the parent's view of the cluster that this node leads at `level`, and that cluster's
     /// slot there.
     // RENAME-PUB seat_above parent_view
     pub fn seat_above(&self, level: u8) -> Option<(&View, u8)> {
-        let up = self.ctx.tree.posts.get(&level)?.up.as_ref()?;
+        let up = self.ctx.tree.roles.get(&level)?.up.as_ref()?;
         Some((&up.view, up.slot))
     }
 

@@ -4,7 +4,7 @@ use crate::aggregate::{Record, Summary};
 
 /// The way in which a level-1 agent misreports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Lie {
+pub(crate) enum Misreport {
     #[default]
     Nothing,
     /// It inflates the load reported to its parent.
@@ -12,12 +12,12 @@ pub(crate) enum Lie {
     /// It inflates all values in its snapshots.
     Members,
     /// It inflates the value of one slot in its snapshots.
-    Seat(u8),
+    MemberEntry(u8),
     /// It inflates all values except the receiver's own.
     Others,
 }
 
-impl Lie {
+impl Misreport {
     pub(crate) fn of_cluster(self, mut record: Record) -> Record {
         if let (Self::Parent, Summary::Sum(sum)) = (self, &mut record.summary) {
             *sum += 50.0 * record.count as f64;
@@ -26,7 +26,7 @@ impl Lie {
     }
 
     pub(crate) fn of_member(self, slot: u8, x: f64) -> f64 {
-        let lies = self == Self::Members || self == Self::Seat(slot);
-        if lies { x + 30.0 } else { x }
+        let inflates = self == Self::Members || self == Self::MemberEntry(slot);
+        if inflates { x + 30.0 } else { x }
     }
 }

@@ -11,13 +11,13 @@ use opus_model::Place;
 use crate::{
     Event, Message, Refusal,
     ctx::Ctx,
-    timer::{ASKED_MAX, CHECKS_MAX, Timer},
+    timer::{PINGS_MAX, REQUESTS_MAX, Timer},
     tree::release_if_empty,
-    wire::{Accuse, Verdict},
+    wire::{IndirectPing, PingResult},
 };
 
 /// Maximum number of pings in progress at which requests from other members are still served.
-const OBSERVED_MAX: usize = 32;
+const SERVED_MAX: usize = 32;
 
 /// Pings before a suspect counts as silent.
 const TRIES: u8 = 2;
@@ -25,42 +25,42 @@ const TRIES: u8 = 2;
 /// The requests in progress, by number.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Requests {
-    checks: BTreeMap<u64, Check>,
-    questions: BTreeMap<u64, Asked>,
-    measures: BTreeMap<u64, Measurement>,
+    pings: BTreeMap<u64, PendingPing>,
+    indirect_pings: BTreeMap<u64, PendingIndirectPing>,
+    measurements: BTreeMap<u64, Measurement>,
     /// The last number assigned. Numbers increase, so the smallest key is the oldest request.
     number: u64,
 }
 
 /// Purpose of a ping.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Why {
+pub(crate) enum PingPurpose {
     /// Checks the agent of this node's cluster at this level.
     Agent(u8),
     /// Checks a member, given by level and slot.
     Member(u8, u8),
     /// Serves another member's indirect ping.
-    Observe { asker: NodeId, nonce: u64 },
+    Indirect { asker: NodeId, nonce: u64 },
 }
 
 /// A ping in progress.
 #[derive(Clone, Debug)]
-pub(crate) struct Check {
+pub(crate) struct PendingPing {
     pub(crate) of: Contact,
-    pub(crate) why: Why,
+    pub(crate) purpose: PingPurpose,
     pub(crate) tries: u8,
 }
 
 /// An indirect ping in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Asked {
-    whom: NodeId,
-    what: Question,
+struct PendingIndirectPing {
+    peer: NodeId,
+    purpose: IndirectPingPurpose,
 }
 
 /// Purpose of an indirect ping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Question {
+pub(crate) enum IndirectPingPurpose {
     /// Confirms that the agent at this level is silent.
     Agent(u8),
     /// Checks a member, given by level and slot.
@@ -72,7 +72,7 @@ pub(crate) enum Question {
 /// A delay measurement in progress.
 #[derive(Clone, Debug)]
 pub(crate) struct Measurement {
-    pub(crate) purpose: Purpose,
+    pub(crate) purpose: MeasurementPurpose,
     /// Targets without a result yet.
     left: Vec<NodeId>,
     /// Round-trip times of the reached targets, in microseconds.
@@ -81,20 +81,20 @@ pub(crate) struct Measurement {
 
 /// Purpose of a measurement.
 #[derive(Clone, Debug)]
-pub(crate) enum Purpose {
+pub(crate) enum MeasurementPurpose {
     /// Selects the child cluster in which a join search for level `target` continues.
-    Seek {
+    JoinSearch {
         target: u8,
         level: u8,
         agents: Vec<(Contact, Place)>,
     },
     /// Compares clusters of this level during relocation.
-    Scout {
+    Relocation {
         level: u8,
         agents: Vec<(Contact, Place)>,
     },
     /// Selects this node's side in a split.
-    Poles {
+    SplitProbe {
         agent: NodeId,
         tag: u16,
         slot: u8,
@@ -106,80 +106,90 @@ pub(crate) enum Purpose {
 impl Requests {
     /// Abandons all requests. Numbering continues, so late replies match no new request.
     pub(crate) fn clear(&mut self) {
-        self.checks.clear();
-        self.questions.clear();
-        self.measures.clear();
+        self.pings.clear();
+        self.indirect_pings.clear();
+        self.measurements.clear();
     }
 
     /// Frees the empty maps.
     pub(crate) fn release_memory(&mut self) {
-        release_if_empty(&mut self.checks);
-        release_if_empty(&mut self.questions);
-        release_if_empty(&mut self.measures);
+        release_if_empty(&mut self.pings);
+        release_if_empty(&mut self.indirect_pings);
+        release_if_empty(&mut self.measurements);
     }
 
     #[cfg(test)]
-    pub(crate) fn pings(&self) -> impl Iterator<Item = &Check> {
-        self.checks.values()
+    pub(crate) fn pings(&self) -> impl Iterator<Item = &PendingPing> {
+        self.pings.values()
     }
 
     #[cfg(test)]
     pub(crate) fn indirect_ping_count(&self) -> usize {
-        self.questions.len()
+        self.indirect_pings.len()
     }
 
     #[cfg(test)]
     pub(crate) fn measurement_count(&self) -> usize {
-        self.measures.len()
+        self.measurements.len()
     }
 
     #[cfg(test)]
     pub(crate) fn in_progress(&self) -> impl std::fmt::Debug {
-        (&self.checks, &self.questions, &self.measures)
+        (&self.pings, &self.indirect_pings, &self.measurements)
     }
 
-    /// Pings `of` for the purpose `why`. Overflow: the ping is dropped. Pings of this node's agents
+    /// Pings `of` for the given purpose. Overflow: the ping is dropped. Pings of this node's agents
     /// always fit, and requests from other members cannot displace pings of its own members.
-    pub(crate) fn ping(&mut self, ctx: &mut Ctx, now: Time, of: Contact, why: Why) {
-        let room = match why {
-            Why::Agent(_) => CHECKS_MAX,
-            Why::Member(..) => CHECKS_MAX - usize::from(LEVELS_MAX),
-            Why::Observe { .. } => OBSERVED_MAX,
+    pub(crate) fn ping(&mut self, ctx: &mut Ctx, now: Time, of: Contact, purpose: PingPurpose) {
+        let capacity = match purpose {
+            PingPurpose::Agent(_) => PINGS_MAX,
+            PingPurpose::Member(..) => PINGS_MAX - usize::from(LEVELS_MAX),
+            PingPurpose::Indirect { .. } => SERVED_MAX,
         };
-        if self.checks.len() >= room {
+        if self.pings.len() >= capacity {
             return;
         }
         let nonce = self.next_number();
-        ctx.send_to(now, &of, Message::Check(nonce));
-        let check = Check { of, why, tries: 1 };
-        self.checks.insert(nonce, check);
-        let apart = ctx.health.patience(ctx.config.liveness.ping_interval);
-        ctx.timers.set(Timer::Check(nonce), now + apart);
+        ctx.send_to(now, &of, Message::Ping(nonce));
+        let ping = PendingPing {
+            of,
+            purpose,
+            tries: 1,
+        };
+        self.pings.insert(nonce, ping);
+        let apart = ctx.health.stretch(ctx.config.liveness.ping_interval);
+        ctx.timers.set(Timer::Ping(nonce), now + apart);
     }
 
     /// Repeats a ping that timed out. Returns its purpose if that was the last attempt.
-    pub(crate) fn retry_ping(&mut self, ctx: &mut Ctx, now: Time, nonce: u64) -> Option<Why> {
-        let check = self.checks.get_mut(&nonce)?;
+    pub(crate) fn retry_ping(
+        &mut self,
+        ctx: &mut Ctx,
+        now: Time,
+        nonce: u64,
+    ) -> Option<PingPurpose> {
+        let ping = self.pings.get_mut(&nonce)?;
         // An unconnected peer needs a dial of three round trips first. Members get more attempts
         // too, so that distance does not cause an eviction.
-        let near = matches!(check.why, Why::Agent(_)) && ctx.links.is_connected(check.of.id);
+        let near =
+            matches!(ping.purpose, PingPurpose::Agent(_)) && ctx.links.is_connected(ping.of.id);
         let tries = if near { TRIES } else { 2 * TRIES };
-        if check.tries >= tries {
-            return self.checks.remove(&nonce).map(|check| check.why);
+        if ping.tries >= tries {
+            return self.pings.remove(&nonce).map(|ping| ping.purpose);
         }
-        check.tries += 1;
-        let to = check.of.id;
-        let suspected = match check.why {
-            Why::Agent(_) => true,
-            Why::Member(level, slot) => ctx.tree.is_suspected(level, slot),
-            Why::Observe { .. } => false,
+        ping.tries += 1;
+        let to = ping.of.id;
+        let suspected = match ping.purpose {
+            PingPurpose::Agent(_) => true,
+            PingPurpose::Member(level, slot) => ctx.tree.is_suspected(level, slot),
+            PingPurpose::Indirect { .. } => false,
         };
         if suspected {
             ctx.report_unresponsive(now, to);
         }
-        ctx.send(now, to, Message::Check(nonce));
-        let apart = ctx.health.patience(ctx.config.liveness.ping_interval);
-        ctx.timers.set(Timer::Check(nonce), now + apart);
+        ctx.send(now, to, Message::Ping(nonce));
+        let apart = ctx.health.stretch(ctx.config.liveness.ping_interval);
+        ctx.timers.set(Timer::Ping(nonce), now + apart);
         None
     }
 
@@ -190,24 +200,31 @@ impl Requests {
         now: Time,
         to: &Contact,
         about: Contact,
-        what: Question,
+        purpose: IndirectPingPurpose,
     ) {
-        if self.questions.len() >= ASKED_MAX
-            && let Some((oldest, _)) = self.questions.pop_first()
+        if self.indirect_pings.len() >= REQUESTS_MAX
+            && let Some((oldest, _)) = self.indirect_pings.pop_first()
         {
-            ctx.timers.clear(Timer::Question(oldest));
+            ctx.timers.clear(Timer::IndirectPing(oldest));
         }
         let nonce = self.next_number();
-        let whom = to.id;
-        self.questions.insert(nonce, Asked { whom, what });
-        let patience = ctx.config.liveness.ping_interval * u32::from(3 * TRIES);
-        ctx.timers.set(Timer::Question(nonce), now + patience);
-        ctx.send_to(now, to, Message::Accuse(Accuse { nonce, about }));
+        let peer = to.id;
+        self.indirect_pings
+            .insert(nonce, PendingIndirectPing { peer, purpose });
+        let timeout = ctx.config.liveness.ping_interval * u32::from(3 * TRIES);
+        ctx.timers.set(Timer::IndirectPing(nonce), now + timeout);
+        ctx.send_to(
+            now,
+            to,
+            Message::IndirectPing(IndirectPing { nonce, about }),
+        );
     }
 
     /// Whether an indirect ping for this purpose is in progress.
-    pub(crate) fn has_indirect_ping(&self, what: Question) -> bool {
-        self.questions.values().any(|asked| asked.what == what)
+    pub(crate) fn has_indirect_ping(&self, purpose: IndirectPingPurpose) -> bool {
+        self.indirect_pings
+            .values()
+            .any(|asked| asked.purpose == purpose)
     }
 
     pub(crate) fn serve_indirect_ping(
@@ -215,45 +232,48 @@ impl Requests {
         ctx: &mut Ctx,
         now: Time,
         from: NodeId,
-        accuse: Accuse,
+        request: IndirectPing,
     ) {
-        let why = Why::Observe {
+        let purpose = PingPurpose::Indirect {
             asker: from,
-            nonce: accuse.nonce,
+            nonce: request.nonce,
         };
         if !ctx.tree.shares_cluster_with(from) {
             // Unknown peers must not make this node dial arbitrary addresses.
             return;
         }
-        let ours = accuse.about.id == ctx.id();
-        if ours || ctx.tree.is_silent_agent(accuse.about.id) {
-            let verdict = Verdict {
-                nonce: accuse.nonce,
+        let ours = request.about.id == ctx.id();
+        if ours || ctx.tree.is_silent_agent(request.about.id) {
+            let result = PingResult {
+                nonce: request.nonce,
                 alive: ours,
             };
-            ctx.send(now, from, Message::Verdict(verdict));
+            ctx.send(now, from, Message::PingResult(result));
             return;
         }
-        self.ping(ctx, now, accuse.about, why);
+        self.ping(ctx, now, request.about, purpose);
     }
 
     /// Ends the ping that a reply from `from` answers, and returns its purpose.
-    pub(crate) fn finish_ping(&mut self, ctx: &mut Ctx, from: NodeId, nonce: u64) -> Option<Why> {
-        self.checks
-            .get(&nonce)
-            .filter(|check| check.of.id == from)?;
+    pub(crate) fn finish_ping(
+        &mut self,
+        ctx: &mut Ctx,
+        from: NodeId,
+        nonce: u64,
+    ) -> Option<PingPurpose> {
+        self.pings.get(&nonce).filter(|ping| ping.of.id == from)?;
         self.cancel_ping(ctx, nonce)
     }
 
     /// Ends a ping and returns its purpose.
-    pub(crate) fn cancel_ping(&mut self, ctx: &mut Ctx, nonce: u64) -> Option<Why> {
-        ctx.timers.clear(Timer::Check(nonce));
-        self.checks.remove(&nonce).map(|check| check.why)
+    pub(crate) fn cancel_ping(&mut self, ctx: &mut Ctx, nonce: u64) -> Option<PingPurpose> {
+        ctx.timers.clear(Timer::Ping(nonce));
+        self.pings.remove(&nonce).map(|ping| ping.purpose)
     }
 
     /// Returns the nonces of the pings to `peer`.
     pub(crate) fn pings_to(&self, peer: NodeId) -> Vec<u64> {
-        let pings = self.checks.iter().filter(|(_, check)| check.of.id == peer);
+        let pings = self.pings.iter().filter(|(_, ping)| ping.of.id == peer);
         pings.map(|(&nonce, _)| nonce).collect()
     }
 
@@ -263,14 +283,14 @@ impl Requests {
         ctx: &mut Ctx,
         from: NodeId,
         nonce: u64,
-    ) -> Option<Question> {
+    ) -> Option<IndirectPingPurpose> {
         let purpose = self
-            .questions
+            .indirect_pings
             .get(&nonce)
-            .filter(|it| it.whom == from)?
-            .what;
-        self.questions.remove(&nonce);
-        ctx.timers.clear(Timer::Question(nonce));
+            .filter(|it| it.peer == from)?
+            .purpose;
+        self.indirect_pings.remove(&nonce);
+        ctx.timers.clear(Timer::IndirectPing(nonce));
         Some(purpose)
     }
 
@@ -280,10 +300,10 @@ impl Requests {
         ctx: &mut Ctx,
         now: Time,
         nonce: u64,
-    ) -> Option<Question> {
-        let asked = self.questions.remove(&nonce)?;
-        ctx.report_unresponsive(now, asked.whom);
-        Some(asked.what)
+    ) -> Option<IndirectPingPurpose> {
+        let asked = self.indirect_pings.remove(&nonce)?;
+        ctx.report_unresponsive(now, asked.peer);
+        Some(asked.purpose)
     }
 
     /// Records the result for one target. Returns whether the measurement is complete.
@@ -294,7 +314,7 @@ impl Requests {
         peer: NodeId,
         rtt_us: Option<u32>,
     ) -> bool {
-        let Some(measurement) = self.measures.get_mut(&id) else {
+        let Some(measurement) = self.measurements.get_mut(&id) else {
             ctx.refuse(id, Refusal::UnknownMeasurement);
             return false;
         };
@@ -306,7 +326,7 @@ impl Requests {
     /// Ends a measurement and returns its results so far.
     pub(crate) fn finish_measurement(&mut self, ctx: &mut Ctx, id: u64) -> Option<Measurement> {
         ctx.timers.clear(Timer::Measure(id));
-        self.measures.remove(&id)
+        self.measurements.remove(&id)
     }
 
     /// Asks the node to measure the delays to `targets`.
@@ -315,10 +335,10 @@ impl Requests {
         ctx: &mut Ctx,
         now: Time,
         targets: Vec<Contact>,
-        purpose: Purpose,
+        purpose: MeasurementPurpose,
     ) {
-        if self.measures.len() >= ASKED_MAX
-            && let Some((id, _)) = self.measures.pop_first()
+        if self.measurements.len() >= REQUESTS_MAX
+            && let Some((id, _)) = self.measurements.pop_first()
         {
             ctx.timers.clear(Timer::Measure(id));
         }
@@ -328,7 +348,7 @@ impl Requests {
             left: targets.iter().map(|target| target.id).collect(),
             rtts: Vec::new(),
         };
-        self.measures.insert(id, measurement);
+        self.measurements.insert(id, measurement);
         ctx.timers.set(
             Timer::Measure(id),
             now + ctx.config.membership.measure_timeout,

@@ -8,13 +8,14 @@ use opus_model::{Place, Position};
 
 use crate::{
     Definition, Dicast, Echo, Message,
-    aggregate::{Change, KeyId, Report, Roll, Row},
-    cluster::{Roster, SEATS_MAX, Seat, Standing, View},
-    label::{Gather, Kin, Label, Marks},
+    aggregate::{AuditRow, Change, KeyId, Report, Snapshot},
+    cluster::{EntryStatus, MemberEntry, Roster, SEATS_MAX, View},
+    label::{Colocate, Label, LabelCount, MemberFlags},
     wire::{
-        Accuse, Audit, Audited, Beat, Claim, Compare, Entry, Fenced, Got, Grant, Hello, Join,
-        Leave, Liar, Merge, Merged, Moved, Office, Places, Poles, Pulse, Push, Renewed, Sides,
-        Specs, Takeover, Twin, Twinned, Verdict, Welcome, Widths,
+        Accusation, AgentHeartbeat, Audit, AuditReply, EntryUpdate, Fenced, Grant, Heartbeat,
+        Hello, IndirectPing, Join, Leave, Merge, Merged, PingResult, Push, PushAck, Redirect,
+        Reshape, Reshaped, RoleClaim, RoleTransfer, SlotAdjustment, Specs, SplitDelays, SplitProbe,
+        Takeover, ViewDelta, ViewDigest, Welcome, Widths,
     },
 };
 
@@ -37,32 +38,32 @@ pub fn known(machine: &Dicast) -> Vec<ClusterRef> {
 
 /// Draws a message for a machine that knows these clusters. It may be invalid.
 pub fn message(draw: &mut Draw<'_>, known: &[ClusterRef]) -> Message {
-    Words { draw, known }.message()
+    MessageGenerator { draw, known }.message()
 }
 
 /// The range from which a number is drawn.
-enum Reach {
+enum DrawRange {
     /// The few values in use; the common case.
     Few,
     /// All valid values.
-    Lawful,
+    Valid,
     /// All values of the type.
     Any,
 }
 
-struct Words<'a, 'b> {
+struct MessageGenerator<'a, 'b> {
     draw: &'a mut Draw<'b>,
     known: &'a [ClusterRef],
 }
 
-impl Words<'_, '_> {
+impl MessageGenerator<'_, '_> {
     fn message(&mut self) -> Message {
         match self.draw.below(5) {
-            0 => self.life(),
+            0 => self.membership(),
             1 => self.values(),
-            2 => self.change_of_hands(),
+            2 => self.role_change(),
             3 => self.audit(),
-            _ => self.change_of_shape(),
+            _ => self.tree_change(),
         }
     }
 
@@ -84,31 +85,31 @@ impl Words<'_, '_> {
         self.cluster().tag()
     }
 
-    fn reach(&mut self) -> Reach {
+    fn draw_range(&mut self) -> DrawRange {
         match self.draw.any::<u8>() & 0x0f {
-            0 => Reach::Any,
-            1..5 => Reach::Lawful,
-            _ => Reach::Few,
+            0 => DrawRange::Any,
+            1..5 => DrawRange::Valid,
+            _ => DrawRange::Few,
         }
     }
 
     fn slot(&mut self) -> u8 {
-        let reach = self.reach();
+        let draw_range = self.draw_range();
         let slot: u8 = self.draw.any();
-        match reach {
-            Reach::Few => slot % 6,
-            Reach::Lawful => slot % SLOTS,
-            Reach::Any => slot,
+        match draw_range {
+            DrawRange::Few => slot % 6,
+            DrawRange::Valid => slot % SLOTS,
+            DrawRange::Any => slot,
         }
     }
 
     fn level(&mut self) -> u8 {
-        let reach = self.reach();
+        let draw_range = self.draw_range();
         let level: u8 = self.draw.any();
-        match reach {
-            Reach::Few => 1 + level % LEVELS_MAX.min(3),
-            Reach::Lawful => 1 + level % LEVELS_MAX,
-            Reach::Any => level,
+        match draw_range {
+            DrawRange::Few => 1 + level % LEVELS_MAX.min(3),
+            DrawRange::Valid => 1 + level % LEVELS_MAX,
+            DrawRange::Any => level,
         }
     }
 
@@ -124,8 +125,8 @@ impl Words<'_, '_> {
         Label([label; 16])
     }
 
-    fn marks(&mut self) -> Marks {
-        Marks {
+    fn marks(&mut self) -> MemberFlags {
+        MemberFlags {
             fit: self.draw.flag(),
             label: self.draw.share(2).then(|| self.label()),
             closed: self.draw.share(1),
@@ -133,30 +134,30 @@ impl Words<'_, '_> {
     }
 
     /// Draws a member entry for a cluster of this level.
-    fn seat(&mut self, level: u8) -> Seat {
+    fn entry(&mut self, level: u8) -> MemberEntry {
         let above = (level > 1) ^ self.draw.share(1);
         let contact = self.draw.contact();
         let incarnation = u64::from(self.draw.small());
-        let (place, marks) = (self.place(), self.marks());
+        let (place, flags) = (self.place(), self.marks());
         let up_s = self.draw.any();
         let child = above.then(|| self.cluster());
-        Seat {
+        MemberEntry {
             contact,
             incarnation,
             place,
-            standing: Standing::of(marks, child).after(up_s),
+            status: EntryStatus::of(flags, child).after(up_s),
             size: self.draw.small(),
         }
     }
 
     fn view(&mut self, level: u8) -> View {
-        let most = if self.draw.share(1) { SEATS_MAX } else { 6 };
-        let count = usize::from(self.draw.any::<u8>()) % (most + 1);
+        let upper = if self.draw.share(1) { SEATS_MAX } else { 6 };
+        let count = usize::from(self.draw.any::<u8>()) % (upper + 1);
         let mut roster = Roster::default();
         for _ in 0..count {
             let slot = self.slot() % SLOTS;
-            let seat = self.seat(level);
-            roster.put(slot, seat);
+            let entry = self.entry(level);
+            roster.put(slot, entry);
         }
         View {
             cluster: self.cluster(),
@@ -205,7 +206,7 @@ impl Words<'_, '_> {
             }]));
         }
         Report {
-            beat: self.draw.small(),
+            number: self.draw.small(),
             seq: self.draw.small(),
             round: self.draw.small(),
             age: self.span(),
@@ -216,7 +217,7 @@ impl Words<'_, '_> {
     }
 
     /// Draws a snapshot with arbitrary column bytes.
-    fn roll(&mut self) -> Option<Roll> {
+    fn snapshot(&mut self) -> Option<Snapshot> {
         let columns = (0..self.draw.below(3)).map(|_| {
             let key = KeyId(self.draw.small16());
             let bytes = (0..self.draw.below(24)).map(|_| self.draw.any());
@@ -227,7 +228,7 @@ impl Words<'_, '_> {
         let base: u8 = self.draw.any();
         let keys = self.draw.any();
         let age = self.span();
-        self.draw.maybe(|_| Roll {
+        self.draw.maybe(|_| Snapshot {
             number: number % 4,
             base: base % 4,
             keys,
@@ -236,8 +237,8 @@ impl Words<'_, '_> {
         })
     }
 
-    fn pulse(&mut self) -> Pulse {
-        Pulse {
+    fn heartbeat(&mut self) -> AgentHeartbeat {
+        AgentHeartbeat {
             tag: self.tag(),
             view: self.draw.any(),
             path: self.draw.any(),
@@ -246,41 +247,41 @@ impl Words<'_, '_> {
             pushed: self.draw.small(),
             own_age: self.span(),
             above_age: self.span(),
-            beside_age: self.span(),
-            roll: self.roll(),
+            sibling_age: self.span(),
+            snapshot: self.snapshot(),
         }
     }
 
     /// Draws a heartbeat, ping or join message.
-    fn life(&mut self) -> Message {
+    fn membership(&mut self) -> Message {
         let level = self.level();
         match self.draw.below(13) {
             0..3 => {
                 let child = self.draw.flag().then(|| self.cluster());
-                Message::Beat(Beat {
+                Message::Heartbeat(Heartbeat {
                     tag: self.tag(),
                     slot: self.slot(),
                     seq: self.draw.small(),
                     size: child.map_or(1, |_| self.draw.any()),
-                    marks: self.marks(),
+                    flags: self.marks(),
                     place: self.place(),
                     child,
                     keys: self.draw.any(),
                     echo: self.echo(),
                     pushed: self.draw.small(),
                     urgent: self.draw.flag(),
-                    lacks_roll: self.draw.flag(),
+                    lacks_snapshot: self.draw.flag(),
                     report: self.draw.flag().then(|| self.report()),
                 })
             }
-            3 => Message::Pulse(self.pulse()),
-            4 => Message::Check(self.draw.any()),
-            5 => Message::Alive(u64::from(self.draw.small())),
-            6 => Message::Accuse(Accuse {
+            3 => Message::AgentHeartbeat(self.heartbeat()),
+            4 => Message::Ping(self.draw.any()),
+            5 => Message::Pong(u64::from(self.draw.small())),
+            6 => Message::IndirectPing(IndirectPing {
                 nonce: self.draw.any(),
                 about: self.draw.contact(),
             }),
-            7 => Message::Verdict(Verdict {
+            7 => Message::PingResult(PingResult {
                 nonce: u64::from(self.draw.small()),
                 alive: self.draw.flag(),
             }),
@@ -289,12 +290,12 @@ impl Words<'_, '_> {
                 at: self.draw.any::<u8>() % 4,
                 moves: self.draw.flag(),
                 counted: self.draw.flag(),
-                seat: self.seat(level),
+                entry: self.entry(level),
             }),
             9 => {
                 let count = self.draw.below(5);
                 let agents = (0..count).map(|_| (self.draw.contact(), self.place()));
-                Message::Places(Places {
+                Message::Redirect(Redirect {
                     level,
                     agents: Few(agents.collect()),
                     same: self.draw.flag(),
@@ -303,18 +304,18 @@ impl Words<'_, '_> {
             10 => Message::Welcome(self.welcome(level)),
             11 => Message::Busy((level, self.span())),
             _ => match self.draw.below(7) {
-                0 => Message::Ask(self.tag()),
+                0 => Message::GetView(self.tag()),
                 5 => {
                     let welcome = self.welcome(level);
-                    Message::Compare(Compare::of(&welcome.view, &welcome.path))
+                    Message::ViewDigest(ViewDigest::of(&welcome.view, &welcome.path))
                 }
                 6 => {
                     let (is, has) = (self.welcome(level), self.welcome(level));
-                    let has = Compare::of(&has.view, &has.path);
-                    Message::Renewed(Renewed::of(&is.view, is.slot, is.path, &has))
+                    let has = ViewDigest::of(&has.view, &has.path);
+                    Message::ViewDelta(ViewDelta::of(&is.view, is.slot, is.path, &has))
                 }
-                1 => Message::Stranger(self.tag()),
-                2 => Message::AskPath(self.tag()),
+                1 => Message::NotMember(self.tag()),
+                2 => Message::GetPath(self.tag()),
                 3 => Message::Path((self.tag(), self.welcome(level).path)),
                 _ => Message::Leave(Leave {
                     tag: self.tag(),
@@ -336,7 +337,7 @@ impl Words<'_, '_> {
                 last: self.draw.small(),
                 records: self.draw.packed(300).unwrap_or_default(),
             }),
-            1 => Message::Got(Got {
+            1 => Message::PushAck(PushAck {
                 tag: self.tag(),
                 slot: self.slot(),
                 pushed: self.draw.small(),
@@ -346,7 +347,7 @@ impl Words<'_, '_> {
                 round: self.draw.small(),
                 widths: self.draw.packed(60).unwrap_or_default(),
             }),
-            3 => Message::Full(self.tag()),
+            3 => Message::GetFullReport(self.tag()),
             _ => {
                 let key = KeyId(self.draw.small16());
                 let owner: NodeId = self.draw.node();
@@ -375,47 +376,47 @@ impl Words<'_, '_> {
                 keys: Few((0..count).map(|_| KeyId(self.draw.small16())).collect()),
             }),
             1 => {
-                let rows = (0..count).map(|_| Row {
+                let rows = (0..count).map(|_| AuditRow {
                     key: KeyId(self.draw.small16()),
                     value: self.draw.any(),
-                    slack: self.draw.any(),
+                    error_bound: self.draw.any(),
                     count: self.draw.any(),
                     missing: self.draw.small(),
                     age: self.span(),
                 });
                 let rows = Few(rows.collect());
-                Message::Audited(Audited {
+                Message::AuditReply(AuditReply {
                     cluster,
                     member,
                     rows,
                 })
             }
-            _ => Message::Liar(Liar {
+            _ => Message::Accusation(Accusation {
                 cluster,
                 agent: self.draw.node(),
                 rank: self.slot(),
                 own: self.draw.flag(),
                 others: self.draw.flag(),
                 sure: self.draw.flag(),
-                seat: self.seat(2),
+                entry: self.entry(2),
             }),
         }
     }
 
     /// Draws a roster update or a message that moves an agent role.
-    fn change_of_hands(&mut self) -> Message {
+    fn role_change(&mut self) -> Message {
         let level = self.level();
         match self.draw.below(6) {
-            0 => Message::Moved(Moved {
+            0 => Message::EntryUpdate(EntryUpdate {
                 tag: self.tag(),
                 slot: self.slot(),
-                seat: self.draw.flag().then(|| self.seat(level)),
+                entry: self.draw.flag().then(|| self.entry(level)),
                 deputies: Few(vec![self.slot()]),
             }),
-            1 => Message::Claim(Claim {
+            1 => Message::RoleClaim(RoleClaim {
                 cluster: self.cluster(),
-                seat: self.seat(2),
-                yields: self.draw.flag(),
+                entry: self.entry(2),
+                voluntary: self.draw.flag(),
             }),
             2 => Message::Grant(Grant {
                 old: self.cluster(),
@@ -433,7 +434,7 @@ impl Words<'_, '_> {
                 agent: self.draw.contact(),
                 slot: self.slot(),
             }),
-            _ => Message::Office(Box::new(Office {
+            _ => Message::RoleTransfer(Box::new(RoleTransfer {
                 old: self.cluster(),
                 view: self.view(level),
                 up: self
@@ -441,7 +442,7 @@ impl Words<'_, '_> {
                     .flag()
                     .then(|| self.welcome(level.saturating_add(1))),
                 far: Few(vec![self.draw.contact()]),
-                books: Few(vec![Entry {
+                adjustments: Few(vec![SlotAdjustment {
                     slot: self.slot(),
                     double: self.draw.any(),
                     left: self.span(),
@@ -454,25 +455,25 @@ impl Words<'_, '_> {
     }
 
     /// Draws a message that changes the shape of the tree.
-    fn change_of_shape(&mut self) -> Message {
+    fn tree_change(&mut self) -> Message {
         let level = self.level();
         match self.draw.below(10) {
-            0 => Message::Twin(Twin {
+            0 => Message::Reshape(Reshape {
                 cluster: self.cluster(),
-                add: self.draw.flag().then(|| self.seat(2)),
+                add: self.draw.flag().then(|| self.entry(2)),
                 absorb: self.draw.flag().then(|| self.cluster()),
             }),
-            1 => Message::Twinned(Twinned {
+            1 => Message::Reshaped(Reshaped {
                 old: self.cluster(),
                 cluster: self.cluster(),
                 slot: self.draw.flag().then(|| self.slot()),
             }),
-            2 => Message::Poles(Poles {
+            2 => Message::SplitProbe(SplitProbe {
                 tag: self.tag(),
                 one: self.draw.contact(),
                 other: self.draw.contact(),
             }),
-            3 => Message::Sides(Sides {
+            3 => Message::SplitDelays(SplitDelays {
                 tag: self.tag(),
                 slot: self.slot(),
                 one_us: self.draw.any(),
@@ -481,7 +482,7 @@ impl Words<'_, '_> {
             4 => Message::Merge(Merge {
                 view: self.view(level),
                 missing: self.draw.any(),
-                books: Few(vec![Entry {
+                adjustments: Few(vec![SlotAdjustment {
                     slot: self.slot(),
                     double: self.draw.any(),
                     left: self.span(),
@@ -492,11 +493,11 @@ impl Words<'_, '_> {
                 Message::Merged(Merged {
                     old: self.cluster(),
                     cluster: self.cluster(),
-                    seats: Few((0..count).map(|_| (self.slot(), self.slot())).collect()),
+                    slot_map: Few((0..count).map(|_| (self.slot(), self.slot())).collect()),
                 })
             }
-            6 => Message::Crown(self.cluster()),
-            7 => Message::Kin(Kin {
+            6 => Message::BecomeRoot(self.cluster()),
+            7 => Message::LabelCount(LabelCount {
                 label: self.label(),
                 nodes: self.draw.any(),
                 cluster: self.cluster(),
@@ -504,7 +505,7 @@ impl Words<'_, '_> {
                 parent: self.draw.flag().then(|| self.draw.contact()),
                 asks: self.draw.flag(),
             }),
-            8 => Message::Gather(Gather {
+            8 => Message::Colocate(Colocate {
                 tag: self.tag(),
                 label: self.label(),
                 agent: self.draw.contact(),
@@ -513,7 +514,7 @@ impl Words<'_, '_> {
                 root: self.cluster(),
                 height: level,
                 size: self.draw.small(),
-                posts: Few((0..self.draw.below(4))
+                contacts: Few((0..self.draw.below(4))
                     .map(|_| self.draw.contact())
                     .collect()),
                 relayed: self.draw.flag(),

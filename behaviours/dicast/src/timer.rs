@@ -5,18 +5,19 @@ use std::time::Duration;
 use opus_core::LEVELS_MAX;
 
 /// Maximum number of pings in progress. Overflow: the new ping is not sent.
-pub(crate) const CHECKS_MAX: usize = 128;
+pub(crate) const PINGS_MAX: usize = 128;
 
 /// Maximum number of measurements, and of indirect pings, in progress. Overflow: the oldest is
 /// dropped.
-pub(crate) const ASKED_MAX: usize = 64;
+pub(crate) const REQUESTS_MAX: usize = 64;
 
 /// One timer each for the tick, relocation and the key table, eight per level, and one per request
 /// in progress.
-pub(crate) const TIMERS_MAX: usize = 3 + 8 * (LEVELS_MAX as usize + 2) + CHECKS_MAX + 2 * ASKED_MAX;
+pub(crate) const TIMERS_MAX: usize =
+    3 + 8 * (LEVELS_MAX as usize + 2) + PINGS_MAX + 2 * REQUESTS_MAX;
 
 /// Jitter range of announcement and query intervals.
-pub(crate) const PAUSES: (f64, f64) = (0.75, 1.25);
+pub(crate) const JITTER: (f64, f64) = (0.75, 1.25);
 
 /// Maximum number of doublings of an interval.
 const DOUBLINGS_MAX: u32 = 16;
@@ -26,23 +27,23 @@ pub(crate) enum Timer {
     /// The heartbeat interval has elapsed.
     Tick,
     /// The join search for this level makes its next attempt.
-    Seek(u8),
+    JoinSearch(u8),
     /// The next relocation attempt is due.
-    Scout,
+    Relocation,
     /// The agent at this level may have exceeded its silence timeout.
-    Silence(u8),
+    AgentSilence(u8),
     /// A member of the cluster at this level may be late or due for eviction.
-    Judge(u8),
+    MemberSilence(u8),
     /// The next step against the silent agent at this level is due.
-    Doubt(u8),
+    Takeover(u8),
     /// A split, merge or role transfer at this level must be retried or has timed out.
     Change(u8),
     /// A role transfer was not confirmed.
-    Handover(u8),
+    RoleTransfer(u8),
     /// A ping timed out.
-    Check(u64),
+    Ping(u64),
     /// An indirect ping timed out.
-    Question(u64),
+    IndirectPing(u64),
     /// A measurement timed out.
     Measure(u64),
     /// A report to the agent at this level is due.
@@ -58,15 +59,15 @@ impl Timer {
     pub(crate) const fn reason(self) -> &'static str {
         match self {
             Self::Tick => "heartbeat",
-            Self::Seek(_) => "join search",
-            Self::Scout => "relocation",
-            Self::Silence(_) => "agent silence",
-            Self::Judge(_) => "member silence",
-            Self::Doubt(_) => "claim",
+            Self::JoinSearch(_) => "join search",
+            Self::Relocation => "relocation",
+            Self::AgentSilence(_) => "agent silence",
+            Self::MemberSilence(_) => "member silence",
+            Self::Takeover(_) => "claim",
             Self::Change(_) => "split, merge or role transfer",
-            Self::Handover(_) => "role transfer retransmission",
-            Self::Check(_) => "ping timeout",
-            Self::Question(_) => "indirect ping timeout",
+            Self::RoleTransfer(_) => "role transfer retransmission",
+            Self::Ping(_) => "ping timeout",
+            Self::IndirectPing(_) => "indirect ping timeout",
             Self::Measure(_) => "measurement timeout",
             Self::Report(_) => "report",
             Self::Push(_) => "push",
@@ -77,16 +78,16 @@ impl Timer {
     /// Whether the timer signals a missing reply.
     pub(crate) const fn awaits_others(self) -> bool {
         match self {
-            Self::Seek(_)
-            | Self::Silence(_)
-            | Self::Judge(_)
-            | Self::Doubt(_)
+            Self::JoinSearch(_)
+            | Self::AgentSilence(_)
+            | Self::MemberSilence(_)
+            | Self::Takeover(_)
             | Self::Change(_)
-            | Self::Handover(_)
-            | Self::Check(_)
-            | Self::Question(_)
+            | Self::RoleTransfer(_)
+            | Self::Ping(_)
+            | Self::IndirectPing(_)
             | Self::Measure(_) => true,
-            Self::Tick | Self::Scout | Self::Report(_) | Self::Push(_) | Self::Keys => false,
+            Self::Tick | Self::Relocation | Self::Report(_) | Self::Push(_) | Self::Keys => false,
         }
     }
 }

@@ -5,13 +5,13 @@ use std::{collections::BTreeMap, time::Duration};
 use opus_core::{BoundedQueue, ClusterRef, Contact, NodeId, Time};
 
 use self::{
-    membership::{Doubt, Membership},
-    role::{Phase, Post},
-    search::Seek,
+    membership::{AgentSuspicion, Membership},
+    role::{AgentRole, Phase},
+    search::JoinSearch,
 };
 use crate::{
     cluster::{Ancestor, View},
-    wire::Office,
+    wire::RoleTransfer,
 };
 
 pub(crate) mod membership;
@@ -19,35 +19,35 @@ pub(crate) mod role;
 pub(crate) mod search;
 
 /// Maximum number of forwarding entries. Overflow: the oldest is dropped.
-pub(crate) const FORMERS_MAX: usize = 16;
+pub(crate) const FORWARDINGS_MAX: usize = 16;
 
 /// Lifetime of a forwarding entry.
-pub(crate) const FORMER: Duration = Duration::from_secs(30);
+pub(crate) const FORWARDING_LIFETIME: Duration = Duration::from_secs(30);
 
 /// The clusters that this node belongs to, leads or is trying to join.
 #[derive(Clone, Debug)]
-pub(crate) struct Tree {
+pub(crate) struct TreePosition {
     /// This node's membership in a level-1 cluster.
     pub(crate) leaf: Option<Membership>,
     /// Agent roles, by level. Boxed, because a map allocates space for eleven values at once.
-    pub(crate) posts: BTreeMap<u8, Box<Post>>,
+    pub(crate) roles: BTreeMap<u8, Box<AgentRole>>,
     /// Join searches, by the level of the wanted cluster.
-    pub(crate) seeks: BTreeMap<u8, Seek>,
+    pub(crate) searches: BTreeMap<u8, JoinSearch>,
     /// Unconfirmed role transfers, by level.
-    pub(crate) handovers: BTreeMap<u8, Handover>,
+    pub(crate) transfers: BTreeMap<u8, PendingTransfer>,
     /// Successors of the clusters that this node renamed, took over or gave up.
-    pub(crate) formers: BoundedQueue<Former>,
+    pub(crate) forwardings: BoundedQueue<Forwarding>,
     /// The agent that evicted this node, until the node has joined a cluster again.
-    pub(crate) freed_by: Option<NodeId>,
+    pub(crate) evicted_by: Option<NodeId>,
     /// When this node started to transfer its roles in order to leave.
     pub(crate) leaving_since: Option<Time>,
     /// The last known number of nodes in the tree, and its expiry time.
-    pub(crate) whole_known: Option<(u64, Time)>,
+    pub(crate) known_size: Option<(u64, Time)>,
 }
 
 /// Forwards members that still use a cluster's previous name or epoch to its successor.
 #[derive(Clone, Debug)]
-pub(crate) struct Former {
+pub(crate) struct Forwarding {
     pub(crate) old: ClusterRef,
     pub(crate) cluster: ClusterRef,
     pub(crate) agent: Contact,
@@ -58,50 +58,50 @@ pub(crate) struct Former {
 
 /// A role transfer that awaits confirmation.
 #[derive(Clone, Debug)]
-pub(crate) struct Handover {
-    pub(crate) office: Office,
+pub(crate) struct PendingTransfer {
+    pub(crate) transfer: RoleTransfer,
     pub(crate) tries: u8,
 }
 
-impl Tree {
+impl TreePosition {
     pub(crate) fn new() -> Self {
         Self {
             leaf: None,
-            posts: BTreeMap::new(),
-            seeks: BTreeMap::new(),
-            handovers: BTreeMap::new(),
-            formers: BoundedQueue::new(FORMERS_MAX),
-            freed_by: None,
+            roles: BTreeMap::new(),
+            searches: BTreeMap::new(),
+            transfers: BTreeMap::new(),
+            forwardings: BoundedQueue::new(FORWARDINGS_MAX),
+            evicted_by: None,
             leaving_since: None,
-            whole_known: None,
+            known_size: None,
         }
     }
 
     /// Drops all memberships, roles and searches.
     pub(crate) fn clear(&mut self) {
         self.leaf = None;
-        self.posts.clear();
-        self.seeks.clear();
-        self.handovers.clear();
+        self.roles.clear();
+        self.searches.clear();
+        self.transfers.clear();
         self.leaving_since = None;
-        self.whole_known = None;
+        self.known_size = None;
     }
 
     /// Frees empty maps and expired forwarding entries.
     pub(crate) fn release_memory(&mut self, now: Time) {
-        release_if_empty(&mut self.seeks);
-        release_if_empty(&mut self.handovers);
-        release_if_empty(&mut self.posts);
-        if self.formers.front().is_some_and(|it| it.until <= now) {
-            self.formers.retain(|it| it.until > now);
+        release_if_empty(&mut self.searches);
+        release_if_empty(&mut self.transfers);
+        release_if_empty(&mut self.roles);
+        if self.forwardings.front().is_some_and(|it| it.until <= now) {
+            self.forwardings.retain(|it| it.until > now);
         }
     }
 
     /// Returns the root cluster, as far as this node knows.
     pub(crate) fn root(&self) -> Option<Ancestor> {
-        let highest = self.posts.values().next_back();
-        let membership = match highest.map(|post| (&post.up, post)) {
-            Some((None, post)) => return Some(post.view.ancestor()),
+        let highest = self.roles.values().next_back();
+        let membership = match highest.map(|role| (&role.up, role)) {
+            Some((None, role)) => return Some(role.view.ancestor()),
             Some((Some(up), _)) => up,
             None => self.leaf.as_ref()?,
         };
@@ -111,9 +111,9 @@ impl Tree {
 
     /// Returns the name and epoch of the root cluster.
     pub(crate) fn root_cluster(&self) -> Option<ClusterRef> {
-        let membership = match self.posts.last_key_value() {
-            Some((_, post)) => match &post.up {
-                None => return Some(post.view.cluster),
+        let membership = match self.roles.last_key_value() {
+            Some((_, role)) => match &role.up {
+                None => return Some(role.view.cluster),
                 Some(up) => up,
             },
             None => self.leaf.as_ref()?,
@@ -124,8 +124,8 @@ impl Tree {
 
     /// Returns the level of the root cluster.
     pub(crate) fn height(&self) -> Option<u8> {
-        let membership = match self.posts.last_key_value() {
-            Some((&level, post)) => match &post.up {
+        let membership = match self.roles.last_key_value() {
+            Some((&level, role)) => match &role.up {
                 None => return Some(level),
                 Some(up) => up,
             },
@@ -137,13 +137,13 @@ impl Tree {
 
     /// Whether this node leads the cluster at `level`, and it neither has nor seeks a parent.
     pub(crate) fn is_root(&self, level: u8) -> bool {
-        let orphan = self.seeks.contains_key(&(level + 1));
-        self.posts.get(&level).is_some_and(|post| post.up.is_none()) && !orphan
+        let orphan = self.searches.contains_key(&(level + 1));
+        self.roles.get(&level).is_some_and(|role| role.up.is_none()) && !orphan
     }
 
     /// Returns the level of the root cluster if this node is its agent.
     pub(crate) fn root_level(&self) -> Option<u8> {
-        let (&level, _) = self.posts.last_key_value()?;
+        let (&level, _) = self.roles.last_key_value()?;
         self.is_root(level).then_some(level)
     }
 
@@ -154,12 +154,12 @@ impl Tree {
         cluster: ClusterRef,
         agent: Contact,
     ) {
-        self.formers.push(Former {
+        self.forwardings.push(Forwarding {
             old,
             cluster,
             agent,
             slots: None,
-            until: now + FORMER,
+            until: now + FORWARDING_LIFETIME,
         });
     }
 
@@ -168,7 +168,7 @@ impl Tree {
         match level {
             0 => None,
             1 => self.leaf.as_ref(),
-            _ => self.posts.get(&(level - 1))?.up.as_ref(),
+            _ => self.roles.get(&(level - 1))?.up.as_ref(),
         }
     }
 
@@ -176,14 +176,14 @@ impl Tree {
         match level {
             0 => None,
             1 => self.leaf.as_mut(),
-            _ => self.posts.get_mut(&(level - 1))?.up.as_mut(),
+            _ => self.roles.get_mut(&(level - 1))?.up.as_mut(),
         }
     }
 
     /// Returns the levels at which this node is a member.
     pub(crate) fn membership_levels(&self) -> Vec<u8> {
         let leaf = self.leaf.iter().map(|_| 1);
-        let above = self.posts.iter().filter(|(_, post)| post.up.is_some());
+        let above = self.roles.iter().filter(|(_, role)| role.up.is_some());
         leaf.chain(above.map(|(level, _)| level + 1)).collect()
     }
 
@@ -198,20 +198,20 @@ impl Tree {
 
     /// Returns the level of the role whose cluster has this tag.
     pub(crate) fn role_of_tag(&self, tag: u16) -> Option<u8> {
-        let mut posts = self.posts.iter();
-        posts
-            .find(|(_, post)| post.view.cluster.tag() == tag)
+        let mut roles = self.roles.iter();
+        roles
+            .find(|(_, role)| role.view.cluster.tag() == tag)
             .map(|(&level, _)| level)
     }
 
     /// Returns the level of the role whose cluster had this tag under an earlier name or epoch.
     pub(crate) fn role_of_former_tag(&self, now: Time, tag: u16) -> Option<u8> {
-        let formers = self.formers.iter();
-        let mut formers = formers.filter(|it| it.old.tag() == tag && it.until > now);
-        let cluster = formers.next_back()?.cluster;
-        let mut posts = self.posts.iter();
-        let post = posts.find(|(_, post)| post.view.cluster == cluster);
-        post.map(|(&level, _)| level)
+        let forwardings = self.forwardings.iter();
+        let mut forwardings = forwardings.filter(|it| it.old.tag() == tag && it.until > now);
+        let cluster = forwardings.next_back()?.cluster;
+        let mut roles = self.roles.iter();
+        let role = roles.find(|(_, role)| role.view.cluster == cluster);
+        role.map(|(&level, _)| level)
     }
 
     /// Returns the level at which this node is a member of the cluster with this id.
@@ -226,10 +226,10 @@ impl Tree {
     /// Returns the level and slot of a child cluster, by its current name or the one before the
     /// last grant.
     pub(crate) fn child_of(&self, cluster: ClusterRef) -> Option<(u8, u8)> {
-        self.posts.iter().find_map(|(&level, post)| {
-            let by_name = post.view.roster.find_child(cluster);
+        self.roles.iter().find_map(|(&level, role)| {
+            let by_name = role.view.roster.find_child(cluster);
             let before = || {
-                let mut children = post.children.iter();
+                let mut children = role.children.iter();
                 children.find(|(_, child)| child.before == Some(cluster))
             };
             let slot = by_name.or_else(|| before().map(|(&slot, _)| slot))?;
@@ -240,41 +240,44 @@ impl Tree {
     /// Whether the role at `level` is about to pass to another agent, which will issue all further
     /// grants.
     pub(crate) fn is_role_ending(&self, level: u8) -> bool {
-        let post = self.posts.get(&level);
-        post.is_none_or(|post| matches!(post.phase, Phase::Merging { .. } | Phase::Leaving))
+        let role = self.roles.get(&level);
+        role.is_none_or(|role| matches!(role.phase, Phase::Merging { .. } | Phase::Leaving))
     }
 
     /// Returns the view of the cluster at `level` that this node leads or belongs to.
     pub(crate) fn view_at(&self, level: u8) -> Option<&View> {
-        let post = self.posts.get(&level).map(|post| &post.view);
-        post.or_else(|| self.membership(level).map(|m| &m.view))
+        let role = self.roles.get(&level).map(|role| &role.view);
+        role.or_else(|| self.membership(level).map(|m| &m.view))
     }
 
     /// Whether this node holds an agent role or is not searching for a cluster.
     pub(crate) fn is_in_tree(&self) -> bool {
-        !self.posts.is_empty() || !self.seeks.contains_key(&1)
+        !self.roles.is_empty() || !self.searches.contains_key(&1)
     }
 
     /// Returns the level of the search that awaits a reply from this peer.
     pub(crate) fn search_awaiting(&self, from: NodeId) -> Option<u8> {
-        let mut seeks = self.seeks.iter();
-        let (&target, _) = seeks.find(|(_, seek)| seek.asked == Some(from))?;
+        let mut searches = self.searches.iter();
+        let (&target, _) = searches.find(|(_, search)| search.asked == Some(from))?;
         Some(target)
     }
 
     /// Whether the member in `slot` is under suspicion.
     pub(crate) fn is_suspected(&self, level: u8, slot: u8) -> bool {
-        let post = self.posts.get(&level);
-        let child = post.and_then(|post| post.children.get(&slot));
-        child.is_some_and(|child| child.trial.is_some())
+        let role = self.roles.get(&level);
+        let child = role.and_then(|role| role.children.get(&slot));
+        child.is_some_and(|child| child.suspicion.is_some())
     }
 
     /// Whether `about` is an agent of this node and failed to answer its pings.
     pub(crate) fn is_silent_agent(&self, about: NodeId) -> bool {
         let levels = self.membership_levels().into_iter();
-        let mut seats = levels.filter_map(|level| self.membership(level));
-        seats.any(|it| {
-            let silent = matches!(it.doubt, Doubt::Claiming { .. } | Doubt::Accusing);
+        let mut memberships = levels.filter_map(|level| self.membership(level));
+        memberships.any(|it| {
+            let silent = matches!(
+                it.suspicion,
+                AgentSuspicion::Claiming { .. } | AgentSuspicion::Confirming
+            );
             it.view.agent.id == about && silent
         })
     }
@@ -282,9 +285,9 @@ impl Tree {
     /// Whether `peer` is a member or the agent of one of this node's clusters.
     pub(crate) fn shares_cluster_with(&self, peer: NodeId) -> bool {
         let levels = self.membership_levels().into_iter();
-        let mut seats = levels.filter_map(|level| self.membership(level));
-        let mut posts = self.posts.values();
-        seats.any(|it| it.knows(peer)) || posts.any(|it| it.view.roster.find(peer).is_some())
+        let mut memberships = levels.filter_map(|level| self.membership(level));
+        let mut roles = self.roles.values();
+        memberships.any(|it| it.knows(peer)) || roles.any(|it| it.view.roster.find(peer).is_some())
     }
 
     pub(crate) fn has_agent(&self, id: NodeId) -> bool {
@@ -297,8 +300,10 @@ impl Tree {
     pub(crate) fn neighbours(&self) -> Vec<NodeId> {
         let levels = self.membership_levels().into_iter();
         let agents = levels.filter_map(|level| Some(self.membership(level)?.view.agent.id));
-        let seats = self.posts.values().flat_map(|post| post.view.roster.iter());
-        let mut ids: Vec<NodeId> = agents.chain(seats.map(|(_, seat)| seat.id())).collect();
+        let memberships = self.roles.values().flat_map(|role| role.view.roster.iter());
+        let mut ids: Vec<NodeId> = agents
+            .chain(memberships.map(|(_, entry)| entry.id()))
+            .collect();
         ids.sort_unstable();
         ids.dedup();
         ids

@@ -5,10 +5,10 @@
 //! clamps numbers and bounds lists, so the machine can trust the result.
 
 mod audit;
-mod beat;
 mod check;
-mod renew;
+mod heartbeat;
 mod values;
+mod view_sync;
 
 use std::time::Duration;
 
@@ -21,30 +21,30 @@ use opus_model::Place;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{
-    aggregate::Roll,
-    cluster::{DEPUTIES, Path, Seat, View},
-    label::{Gather, Kin},
-    track::Echo,
+    aggregate::Snapshot,
+    cluster::{DEPUTIES, MemberEntry, Path, View},
+    collector::Echo,
+    label::{Colocate, LabelCount},
 };
 
 pub(crate) use self::audit::{AUDIT_KEYS_MAX, BARRED_MAX};
 pub(crate) use self::values::PUSH_MAX;
-pub use self::values::{Got, Push, Specs, Widths};
+pub use self::values::{Push, PushAck, Specs, Widths};
 pub use self::{
-    audit::{Audit, Audited, Liar},
-    beat::Beat,
-    renew::{Compare, Renewed},
+    audit::{Accusation, Audit, AuditReply},
+    heartbeat::Heartbeat,
+    view_sync::{ViewDelta, ViewDigest},
 };
 
 /// Maximum number of child clusters in a redirect.
-pub(crate) const PLACES_MAX: usize = 12;
+pub(crate) const REDIRECT_CONTACTS_MAX: usize = 12;
 
 /// Redirects that a join search follows before it restarts: a descent of the tallest tree, with one
 /// outdated agent on each level.
 pub(crate) const HOPS_MAX: u8 = 12;
 
 /// Maximum number of remote contacts in a role transfer.
-pub(crate) const OFFICE_FAR_MAX: usize = 8;
+pub(crate) const TRANSFER_CONTACTS_MAX: usize = 8;
 
 /// Request to join a cluster of level `target`. The reply is `Welcome`, `Redirect` or `Busy`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,7 +58,7 @@ pub struct Join {
     /// Whether its previous cluster may still count it.
     pub counted: bool,
     /// The sender's member entry.
-    pub seat: Seat,
+    pub entry: MemberEntry,
 }
 
 packed!(Join {
@@ -66,22 +66,22 @@ packed!(Join {
     at,
     moves,
     counted,
-    seat
+    entry
 });
 
 /// Redirects a join request or a claim to other agents.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Places {
+pub struct Redirect {
     /// Level of the listed clusters.
     pub level: u8,
     /// Whether all contacts belong to one cluster, so that any will do. Otherwise the nearest is
     /// best.
     pub same: bool,
     /// Contacts with the positions of their clusters.
-    pub agents: Few<(Contact, Place), PLACES_MAX>,
+    pub agents: Few<(Contact, Place), REDIRECT_CONTACTS_MAX>,
 }
 
-packed!(Places {
+packed!(Redirect {
     level,
     same,
     agents
@@ -102,7 +102,7 @@ packed!(Welcome { view, slot, path });
 
 /// An agent's heartbeat to a member, with digests of its state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pulse {
+pub struct AgentHeartbeat {
     /// Tag of the cluster.
     pub tag: u16,
     /// Digest of the view.
@@ -120,12 +120,12 @@ pub struct Pulse {
     /// Maximum age of the values in the ancestors' records.
     pub above_age: Duration,
     /// Maximum age of the values in the sibling records.
-    pub beside_age: Duration,
+    pub sibling_age: Duration,
     /// Snapshot of the members' values, sent to each member in turn.
-    pub roll: Option<Roll>,
+    pub snapshot: Option<Snapshot>,
 }
 
-packed!(Pulse {
+packed!(AgentHeartbeat {
     tag,
     view,
     path,
@@ -134,26 +134,26 @@ packed!(Pulse {
     pushed,
     own_age,
     above_age,
-    beside_age,
-    roll
+    sibling_age,
+    snapshot
 });
 
 /// Asks the parent for the next epoch of a cluster, on behalf of a deputy. The reply is `Grant`,
 /// `Fenced` if the agent is alive, or `Redirect` to a newer parent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Claim {
+pub struct RoleClaim {
     /// The cluster under its current agent.
     pub cluster: ClusterRef,
     /// The deputy.
-    pub seat: Seat,
+    pub entry: MemberEntry,
     /// Whether the agent asks for its successor. Otherwise the deputy asks for itself.
-    pub yields: bool,
+    pub voluntary: bool,
 }
 
-packed!(Claim {
+packed!(RoleClaim {
     cluster,
-    seat,
-    yields
+    entry,
+    voluntary
 });
 
 /// The parent's grant of an agent role.
@@ -208,24 +208,24 @@ packed!(Takeover {
 
 /// Asks the parent for the next epoch, together with adding or removing a sibling.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Twin {
+pub struct Reshape {
     /// The cluster's current name and epoch.
     pub cluster: ClusterRef,
     /// For a split: the new sibling.
-    pub add: Option<Seat>,
+    pub add: Option<MemberEntry>,
     /// For a merge: the absorbed sibling.
     pub absorb: Option<ClusterRef>,
 }
 
-packed!(Twin {
+packed!(Reshape {
     cluster,
     add,
     absorb
 });
 
-/// The parent's reply to [`Twin`].
+/// The parent's reply to [`Reshape`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Twinned {
+pub struct Reshaped {
     /// The requesting cluster as the parent knew it.
     pub old: ClusterRef,
     /// Its new name and epoch.
@@ -234,11 +234,11 @@ pub struct Twinned {
     pub slot: Option<u8>,
 }
 
-packed!(Twinned { old, cluster, slot });
+packed!(Reshaped { old, cluster, slot });
 
 /// Asks the members of a splitting cluster to measure their delay to two poles.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Poles {
+pub struct SplitProbe {
     /// Tag of the cluster.
     pub tag: u16,
     /// The first pole.
@@ -247,11 +247,11 @@ pub struct Poles {
     pub other: Contact,
 }
 
-packed!(Poles { tag, one, other });
+packed!(SplitProbe { tag, one, other });
 
-/// A member's reply to [`Poles`].
+/// A member's reply to [`SplitProbe`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Sides {
+pub struct SplitDelays {
     /// Tag of the cluster.
     pub tag: u16,
     /// The member's slot.
@@ -262,7 +262,7 @@ pub struct Sides {
     pub other_us: u32,
 }
 
-packed!(Sides {
+packed!(SplitDelays {
     tag,
     slot,
     one_us,
@@ -271,7 +271,7 @@ packed!(Sides {
 
 /// Transfers an agent role to a successor, or to the agent of a new sibling after a split.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Office {
+pub struct RoleTransfer {
     /// The cluster as its members know it.
     pub old: ClusterRef,
     /// The new view, with the receiver as its agent.
@@ -279,9 +279,9 @@ pub struct Office {
     /// The membership in the parent cluster; `None` for the root.
     pub up: Option<Welcome>,
     /// The sender's remote contacts, which the new agent needs to find other trees.
-    pub far: Few<Contact, OFFICE_FAR_MAX>,
+    pub far: Few<Contact, TRANSFER_CONTACTS_MAX>,
     /// Pending count adjustments of single slots.
-    pub books: Few<Entry, { crate::cluster::SEATS_MAX }>,
+    pub adjustments: Few<SlotAdjustment, { crate::cluster::SEATS_MAX }>,
     /// Missing nodes that belong to no slot.
     pub missing: u32,
     /// Possible duplicates that belong to no particular slot.
@@ -290,12 +290,12 @@ pub struct Office {
     pub barred: Few<NodeId, BARRED_MAX>,
 }
 
-packed!(Office {
+packed!(RoleTransfer {
     old,
     view,
     up,
     far,
-    books,
+    adjustments,
     missing,
     double,
     barred
@@ -303,7 +303,7 @@ packed!(Office {
 
 /// A temporary adjustment of how a slot is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub struct SlotAdjustment {
     /// The slot.
     pub slot: u8,
     /// Number of possible duplicates. If 0, the whole slot counts as missing instead.
@@ -312,7 +312,7 @@ pub struct Entry {
     pub left: Duration,
 }
 
-packed!(Entry { slot, double, left });
+packed!(SlotAdjustment { slot, double, left });
 
 /// Asks a sibling's agent to absorb an undersized cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -322,13 +322,13 @@ pub struct Merge {
     /// Its missing nodes that belong to no slot.
     pub missing: u32,
     /// Its pending count adjustments.
-    pub books: Few<Entry, { crate::cluster::SEATS_MAX }>,
+    pub adjustments: Few<SlotAdjustment, { crate::cluster::SEATS_MAX }>,
 }
 
 packed!(Merge {
     view,
     missing,
-    books
+    adjustments
 });
 
 /// The reply to [`Merge`], with the members' new slots.
@@ -339,13 +339,13 @@ pub struct Merged {
     /// The absorbing cluster.
     pub cluster: ClusterRef,
     /// Pairs of old and new slot.
-    pub seats: Few<(u8, u8), { crate::cluster::SEATS_MAX }>,
+    pub slot_map: Few<(u8, u8), { crate::cluster::SEATS_MAX }>,
 }
 
 packed!(Merged {
     old,
     cluster,
-    seats
+    slot_map
 });
 
 /// Announces a tree to a node that may belong to another one.
@@ -358,7 +358,7 @@ pub struct Hello {
     /// Number of nodes in the tree; 0 if the sender is not the root's agent.
     pub size: u32,
     /// The root's agent and deputies.
-    pub posts: Few<Contact, { DEPUTIES + 1 }>,
+    pub contacts: Few<Contact, { DEPUTIES + 1 }>,
     /// Whether the message was forwarded. It is forwarded at most once.
     pub relayed: bool,
 }
@@ -367,27 +367,27 @@ packed!(Hello {
     root,
     height,
     size,
-    posts,
+    contacts,
     relayed
 });
 
 /// Announces a change of one member entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Moved {
+pub struct EntryUpdate {
     /// Tag of the cluster.
     pub tag: u16,
     /// The changed slot.
     pub slot: u8,
     /// The new entry, or `None` if the slot is free.
-    pub seat: Option<Seat>,
+    pub entry: Option<MemberEntry>,
     /// The deputies after the change.
     pub deputies: Few<u8, { crate::cluster::SEATS_MAX }>,
 }
 
-packed!(Moved {
+packed!(EntryUpdate {
     tag,
     slot,
-    seat,
+    entry,
     deputies
 });
 
@@ -407,25 +407,25 @@ packed!(Leave { tag, slot, known });
 
 /// Asks another member to ping a suspect (SWIM's indirect ping).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Accuse {
+pub struct IndirectPing {
     /// Chosen by the requester.
     pub nonce: u64,
     /// The suspect.
     pub about: Contact,
 }
 
-packed!(Accuse { nonce, about });
+packed!(IndirectPing { nonce, about });
 
-/// The reply to [`Accuse`].
+/// The reply to [`IndirectPing`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Verdict {
+pub struct PingResult {
     /// Nonce of the request.
     pub nonce: u64,
     /// Whether the suspect replied.
     pub alive: bool,
 }
 
-packed!(Verdict { nonce, alive });
+packed!(PingResult { nonce, alive });
 
 macro_rules! messages {
     ($($(#[$doc:meta])* $kind:literal $name:ident($body:ty)),* $(,)?) => {
@@ -457,88 +457,88 @@ macro_rules! messages {
 }
 
 messages! {
-    /// See [`Beat`].
-    0 Beat(Beat),
-    /// See [`Pulse`].
-    1 Pulse(Pulse),
+    /// See [`Heartbeat`].
+    0 Heartbeat(Heartbeat),
+    /// See [`AgentHeartbeat`].
+    1 AgentHeartbeat(AgentHeartbeat),
     /// Direct ping. The reply is `Pong` with the same nonce.
-    2 Check(u64),
+    2 Ping(u64),
     /// Reply to `Ping`.
-    3 Alive(u64),
-    /// See [`Accuse`].
-    4 Accuse(Accuse),
-    /// See [`Verdict`].
-    5 Verdict(Verdict),
+    3 Pong(u64),
+    /// See [`IndirectPing`].
+    4 IndirectPing(IndirectPing),
+    /// See [`PingResult`].
+    5 PingResult(PingResult),
     /// See [`Join`].
     6 Join(Join),
-    /// See [`Places`].
-    7 Places(Places),
+    /// See [`Redirect`].
+    7 Redirect(Redirect),
     /// See [`Welcome`].
     8 Welcome(Welcome),
     /// Refuses a request at this level, with the delay before a retry.
     9 Busy((u8, Duration)),
     /// Requests view, slot and path of the cluster with this tag.
-    10 Ask(u16),
+    10 GetView(u16),
     /// The receiver is not a member of the cluster with this tag.
-    11 Stranger(u16),
+    11 NotMember(u16),
     /// See [`Leave`].
     12 Leave(Leave),
-    /// See [`Moved`].
-    13 Moved(Moved),
-    /// See [`Claim`].
-    14 Claim(Claim),
+    /// See [`EntryUpdate`].
+    13 EntryUpdate(EntryUpdate),
+    /// See [`RoleClaim`].
+    14 RoleClaim(RoleClaim),
     /// See [`Grant`].
     15 Grant(Grant),
     /// See [`Fenced`].
     16 Fenced(Fenced),
     /// See [`Takeover`].
     17 Takeover(Takeover),
-    /// See [`Twin`].
-    18 Twin(Twin),
-    /// See [`Twinned`].
-    19 Twinned(Twinned),
-    /// See [`Poles`].
-    20 Poles(Poles),
-    /// See [`Sides`].
-    21 Sides(Sides),
-    /// See [`Office`].
-    22 Office(Box<Office>),
+    /// See [`Reshape`].
+    18 Reshape(Reshape),
+    /// See [`Reshaped`].
+    19 Reshaped(Reshaped),
+    /// See [`SplitProbe`].
+    20 SplitProbe(SplitProbe),
+    /// See [`SplitDelays`].
+    21 SplitDelays(SplitDelays),
+    /// See [`RoleTransfer`].
+    22 RoleTransfer(Box<RoleTransfer>),
     /// See [`Merge`].
     23 Merge(Merge),
     /// See [`Merged`].
     24 Merged(Merged),
     /// Dissolves the given root cluster and makes the receiver's cluster the root.
-    25 Crown(ClusterRef),
+    25 BecomeRoot(ClusterRef),
     /// See [`Hello`].
     26 Hello(Hello),
     /// See [`Push`].
     27 Push(Push),
-    /// See [`Got`].
-    28 Got(Got),
+    /// See [`PushAck`].
+    28 PushAck(PushAck),
     /// See [`Widths`].
     29 Widths(Widths),
     /// Requests a full report for the cluster with this tag.
-    30 Full(u16),
+    30 GetFullReport(u16),
     /// See [`Specs`].
     31 Specs(Specs),
     /// Requests the path of the cluster with this tag.
-    32 AskPath(u16),
+    32 GetPath(u16),
     /// The path of the cluster with this tag.
     33 Path((u16, Path)),
-    /// See [`Kin`].
-    34 Kin(Kin),
-    /// See [`Gather`].
-    35 Gather(Gather),
+    /// See [`LabelCount`].
+    34 LabelCount(LabelCount),
+    /// See [`Colocate`].
+    35 Colocate(Colocate),
     /// See [`Audit`].
     36 Audit(Audit),
-    /// See [`Audited`].
-    37 Audited(Audited),
-    /// See [`Liar`].
-    38 Liar(Liar),
-    /// See [`Compare`].
-    39 Compare(Compare),
-    /// See [`Renewed`].
-    40 Renewed(Renewed),
+    /// See [`AuditReply`].
+    37 AuditReply(AuditReply),
+    /// See [`Accusation`].
+    38 Accusation(Accusation),
+    /// See [`ViewDigest`].
+    39 ViewDigest(ViewDigest),
+    /// See [`ViewDelta`].
+    40 ViewDelta(ViewDelta),
 }
 
 impl Serialize for Message {
@@ -564,7 +564,7 @@ impl Wire for Message {
     };
 
     fn check(&mut self) -> Result<(), Malformed> {
-        check::lawful(self)
+        check::validate(self)
     }
 }
 

@@ -9,50 +9,50 @@ use rand::RngExt;
 use super::roster;
 use crate::{
     ctx::Ctx,
-    requests::{Question, Requests, Why},
+    requests::{IndirectPingPurpose, PingPurpose, Requests},
     timer::Timer,
-    tree::role::Trial,
+    tree::role::MemberSuspicion,
 };
 
 /// Times that a member may answer pings without a heartbeat in between, before it is removed.
-const ACQUITTED_MAX: u8 = 3;
+const PONGS_WITHOUT_HEARTBEAT_MAX: u8 = 3;
 
 /// Heartbeat intervals of silence after which a late member triggers no further indirect ping. One
 /// suffices, and each costs a dial.
-const EARLY: u32 = 3;
+const INDIRECT_PING_WINDOW: u32 = 3;
 
 /// Starts and advances suspicions against silent members.
 pub(super) fn check_members(ctx: &mut Ctx, requests: &mut Requests, now: Time, level: u8) {
-    let trial = ctx.config.liveness.suspicion_lead;
+    let lead = ctx.config.liveness.suspicion_lead;
     let silences = ctx.config.silences(level);
     let (me, health) = (ctx.id(), &ctx.health);
-    let Some(post) = ctx.tree.posts.get_mut(&level) else {
+    let Some(role) = ctx.tree.roles.get_mut(&level) else {
         return;
     };
-    let (mut suspects, mut tried) = (Vec::new(), Vec::new());
-    for (slot, seat) in post.view.roster.iter() {
-        let Some(child) = post.children.get_mut(&slot) else {
+    let (mut suspects, mut pending) = (Vec::new(), Vec::new());
+    for (slot, entry) in role.view.roster.iter() {
+        let Some(child) = role.children.get_mut(&slot) else {
             continue;
         };
-        let patience = health.patience(child.patience(silences));
+        let timeout = health.stretch(child.timeout(silences));
         // A suspicion without a result starts over.
-        let under_way = |trial: Trial| now.since(trial.began) < patience;
-        if child.trial.is_some_and(under_way) {
-            tried.push(slot);
-        } else if seat.id() != me && now.since(child.heard) + trial > patience {
-            child.trial = Some(Trial {
+        let under_way = |suspicion: MemberSuspicion| now.since(suspicion.began) < timeout;
+        if child.suspicion.is_some_and(under_way) {
+            pending.push(slot);
+        } else if entry.id() != me && now.since(child.last_received) + lead > timeout {
+            child.suspicion = Some(MemberSuspicion {
                 began: now,
                 unanswered: false,
                 confirmed: false,
             });
-            suspects.push((slot, seat.contact.clone()));
+            suspects.push((slot, entry.contact.clone()));
         }
     }
-    for slot in tried {
+    for slot in pending {
         try_evict(ctx, now, level, slot);
     }
     for (slot, contact) in suspects {
-        requests.ping(ctx, now, contact, Why::Member(level, slot));
+        requests.ping(ctx, now, contact, PingPurpose::Member(level, slot));
         request_indirect_ping(ctx, requests, now, level, slot);
     }
     ping_late_members(ctx, requests, now, level);
@@ -62,26 +62,31 @@ pub(super) fn check_members(ctx: &mut Ctx, requests: &mut Requests, now: Time, l
 /// stall does not add to lost heartbeats or a broken path.
 fn ping_late_members(ctx: &mut Ctx, requests: &mut Requests, now: Time, level: u8) {
     let (late, me) = (ctx.config.heartbeat + ctx.config.liveness.grace, ctx.id());
-    let Some(post) = ctx.tree.posts.get_mut(&level).filter(|_| level == 1) else {
+    let Some(role) = ctx.tree.roles.get_mut(&level).filter(|_| level == 1) else {
         return;
     };
     let (mut pinged, mut next) = (Vec::new(), now + ctx.config.heartbeat);
-    for (slot, seat) in post.view.roster.iter().filter(|(_, seat)| seat.id() != me) {
-        let child = post.children.get_mut(&slot);
-        let Some(child) = child.filter(|child| child.trial.is_none()) else {
+    for (slot, entry) in role
+        .view
+        .roster
+        .iter()
+        .filter(|(_, entry)| entry.id() != me)
+    {
+        let child = role.children.get_mut(&slot);
+        let Some(child) = child.filter(|child| child.suspicion.is_none()) else {
             continue;
         };
-        let due = child.lived().max(child.probed) + late;
+        let due = child.last_alive().max(child.probed) + late;
         if due <= now {
             child.probed = now;
-            pinged.push((slot, seat.contact.clone()));
+            pinged.push((slot, entry.contact.clone()));
         } else {
             next = next.min(due);
         }
     }
-    ctx.timers.set_earliest(Timer::Judge(level), next);
+    ctx.timers.set_earliest(Timer::MemberSilence(level), next);
     for (slot, contact) in pinged {
-        requests.ping(ctx, now, contact, Why::Member(level, slot));
+        requests.ping(ctx, now, contact, PingPurpose::Member(level, slot));
     }
 }
 
@@ -93,14 +98,14 @@ pub(crate) fn on_member_silent(
     level: u8,
     slot: u8,
 ) {
-    let post = ctx.tree.posts.get_mut(&level);
-    let Some(child) = post.and_then(|post| post.children.get_mut(&slot)) else {
+    let role = ctx.tree.roles.get_mut(&level);
+    let Some(child) = role.and_then(|role| role.children.get_mut(&slot)) else {
         return;
     };
-    if let Some(trial) = &mut child.trial {
-        trial.unanswered = true;
+    if let Some(suspicion) = &mut child.suspicion {
+        suspicion.unanswered = true;
         try_evict(ctx, now, level, slot);
-    } else if now.since(child.lived()) < ctx.config.heartbeat * EARLY {
+    } else if now.since(child.last_alive()) < ctx.config.heartbeat * INDIRECT_PING_WINDOW {
         request_indirect_ping(ctx, requests, now, level, slot);
     }
 }
@@ -109,36 +114,47 @@ pub(crate) fn on_member_silent(
 /// decide.
 fn request_indirect_ping(ctx: &mut Ctx, requests: &mut Requests, now: Time, level: u8, slot: u8) {
     let me = ctx.id();
-    let Some(post) = ctx.tree.posts.get_mut(&level) else {
+    let Some(role) = ctx.tree.roles.get_mut(&level) else {
         return;
     };
-    let Some(about) = post.view.roster.get(slot).map(|seat| seat.contact.clone()) else {
+    let Some(about) = role
+        .view
+        .roster
+        .get(slot)
+        .map(|entry| entry.contact.clone())
+    else {
         return;
     };
     let silence = ctx.config.liveness.member_silence;
-    let heard = post
+    let active = role
         .children
         .iter()
-        .filter(|(_, child)| now.since(child.heard) < silence);
-    let heard: Vec<u8> = heard.map(|(&slot, _)| slot).collect();
-    let witnesses = post.view.roster.iter().filter(|(other, seat)| {
-        heard.contains(other) && *other != slot && seat.id() != me && seat.id() != about.id
+        .filter(|(_, child)| now.since(child.last_received) < silence);
+    let active: Vec<u8> = active.map(|(&slot, _)| slot).collect();
+    let witnesses = role.view.roster.iter().filter(|(other, entry)| {
+        active.contains(other) && *other != slot && entry.id() != me && entry.id() != about.id
     });
     // The most recently active members are the most likely to reply.
     let mut witnesses: Vec<_> = witnesses
-        .map(|(slot, seat)| (slot, seat.contact.clone()))
+        .map(|(slot, entry)| (slot, entry.contact.clone()))
         .collect();
     if witnesses.is_empty() {
         confirm_silence(ctx, now, level, slot);
         return;
     }
     witnesses.sort_by_key(|(slot, _)| {
-        std::cmp::Reverse(post.children.get(slot).map(|child| child.heard))
+        std::cmp::Reverse(role.children.get(slot).map(|child| child.last_received))
     });
     witnesses.truncate(4);
     let chosen = ctx.rng.random_range(0..witnesses.len());
-    let whom = witnesses.swap_remove(chosen).1;
-    requests.ping_indirectly(ctx, now, &whom, about, Question::Member(level, slot));
+    let peer = witnesses.swap_remove(chosen).1;
+    requests.ping_indirectly(
+        ctx,
+        now,
+        &peer,
+        about,
+        IndirectPingPurpose::Member(level, slot),
+    );
 }
 
 /// Asks another member after an indirect ping timed out, if the suspect is still late.
@@ -150,19 +166,19 @@ pub(crate) fn retry_indirect_ping(
     slot: u8,
 ) {
     let late = ctx.config.heartbeat + ctx.config.liveness.grace;
-    let post = ctx.tree.posts.get(&level);
-    let child = post.and_then(|post| post.children.get(&slot));
-    if child.is_some_and(|child| now.since(child.lived()) > late) {
+    let role = ctx.tree.roles.get(&level);
+    let child = role.and_then(|role| role.children.get(&slot));
+    if child.is_some_and(|child| now.since(child.last_alive()) > late) {
         request_indirect_ping(ctx, requests, now, level, slot);
     }
 }
 
 /// Notes that no other member reaches the member in `slot` either.
 pub(crate) fn confirm_silence(ctx: &mut Ctx, now: Time, level: u8, slot: u8) {
-    let post = ctx.tree.posts.get_mut(&level);
-    let child = post.and_then(|post| post.children.get_mut(&slot));
-    if let Some(trial) = child.and_then(|child| child.trial.as_mut()) {
-        trial.confirmed = true;
+    let role = ctx.tree.roles.get_mut(&level);
+    let child = role.and_then(|role| role.children.get_mut(&slot));
+    if let Some(suspicion) = child.and_then(|child| child.suspicion.as_mut()) {
+        suspicion.confirmed = true;
     }
     try_evict(ctx, now, level, slot);
 }
@@ -170,12 +186,12 @@ pub(crate) fn confirm_silence(ctx: &mut Ctx, now: Time, level: u8, slot: u8) {
 /// Handles the reply to an expired ping. A stalled member answers all pings when it resumes,
 /// whereas its first heartbeat may be lost.
 pub(crate) fn on_late_pong(ctx: &mut Ctx, now: Time, from: NodeId) {
-    let on_trial = ctx.tree.posts.iter().find_map(|(&level, post)| {
-        let slot = post.view.roster.find(from)?;
-        let trial = post.children.get(&slot)?.trial;
-        trial.map(|_| (level, slot))
+    let suspect = ctx.tree.roles.iter().find_map(|(&level, role)| {
+        let slot = role.view.roster.find(from)?;
+        let suspicion = role.children.get(&slot)?.suspicion;
+        suspicion.map(|_| (level, slot))
     });
-    if let Some((level, slot)) = on_trial {
+    if let Some((level, slot)) = suspect {
         on_member_alive(ctx, now, level, slot, true);
     }
 }
@@ -183,27 +199,27 @@ pub(crate) fn on_late_pong(ctx: &mut Ctx, now: Time, from: NodeId) {
 /// Handles a suspect's reply to a direct or indirect ping. A member that keeps replying
 /// directly without sending heartbeats has joined another cluster.
 pub(crate) fn on_member_alive(ctx: &mut Ctx, now: Time, level: u8, slot: u8, to_us: bool) {
-    let Some(post) = ctx.tree.posts.get_mut(&level) else {
+    let Some(role) = ctx.tree.roles.get_mut(&level) else {
         return;
     };
-    let Some(child) = post.children.get_mut(&slot) else {
+    let Some(child) = role.children.get_mut(&slot) else {
         return;
     };
-    if child.trial.is_none() {
+    if child.suspicion.is_none() {
         // There is no suspicion yet, only a late heartbeat.
         child.reached = now;
-        child.spared |= !to_us;
+        child.second_chance |= !to_us;
         return;
     }
-    child.trial = None;
-    child.heard = now;
-    child.acquitted += u8::from(to_us);
-    child.spared = true;
+    child.suspicion = None;
+    child.last_received = now;
+    child.pongs_without_heartbeat += u8::from(to_us);
+    child.second_chance = true;
     ctx.health.on_refuted();
-    if child.acquitted >= ACQUITTED_MAX {
+    if child.pongs_without_heartbeat >= PONGS_WITHOUT_HEARTBEAT_MAX {
         if level > 1 {
             // The child may have joined another tree.
-            post.track.lose(now, slot);
+            role.collector.lose(now, slot);
         }
         roster::remove_member(ctx, now, level, slot);
     }
@@ -213,46 +229,46 @@ pub(crate) fn on_member_alive(ctx: &mut Ctx, now: Time, level: u8, slot: u8, to_
 /// expired.
 fn try_evict(ctx: &mut Ctx, now: Time, level: u8, slot: u8) {
     let silences = ctx.config.silences(level);
-    let Some(post) = ctx.tree.posts.get_mut(&level) else {
+    let Some(role) = ctx.tree.roles.get_mut(&level) else {
         return;
     };
-    let Some(child) = post.children.get_mut(&slot) else {
+    let Some(child) = role.children.get_mut(&slot) else {
         return;
     };
-    let trial = child.trial;
-    if !trial.is_some_and(|trial| trial.unanswered && trial.confirmed) {
+    let suspicion = child.suspicion;
+    if !suspicion.is_some_and(|suspicion| suspicion.unanswered && suspicion.confirmed) {
         return;
     }
-    let until = child.lived() + ctx.health.patience(child.patience(silences));
+    let until = child.last_alive() + ctx.health.stretch(child.timeout(silences));
     if now < until {
-        ctx.timers.set_earliest(Timer::Judge(level), until);
+        ctx.timers.set_earliest(Timer::MemberSilence(level), until);
         return;
     }
-    if std::mem::take(&mut child.spared) {
+    if std::mem::take(&mut child.second_chance) {
         // It was recently alive without heartbeats and may have stalled during this suspicion,
         // so it gets a second one.
-        child.trial = None;
-        child.heard = now;
+        child.suspicion = None;
+        child.last_received = now;
         return;
     }
-    post.track.lose(now, slot);
-    if let Some(seat) = post.view.roster.get(slot).filter(|_| level == 1) {
-        post.expelled.insert(seat.id());
+    role.collector.lose(now, slot);
+    if let Some(entry) = role.view.roster.get(slot).filter(|_| level == 1) {
+        role.evicted.insert(entry.id());
     }
-    let expelled = roster::remove_member(ctx, now, level, slot);
-    if let Some(seat) = expelled.filter(|_| ctx.tree.is_root(level)) {
+    let evicted = roster::remove_member(ctx, now, level, slot);
+    if let Some(entry) = evicted.filter(|_| ctx.tree.is_root(level)) {
         // It may be alive beyond a partition, in a tree that only this node can find.
-        ctx.add_seed(seat.contact);
+        ctx.add_seed(entry.contact);
     }
 }
 
 /// Advances all suspicions and pings late members.
 pub(crate) fn on_silence_timer(ctx: &mut Ctx, requests: &mut Requests, now: Time, level: u8) {
-    let post = ctx.tree.posts.get(&level);
-    let children = post.into_iter().flat_map(|post| &post.children);
-    let tried = children.filter(|(_, child)| child.trial.is_some());
-    let tried: Vec<u8> = tried.map(|(slot, _)| *slot).collect();
-    for slot in tried {
+    let role = ctx.tree.roles.get(&level);
+    let children = role.into_iter().flat_map(|role| &role.children);
+    let pending = children.filter(|(_, child)| child.suspicion.is_some());
+    let pending: Vec<u8> = pending.map(|(slot, _)| *slot).collect();
+    for slot in pending {
         try_evict(ctx, now, level, slot);
     }
     ping_late_members(ctx, requests, now, level);
@@ -260,10 +276,10 @@ pub(crate) fn on_silence_timer(ctx: &mut Ctx, requests: &mut Requests, now: Time
 
 /// Whether all members have sent a recent heartbeat.
 pub(super) fn all_members_active(ctx: &Ctx, now: Time, level: u8) -> bool {
-    let lately = ctx.config.often();
-    let post = ctx.tree.posts.get(&level);
-    post.is_some_and(|post| {
-        let mut children = post.children.values();
-        children.all(|child| child.seq > 0 && now.since(child.heard) <= lately)
+    let lately = ctx.config.gap_max();
+    let role = ctx.tree.roles.get(&level);
+    role.is_some_and(|role| {
+        let mut children = role.children.values();
+        children.all(|child| child.seq > 0 && now.since(child.last_received) <= lately)
     })
 }

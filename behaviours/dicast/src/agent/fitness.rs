@@ -15,35 +15,35 @@ use opus_core::{Contact, NodeId, Time};
 use rand::seq::SliceRandom;
 
 use crate::{
-    cluster::{Roster, SEATS_MAX, Seat},
+    cluster::{MemberEntry, Roster, SEATS_MAX},
     ctx::Ctx,
-    requests::{Question, Requests},
+    requests::{IndirectPingPurpose, Requests},
     tree::membership::Membership,
 };
 
 /// Number of members asked to ping the first deputy, and how many must succeed.
-const MEETING_ASKED: usize = 6;
+const REACHABILITY_SAMPLE: usize = 6;
 
 const REACHED_MIN: u8 = 4;
 
 /// Minimum interval between two such reachability tests.
-const MEETING_APART: Duration = Duration::from_secs(30);
+const REACHABILITY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Slots reserved for fit nodes. A cluster with one fit member cannot split until a second one
 /// joins.
 pub(super) const KEPT_FOR_FIT: usize = 4;
 
 /// Returns the first deputy of the cluster that this node leads at `level`.
-fn first_deputy(ctx: &Ctx, level: u8) -> Option<(u8, &Seat)> {
-    let view = &ctx.tree.posts.get(&level)?.view;
+fn first_deputy(ctx: &Ctx, level: u8) -> Option<(u8, &MemberEntry)> {
+    let view = &ctx.tree.roles.get(&level)?.view;
     let &slot = view.deputies.0.first()?;
     Some((slot, view.roster.get(slot)?))
 }
 
 /// Whether the first deputy at `level` is fit.
 fn has_fit_deputy(ctx: &Ctx, level: u8) -> bool {
-    let heir = first_deputy(ctx, level);
-    heir.is_some_and(|(_, seat)| seat.marks().fit)
+    let deputy = first_deputy(ctx, level);
+    deputy.is_some_and(|(_, entry)| entry.marks().fit)
 }
 
 /// Whether the role at `level` must pass to the first deputy immediately: it is fit and has
@@ -52,10 +52,10 @@ pub(super) fn has_to_resign(ctx: &Ctx, now: Time, level: u8) -> bool {
     if ctx.me.reachable || !has_fit_deputy(ctx, level) {
         return false;
     }
-    let lately = ctx.config.often();
-    let heir = first_deputy(ctx, level);
-    let child = heir.and_then(|(slot, _)| ctx.tree.posts.get(&level)?.children.get(&slot));
-    child.is_some_and(|child| child.seq > 0 && now.since(child.heard) <= lately)
+    let lately = ctx.config.gap_max();
+    let deputy = first_deputy(ctx, level);
+    let child = deputy.and_then(|(slot, _)| ctx.tree.roles.get(&level)?.children.get(&slot));
+    child.is_some_and(|child| child.seq > 0 && now.since(child.last_received) <= lately)
 }
 
 /// Whether poor local health requires transferring the role at `level`.
@@ -100,40 +100,40 @@ pub(crate) fn dissolves(ctx: &Ctx, level: u8) -> bool {
 
 /// Whether the cluster at `level` has a sibling with a fit agent and enough free slots.
 pub(super) fn has_fit_sibling(ctx: &Ctx, level: u8) -> bool {
-    let Some(post) = ctx.tree.posts.get(&level) else {
+    let Some(role) = ctx.tree.roles.get(&level) else {
         return false;
     };
-    let free = SEATS_MAX - post.view.roster.len();
+    let free = SEATS_MAX - role.view.roster.len();
     // Above level 1 an entry's size is that of its whole subtree.
-    let has_room = |seat: &Seat| level > 1 || seat.size as usize <= free;
-    let mut siblings = post.up.iter().flat_map(Membership::siblings);
-    siblings.any(|(_, seat)| seat.marks().fit && has_room(seat))
+    let has_capacity = |entry: &MemberEntry| level > 1 || entry.size as usize <= free;
+    let mut siblings = role.up.iter().flat_map(Membership::siblings);
+    siblings.any(|(_, entry)| entry.marks().fit && has_capacity(entry))
 }
 
 /// Whether both halves of the cluster at `level` would have an agent that their members can
 /// reach.
 pub(super) fn may_split(ctx: &Ctx, level: u8) -> bool {
-    let Some(post) = ctx.tree.posts.get(&level) else {
+    let Some(role) = ctx.tree.roles.get(&level) else {
         return false;
     };
-    let meet = post
-        .meeting
+    let connected = role
+        .reachability
         .is_some_and(|(_, reached)| reached >= REACHED_MIN);
-    !has_one_fit_member(&post.view.roster) || meet
+    !has_one_fit_member(&role.view.roster) || connected
 }
 
 /// Asks some members of a full cluster with one fit member to ping the first deputy. The
 /// cluster splits only if they reach it, through relays or in a local network.
 pub(super) fn test_reachability(ctx: &mut Ctx, requests: &mut Requests, now: Time, level: u8) {
-    let Some(post) = ctx.tree.posts.get_mut(&level) else {
+    let Some(role) = ctx.tree.roles.get_mut(&level) else {
         return;
     };
-    let roster = &post.view.roster;
+    let roster = &role.view.roster;
     let full = roster.len() + 2 * KEPT_FOR_FIT >= SEATS_MAX && has_one_fit_member(roster);
-    let recent = post
-        .meeting
-        .is_some_and(|(at, _)| now.since(at) < MEETING_APART);
-    let first = post.view.deputies.0.first();
+    let recent = role
+        .reachability
+        .is_some_and(|(at, _)| now.since(at) < REACHABILITY_INTERVAL);
+    let first = role.view.deputies.0.first();
     let Some(deputy) = first
         .and_then(|&slot| roster.get(slot))
         .filter(|_| full && !recent)
@@ -143,29 +143,37 @@ pub(super) fn test_reachability(ctx: &mut Ctx, requests: &mut Requests, now: Tim
     let about = deputy.contact.clone();
     let others = roster
         .iter()
-        .filter(|(_, seat)| seat.id() != ctx.me.contact.id && seat.id() != about.id);
-    let mut others: Vec<Contact> = others.map(|(_, seat)| seat.contact.clone()).collect();
-    post.meeting = Some((now, 0));
-    let (asked, _) = others.partial_shuffle(&mut ctx.rng, MEETING_ASKED);
-    for whom in asked {
-        requests.ping_indirectly(ctx, now, whom, about.clone(), Question::Deputy(level));
+        .filter(|(_, entry)| entry.id() != ctx.me.contact.id && entry.id() != about.id);
+    let mut others: Vec<Contact> = others.map(|(_, entry)| entry.contact.clone()).collect();
+    role.reachability = Some((now, 0));
+    let (asked, _) = others.partial_shuffle(&mut ctx.rng, REACHABILITY_SAMPLE);
+    for peer in asked {
+        requests.ping_indirectly(
+            ctx,
+            now,
+            peer,
+            about.clone(),
+            IndirectPingPurpose::Deputy(level),
+        );
     }
 }
 
 /// Counts a member that reached the first deputy at `level`.
 pub(crate) fn on_deputy_reached(ctx: &mut Ctx, level: u8) {
-    let post = ctx.tree.posts.get_mut(&level);
-    if let Some((_, reached)) = post.and_then(|post| post.meeting.as_mut()) {
+    let role = ctx.tree.roles.get_mut(&level);
+    if let Some((_, reached)) = role.and_then(|role| role.reachability.as_mut()) {
         *reached = reached.saturating_add(1);
     }
 }
 
 fn has_one_fit_member(roster: &Roster) -> bool {
-    roster.iter().filter(|(_, seat)| seat.marks().fit).count() == 1
+    roster.iter().filter(|(_, entry)| entry.marks().fit).count() == 1
 }
 
 /// Whether a member other than these two is fit.
 fn has_fit_member(roster: &Roster, but: [NodeId; 2]) -> bool {
-    let mut others = roster.iter().filter(|(_, seat)| !but.contains(&seat.id()));
-    others.any(|(_, seat)| seat.marks().fit)
+    let mut others = roster
+        .iter()
+        .filter(|(_, entry)| !but.contains(&entry.id()));
+    others.any(|(_, entry)| entry.marks().fit)
 }

@@ -10,61 +10,61 @@ use opus_core::{ClusterRef, NodeId, Time};
 use super::{admit::agent_of, roster};
 use crate::{
     Message,
-    cluster::{SEATS_MAX, Seat},
+    cluster::{MemberEntry, SEATS_MAX},
+    collector::DOUBLE_JOINED,
     ctx::Ctx,
-    label::Marks,
-    track::DOUBLE_JOINED,
-    tree::membership::{Doubt, Membership},
-    wire::{Claim, Fenced, Grant, Twin, Twinned},
+    label::MemberFlags,
+    tree::membership::{AgentSuspicion, Membership},
+    wire::{Fenced, Grant, Reshape, Reshaped, RoleClaim},
 };
 
 /// Handles a request for a child's next epoch, from a deputy or from the agent on behalf of its
 /// successor.
-pub(crate) fn on_claim(ctx: &mut Ctx, now: Time, from: NodeId, claim: Claim) {
-    if !claim.yields && claim.seat.id() != from {
+pub(crate) fn on_claim(ctx: &mut Ctx, now: Time, from: NodeId, claim: RoleClaim) {
+    if !claim.voluntary && claim.entry.id() != from {
         return;
     }
     let Some((level, slot)) = ctx.tree.child_of(claim.cluster) else {
         redirect_claim(ctx, now, from, &claim);
         return;
     };
-    let post = &ctx.tree.posts[&level];
-    let Some(seat) = post.view.roster.get(slot) else {
+    let role = &ctx.tree.roles[&level];
+    let Some(entry) = role.view.roster.get(slot) else {
         return;
     };
-    let (Some(current), agent) = (seat.child(), seat.contact.clone()) else {
+    let (Some(current), agent) = (entry.child(), entry.contact.clone()) else {
         return;
     };
-    let again = current != claim.cluster && agent.id == claim.seat.id();
+    let again = current != claim.cluster && agent.id == claim.entry.id();
     if again {
         send_grant(ctx, now, from, level, slot, claim.cluster);
         return;
     }
-    let child = post.children.get(&slot);
-    let unheard = child.is_none_or(|child| child.seq == 0);
-    let patience = if unheard {
+    let child = role.children.get(&slot);
+    let unacknowledged = child.is_none_or(|child| child.seq == 0);
+    let timeout = if unacknowledged {
         // Children send a heartbeat as soon as they learn of a new parent.
         ctx.config.heartbeat / 2
     } else {
         ctx.config.heartbeat * ctx.config.liveness.missed_max
     };
-    let silent = child.is_none_or(|child| now.since(child.heard) > patience);
-    if unheard && !silent && !claim.yields {
+    let silent = child.is_none_or(|child| now.since(child.last_received) > timeout);
+    if unacknowledged && !silent && !claim.voluntary {
         // It is too early to judge the agent, and the claim will be repeated.
         return;
     }
-    let lawful = if claim.yields {
+    let valid = if claim.voluntary {
         from == agent.id
     } else {
         silent
     };
     // An unfit member may replace only an unfit agent. An agent that transfers its role has
     // already checked for fit members.
-    let fit = claim.seat.marks().fit || claim.yields || !seat.marks().fit;
+    let fit = claim.entry.marks().fit || claim.voluntary || !entry.marks().fit;
     if current != claim.cluster
-        || !lawful
+        || !valid
         || !fit
-        || ctx.barred.contains(claim.seat.id())
+        || ctx.barred.contains(claim.entry.id())
         || ctx.tree.is_role_ending(level)
     {
         let fenced = Fenced {
@@ -75,7 +75,7 @@ pub(crate) fn on_claim(ctx: &mut Ctx, now: Time, from: NodeId, claim: Claim) {
         ctx.send(now, from, Message::Fenced(fenced));
         return;
     }
-    install(ctx, now, from, (level, slot), claim.cluster, claim.seat);
+    install(ctx, now, from, (level, slot), claim.cluster, claim.entry);
 }
 
 /// Makes `agent` the agent of the child in `slot`, and sends the grant to `to`.
@@ -85,63 +85,63 @@ pub(crate) fn install(
     to: NodeId,
     (level, slot): (u8, u8),
     old: ClusterRef,
-    agent: Seat,
+    agent: MemberEntry,
 ) {
-    let seats = ctx.tree.posts.get(&level).map(|post| &post.view.roster);
-    let Some(mut seat) = seats.and_then(|roster| roster.get(slot)).cloned() else {
+    let entries = ctx.tree.roles.get(&level).map(|role| &role.view.roster);
+    let Some(mut entry) = entries.and_then(|roster| roster.get(slot)).cloned() else {
         return;
     };
-    seat.mark(Marks {
+    entry.set_flags(MemberFlags {
         fit: agent.marks().fit,
-        ..seat.marks()
+        ..entry.marks()
     });
-    seat.contact = agent.contact;
-    seat.incarnation = agent.incarnation;
-    seat.standing.up_s = agent.standing.up_s;
-    advance_epoch(ctx, now, level, slot, seat);
+    entry.contact = agent.contact;
+    entry.incarnation = agent.incarnation;
+    entry.status.up_s = agent.status.up_s;
+    advance_epoch(ctx, now, level, slot, entry);
     send_grant(ctx, now, to, level, slot, old);
 }
 
 /// Redirects a claim that was meant for the agent of a cluster in which this node is a member.
-fn redirect_claim(ctx: &mut Ctx, now: Time, to: NodeId, claim: &Claim) {
+fn redirect_claim(ctx: &mut Ctx, now: Time, to: NodeId, claim: &RoleClaim) {
     let me = ctx.id();
-    let seats_it = |membership: &&Membership| {
+    let lists_child = |membership: &&Membership| {
         let view = &membership.view;
-        let seat = view.roster.find_child(claim.cluster);
-        seat.is_some() && view.agent.id != me && membership.doubt == Doubt::None
+        let entry = view.roster.find_child(claim.cluster);
+        entry.is_some() && view.agent.id != me && membership.suspicion == AgentSuspicion::None
     };
     let levels = ctx.tree.membership_levels().into_iter();
-    let mut seated = levels.filter_map(|level| ctx.tree.membership(level));
-    if let Some(answer) = seated.find(seats_it).map(|m| agent_of(&m.view)) {
-        ctx.send(now, to, Message::Places(answer));
+    let mut memberships = levels.filter_map(|level| ctx.tree.membership(level));
+    if let Some(answer) = memberships.find(lists_child).map(|m| agent_of(&m.view)) {
+        ctx.send(now, to, Message::Redirect(answer));
         return;
     }
     // If this node's view lists the cluster, some agent will be able to grant the claim.
     let levels = ctx.tree.membership_levels().into_iter();
-    let mut seats = levels.filter_map(|level| ctx.tree.membership(level));
-    let known = seats.any(|it| it.view.roster.find_child(claim.cluster).is_some());
-    if !known && ctx.tree.posts.keys().any(|&level| level > 1) {
-        ctx.send(now, to, Message::Stranger(claim.cluster.tag()));
+    let mut memberships = levels.filter_map(|level| ctx.tree.membership(level));
+    let known = memberships.any(|it| it.view.roster.find_child(claim.cluster).is_some());
+    if !known && ctx.tree.roles.keys().any(|&level| level > 1) {
+        ctx.send(now, to, Message::NotMember(claim.cluster.tag()));
     }
 }
 
 /// Advances the child in `slot` to its next epoch or a new name.
-fn advance_epoch(ctx: &mut Ctx, now: Time, level: u8, slot: u8, mut seat: Seat) {
-    let Some(before) = seat.child() else {
+fn advance_epoch(ctx: &mut Ctx, now: Time, level: u8, slot: u8, mut entry: MemberEntry) {
+    let Some(before) = entry.child() else {
         return;
     };
-    let post = ctx.tree.posts.get(&level);
-    let child = post.and_then(|post| post.children.get(&slot));
+    let role = ctx.tree.roles.get(&level);
+    let child = role.and_then(|role| role.children.get(&slot));
     let native = child.is_some_and(|child| child.native);
     let next = if native {
         before.next()
     } else {
         ctx.new_name()
     };
-    seat.stand_for(next);
-    roster::replace_entry(ctx, now, level, slot, seat);
-    let post = ctx.tree.posts.get_mut(&level);
-    if let Some(child) = post.and_then(|post| post.children.get_mut(&slot)) {
+    entry.set_child(next);
+    roster::replace_entry(ctx, now, level, slot, entry);
+    let role = ctx.tree.roles.get_mut(&level);
+    if let Some(child) = role.and_then(|role| role.children.get_mut(&slot)) {
         child.native = true;
         child.before = Some(before);
     }
@@ -158,7 +158,7 @@ pub(crate) fn send_grant(
     let Some(up) = roster::welcome_for(ctx, level, slot) else {
         return;
     };
-    let Some(cluster) = up.view.roster.get(slot).and_then(Seat::child) else {
+    let Some(cluster) = up.view.roster.get(slot).and_then(MemberEntry::child) else {
         return;
     };
     let grant = Grant { old, cluster, up };
@@ -167,51 +167,56 @@ pub(crate) fn send_grant(
 
 /// Grants the next epoch to a child that splits or absorbs a sibling, and updates both clusters
 /// in one step.
-pub(crate) fn on_reshape(ctx: &mut Ctx, now: Time, from: NodeId, twin: Twin) {
-    let Some((level, slot)) = ctx.tree.child_of(twin.cluster) else {
+pub(crate) fn on_reshape(ctx: &mut Ctx, now: Time, from: NodeId, reshape: Reshape) {
+    let Some((level, slot)) = ctx.tree.child_of(reshape.cluster) else {
         return;
     };
-    let post = &ctx.tree.posts[&level];
-    let Some(seat) = post.view.roster.get(slot).filter(|seat| seat.id() == from) else {
+    let role = &ctx.tree.roles[&level];
+    let Some(entry) = role
+        .view
+        .roster
+        .get(slot)
+        .filter(|entry| entry.id() == from)
+    else {
         return;
     };
-    let added = twin.add.as_ref().and_then(Seat::child);
-    let added_at = added.and_then(|child| post.view.roster.find_child(child));
-    let full = twin.add.is_some() && post.view.roster.len() >= SEATS_MAX;
-    if seat.child() != Some(twin.cluster) {
+    let added = reshape.add.as_ref().and_then(MemberEntry::child);
+    let added_at = added.and_then(|child| role.view.roster.find_child(child));
+    let full = reshape.add.is_some() && role.view.roster.len() >= SEATS_MAX;
+    if entry.child() != Some(reshape.cluster) {
         // This is a retransmission after a lost reply.
         if added.is_some() == added_at.is_some() {
-            confirm_reshape(ctx, now, from, level, slot, (twin.cluster, added_at));
+            confirm_reshape(ctx, now, from, level, slot, (reshape.cluster, added_at));
         }
         return;
     }
     if full || ctx.tree.is_role_ending(level) {
         return;
     }
-    let seat = seat.clone();
-    advance_epoch(ctx, now, level, slot, seat);
-    let nodes = twin.add.as_ref().map_or(0, |seat| seat.size);
-    let added_at = twin
+    let entry = entry.clone();
+    advance_epoch(ctx, now, level, slot, entry);
+    let nodes = reshape.add.as_ref().map_or(0, |entry| entry.size);
+    let added_at = reshape
         .add
-        .and_then(|seat| roster::add_member(ctx, now, level, seat, false));
-    if let (Some(post), Some(at)) = (ctx.tree.posts.get_mut(&level), added_at) {
-        post.track.suspect(now, at, nodes, DOUBLE_JOINED);
-        if let Some(child) = post.children.get_mut(&at) {
+        .and_then(|entry| roster::add_member(ctx, now, level, entry, false));
+    if let (Some(role), Some(at)) = (ctx.tree.roles.get_mut(&level), added_at) {
+        role.collector.suspect(now, at, nodes, DOUBLE_JOINED);
+        if let Some(child) = role.children.get_mut(&at) {
             child.native = true;
         }
-        post.track.until_reported(slot, &post.view, at);
+        role.collector.until_reported(slot, &role.view, at);
     }
-    if let Some(absorbed) = twin.absorb {
-        let at = ctx.tree.posts[&level].view.roster.find_child(absorbed);
+    if let Some(absorbed) = reshape.absorb {
+        let at = ctx.tree.roles[&level].view.roster.find_child(absorbed);
         if let Some(at) = at {
-            if let Some(post) = ctx.tree.posts.get_mut(&level) {
-                post.track.haunt(now, at);
-                post.track.until_reported(slot, &post.view, at);
+            if let Some(role) = ctx.tree.roles.get_mut(&level) {
+                role.collector.mark_absorbed(now, at);
+                role.collector.until_reported(slot, &role.view, at);
             }
             roster::remove_member(ctx, now, level, at);
         }
     }
-    confirm_reshape(ctx, now, from, level, slot, (twin.cluster, added_at));
+    confirm_reshape(ctx, now, from, level, slot, (reshape.cluster, added_at));
 }
 
 fn confirm_reshape(
@@ -222,36 +227,36 @@ fn confirm_reshape(
     slot: u8,
     (old, added): (ClusterRef, Option<u8>),
 ) {
-    let seat = ctx.tree.posts[&level].view.roster.get(slot);
-    if let Some(cluster) = seat.and_then(Seat::child) {
-        let answer = Twinned {
+    let entry = ctx.tree.roles[&level].view.roster.get(slot);
+    if let Some(cluster) = entry.and_then(MemberEntry::child) {
+        let answer = Reshaped {
             old,
             cluster,
             slot: added,
         };
-        ctx.send(now, to, Message::Twinned(answer));
+        ctx.send(now, to, Message::Reshaped(answer));
     }
 }
 
 /// Resolves a difference between a child's reported name or epoch and its entry.
 pub(super) fn reconcile(ctx: &mut Ctx, now: Time, level: u8, slot: u8, child: ClusterRef) {
-    let Some(post) = ctx.tree.posts.get(&level) else {
+    let Some(role) = ctx.tree.roles.get(&level) else {
         return;
     };
-    let Some(seat) = post.view.roster.get(slot) else {
+    let Some(entry) = role.view.roster.get(slot) else {
         return;
     };
-    let before = post.children.get(&slot).and_then(|child| child.before);
+    let before = role.children.get(&slot).and_then(|child| child.before);
     if before == Some(child) {
-        let to = seat.id();
+        let to = entry.id();
         confirm_reshape(ctx, now, to, level, slot, (child, None));
         return;
     }
-    let mut seat = seat.clone();
-    seat.stand_for(child);
-    roster::replace_entry(ctx, now, level, slot, seat);
-    let post = ctx.tree.posts.get_mut(&level);
-    if let Some(child) = post.and_then(|post| post.children.get_mut(&slot)) {
+    let mut entry = entry.clone();
+    entry.set_child(child);
+    roster::replace_entry(ctx, now, level, slot, entry);
+    let role = ctx.tree.roles.get_mut(&level);
+    if let Some(child) = role.and_then(|role| role.children.get_mut(&slot)) {
         child.native = false;
         child.before = None;
     }

@@ -7,81 +7,85 @@ use opus_core::{NodeId, Time};
 use super::{eviction, fitness, grant, maintenance, roster};
 use crate::{
     Message,
-    aggregate::Roll,
-    cluster::{DEPUTIES, Seat, nodes_max},
+    aggregate::Snapshot,
+    cluster::{DEPUTIES, MemberEntry, nodes_max},
+    collector::Ages,
     colocation::Colocation,
     ctx::Ctx,
-    label::Marks,
-    membership::relocation::Scout,
+    label::MemberFlags,
+    membership::relocation::Relocation,
     requests::Requests,
-    track::Ages,
-    tree::{Former, role::Child},
+    tree::{Forwarding, role::MemberState},
     values::{key_sync, push, report, snapshot},
-    wire::{Beat, Fenced, Pulse},
+    wire::{AgentHeartbeat, Fenced, Heartbeat},
 };
 
 /// Minimum interval between sending the key table to one member.
-const KEYS_AGAIN: Duration = Duration::from_millis(500);
+const KEY_TABLE_INTERVAL: Duration = Duration::from_millis(500);
 
-pub(crate) fn on_heartbeat(ctx: &mut Ctx, now: Time, from: NodeId, beat: &Beat) {
-    let Some(level) = ctx.tree.role_of_tag(beat.tag) else {
-        forward_heartbeat(ctx, now, from, beat.tag, beat.slot);
+pub(crate) fn on_heartbeat(ctx: &mut Ctx, now: Time, from: NodeId, heartbeat: &Heartbeat) {
+    let Some(level) = ctx.tree.role_of_tag(heartbeat.tag) else {
+        forward_heartbeat(ctx, now, from, heartbeat.tag, heartbeat.slot);
         return;
     };
-    let Some(post) = ctx.tree.posts.get_mut(&level) else {
+    let Some(role) = ctx.tree.roles.get_mut(&level) else {
         return;
     };
-    let seat = post.view.roster.get_mut(beat.slot);
-    let Some(seat) = seat.filter(|seat| seat.id() == from) else {
+    let entry = role.view.roster.get_mut(heartbeat.slot);
+    let Some(entry) = entry.filter(|entry| entry.id() == from) else {
         // The sender has another slot since a merge, or none.
-        match post.view.roster.find(from) {
+        match role.view.roster.find(from) {
             Some(slot) => roster::send_welcome(ctx, now, level, slot),
-            None => ctx.send(now, from, Message::Stranger(beat.tag)),
+            None => ctx.send(now, from, Message::NotMember(heartbeat.tag)),
         }
         return;
     };
-    if beat.child.is_some() != (level > 1) {
+    if heartbeat.child.is_some() != (level > 1) {
         return;
     }
-    seat.size = beat.size.clamp(1, nodes_max(level));
-    if beat.place.is_known() {
-        seat.place = beat.place;
+    entry.size = heartbeat.size.clamp(1, nodes_max(level));
+    if heartbeat.place.is_known() {
+        entry.place = heartbeat.place;
     }
-    let speaks = seat.child() == beat.child;
+    let is_current = entry.child() == heartbeat.child;
     // A node announces its label only when it joins.
-    let marks = match level {
-        1 => Marks {
-            fit: beat.marks.fit,
-            ..seat.marks()
+    let flags = match level {
+        1 => MemberFlags {
+            fit: heartbeat.flags.fit,
+            ..entry.marks()
         },
-        _ => beat.marks,
+        _ => heartbeat.flags,
     };
-    let marks_changed = seat.marks() != marks;
-    if marks_changed {
-        seat.mark(marks);
+    let flags_changed = entry.marks() != flags;
+    if flags_changed {
+        entry.set_flags(flags);
     }
-    let child = post
+    let child = role
         .children
-        .entry(beat.slot)
-        .or_insert_with(|| Child::new(now));
-    child.heard = now;
-    child.seq = beat.seq;
-    child.trial = None;
-    child.acquitted = 0;
-    child.spared = false;
-    if let Some(rtt) = child.delivery.words.round_trip(now, beat.echo) {
+        .entry(heartbeat.slot)
+        .or_insert_with(|| MemberState::new(now));
+    child.last_received = now;
+    child.seq = heartbeat.seq;
+    child.suspicion = None;
+    child.pongs_without_heartbeat = 0;
+    child.second_chance = false;
+    if let Some(rtt) = child.delivery.send_times.round_trip(now, heartbeat.echo) {
         child.delivery.rtt = rtt;
     }
-    let transit = child.delivery.words.transit(now, beat.echo);
-    child.delivery.acked = beat.pushed;
-    let known = post.view.roster.get(beat.slot).and_then(Seat::child);
-    if let Some(said) = beat.child.filter(|said| Some(*said) != known) {
-        grant::reconcile(ctx, now, level, beat.slot, said);
+    let transit = child.delivery.send_times.transit(now, heartbeat.echo);
+    child.delivery.acked = heartbeat.pushed;
+    let known = role
+        .view
+        .roster
+        .get(heartbeat.slot)
+        .and_then(MemberEntry::child);
+    if let Some(reported) = heartbeat.child.filter(|reported| Some(*reported) != known) {
+        grant::reconcile(ctx, now, level, heartbeat.slot, reported);
     }
-    if marks_changed {
-        roster::on_entry_changed(ctx, now, level, beat.slot);
+    if flags_changed {
+        roster::on_entry_changed(ctx, now, level, heartbeat.slot);
     }
-    on_values(ctx, now, from, level, beat, transit, speaks);
+    on_values(ctx, now, from, level, heartbeat, transit, is_current);
 }
 
 /// Answers a heartbeat for an outdated cluster tag with the cluster's successor.
@@ -89,26 +93,26 @@ fn forward_heartbeat(ctx: &mut Ctx, now: Time, to: NodeId, tag: u16, slot: u8) {
     let me = ctx.id();
     let holds = |cluster| {
         ctx.tree
-            .posts
+            .roles
             .values()
-            .any(|post| post.view.cluster == cluster)
+            .any(|role| role.view.cluster == cluster)
     };
-    let concerns = |former: &&Former| {
-        let named = former
+    let concerns = |forwarding: &&Forwarding| {
+        let named = forwarding
             .slots
             .as_ref()
             .is_none_or(|slots| slots.contains(&slot));
         // Skip entries that point to a role which this node has lost again.
-        let leads = former.agent.id != me || holds(former.cluster);
-        former.old.tag() == tag && named && leads && former.until > now
+        let leads = forwarding.agent.id != me || holds(forwarding.cluster);
+        forwarding.old.tag() == tag && named && leads && forwarding.until > now
     };
-    let answer = match ctx.tree.formers.iter().rfind(concerns) {
-        Some(former) => Message::Fenced(Fenced {
-            old: former.old,
-            cluster: former.cluster,
-            agent: former.agent.clone(),
+    let answer = match ctx.tree.forwardings.iter().rfind(concerns) {
+        Some(forwarding) => Message::Fenced(Fenced {
+            old: forwarding.old,
+            cluster: forwarding.cluster,
+            agent: forwarding.agent.clone(),
         }),
-        None => Message::Stranger(tag),
+        None => Message::NotMember(tag),
     };
     ctx.send(now, to, answer);
 }
@@ -117,7 +121,7 @@ fn forward_heartbeat(ctx: &mut Ctx, now: Time, to: NodeId, tag: u16, slot: u8) {
 pub(crate) fn on_role_tick(
     ctx: &mut Ctx,
     requests: &mut Requests,
-    relocation: &mut Scout,
+    relocation: &mut Relocation,
     colocation: &Colocation,
     now: Time,
     level: u8,
@@ -130,100 +134,100 @@ pub(crate) fn on_role_tick(
 }
 
 fn send_round(ctx: &mut Ctx, now: Time, level: u8) {
-    let leaf_pulse = ctx.config.liveness.leaf_heartbeat_ratio.max(1);
-    let Some(post) = ctx.tree.posts.get_mut(&level) else {
+    let leaf_ratio = ctx.config.liveness.leaf_heartbeat_ratio.max(1);
+    let Some(role) = ctx.tree.roles.get_mut(&level) else {
         return;
     };
-    post.heartbeats.round = post.heartbeats.round.wrapping_add(1);
-    let round = post.heartbeats.round;
-    let mut pulsed = Vec::new();
-    for (slot, _) in post.view.roster.iter() {
-        let often = level > 1 || post.view.rank(slot).is_some_and(|rank| rank < DEPUTIES);
-        let turn = (post.heartbeats.round + u32::from(slot)) % leaf_pulse == 0;
-        let lacks = level == 1 && !post.track.rolls.is_empty();
+    role.heartbeats.round = role.heartbeats.round.wrapping_add(1);
+    let round = role.heartbeats.round;
+    let mut due_slots = Vec::new();
+    for (slot, _) in role.view.roster.iter() {
+        let often = level > 1 || role.view.rank(slot).is_some_and(|rank| rank < DEPUTIES);
+        let turn = (role.heartbeats.round + u32::from(slot)) % leaf_ratio == 0;
+        let lacks = level == 1 && !role.collector.snapshots.is_empty();
         let lacks = lacks
-            && post
+            && role
                 .children
                 .get(&slot)
-                .is_some_and(|it| it.delivery.lacks_roll);
+                .is_some_and(|it| it.delivery.lacks_snapshot);
         if often || turn || lacks {
-            pulsed.push((slot, level == 1 && (turn || lacks)));
+            due_slots.push((slot, level == 1 && (turn || lacks)));
         }
     }
-    if level == 1 && round % leaf_pulse == 0 {
+    if level == 1 && round % leaf_ratio == 0 {
         snapshot::take_snapshot(ctx, now);
     }
     let ages = push::published_ages(ctx, now, level);
-    for (slot, turn) in pulsed {
-        let roll = turn
+    for (slot, turn) in due_slots {
+        let snapshot = turn
             .then(|| snapshot::snapshot_for(ctx, now, slot))
             .flatten();
-        send_agent_heartbeat(ctx, now, level, slot, ages, roll);
+        send_agent_heartbeat(ctx, now, level, slot, ages, snapshot);
     }
 }
 
 /// Sends an agent heartbeat to the member in `slot`. `ages` are the ages of the published
-/// records, and `roll` is the member's snapshot.
+/// records, and `snapshot` is the member's snapshot.
 fn send_agent_heartbeat(
     ctx: &mut Ctx,
     now: Time,
     level: u8,
     slot: u8,
     ages: Ages,
-    roll: Option<Roll>,
+    snapshot: Option<Snapshot>,
 ) {
-    let Some(post) = ctx.tree.posts.get_mut(&level) else {
+    let Some(role) = ctx.tree.roles.get_mut(&level) else {
         return;
     };
-    let seat = post.view.roster.get(slot);
-    let (Some(seat), Some(child)) = (seat, post.children.get_mut(&slot)) else {
+    let entry = role.view.roster.get(slot);
+    let (Some(entry), Some(child)) = (entry, role.children.get_mut(&slot)) else {
         return;
     };
-    let pulse = Pulse {
-        tag: post.view.cluster.tag(),
-        view: post.heartbeats.view_digest,
-        path: post.heartbeats.path_digest,
-        number: child.delivery.words.say(now),
+    let heartbeat = AgentHeartbeat {
+        tag: role.view.cluster.tag(),
+        view: role.heartbeats.view_digest,
+        path: role.heartbeats.path_digest,
+        number: child.delivery.send_times.record_send(now),
         echo: child.echo(now),
-        pushed: post.track.published.latest(),
+        pushed: role.collector.published.latest(),
         own_age: ages.own,
         above_age: ages.above,
-        beside_age: ages.beside,
-        roll,
+        sibling_age: ages.siblings,
+        snapshot,
     };
-    let to = seat.contact.clone();
-    ctx.send_to(now, &to, Message::Pulse(pulse));
+    let to = entry.contact.clone();
+    ctx.send_to(now, &to, Message::AgentHeartbeat(heartbeat));
 }
 
-/// Handles the aggregation fields of a heartbeat. `speaks` is whether the sender reports for
+/// Handles the aggregation fields of a heartbeat. `is_current` is whether the sender reports for
 /// the cluster in its entry.
 fn on_values(
     ctx: &mut Ctx,
     now: Time,
     from: NodeId,
     level: u8,
-    beat: &Beat,
+    heartbeat: &Heartbeat,
     transit: Duration,
-    speaks: bool,
+    is_current: bool,
 ) {
-    if let Some(report) = beat.report.as_ref().filter(|_| speaks) {
-        report::on_report(ctx, now, from, (level, beat.slot), report, transit);
+    if let Some(report) = heartbeat.report.as_ref().filter(|_| is_current) {
+        report::on_report(ctx, now, from, (level, heartbeat.slot), report, transit);
     }
-    let post = ctx.tree.posts.get_mut(&level);
-    if let Some(child) = post.and_then(|post| post.children.get_mut(&beat.slot)) {
-        child.delivery.lacks_roll = beat.lacks_roll;
+    let role = ctx.tree.roles.get_mut(&level);
+    if let Some(child) = role.and_then(|role| role.children.get_mut(&heartbeat.slot)) {
+        child.delivery.lacks_snapshot = heartbeat.lacks_snapshot;
         let recent = child
             .delivery
             .keys_at
-            .is_some_and(|at| now.since(at) < KEYS_AGAIN);
-        if beat.keys != ctx.keys.digest() && !recent {
+            .is_some_and(|at| now.since(at) < KEY_TABLE_INTERVAL);
+        if heartbeat.keys != ctx.keys.digest() && !recent {
             child.delivery.keys_at = Some(now);
             key_sync::send_table(ctx, now, from);
         }
     }
-    if beat.urgent {
+    if heartbeat.urgent {
         let ages = push::published_ages(ctx, now, level);
-        send_agent_heartbeat(ctx, now, level, beat.slot, ages, None);
+        send_agent_heartbeat(ctx, now, level, heartbeat.slot, ages, None);
     }
-    push::resend_if_behind(ctx, now, level, beat.slot);
+    push::resend_if_behind(ctx, now, level, heartbeat.slot);
 }

@@ -9,9 +9,9 @@ use crate::{
     colocation::{self, Colocation},
     ctx::Ctx,
     decide, label,
-    membership::relocation::{self, Scout},
+    membership::relocation::{self, Relocation},
     timer::Timer,
-    tree::role::{Phase, Post},
+    tree::role::{AgentRole, Phase},
     values::query,
     wire::Leave,
 };
@@ -23,41 +23,41 @@ const MERGE_CHANCE: f64 = 0.4;
 /// Starts a split, a merge, a role transfer or the removal of a level, if one is due.
 pub(super) fn start_due_change(
     ctx: &mut Ctx,
-    relocation: &mut Scout,
+    relocation: &mut Relocation,
     colocation: &Colocation,
     now: Time,
     level: u8,
 ) {
-    let Some(post) = ctx.tree.posts.get(&level) else {
+    let Some(role) = ctx.tree.roles.get(&level) else {
         return;
     };
-    if !matches!(post.phase, Phase::Acting) || now < post.calm_until {
+    if !matches!(role.phase, Phase::Acting) || now < role.paused_until {
         return;
     }
-    let seats = post.view.roster.len();
-    let siblings = post.up.as_ref().map_or(0, |up| up.view.roster.len());
+    let size = role.view.roster.len();
+    let siblings = role.up.as_ref().map_or(0, |up| up.view.roster.len());
     if ctx.tree.leaving_since.is_some() {
         give_up_role(ctx, relocation, now, level);
     } else if fitness::has_to_resign(ctx, now, level) {
         transfer::begin_transfer(ctx, relocation, now, level);
-    } else if seats >= ctx.config.size_split() && fitness::may_split(ctx, level) {
+    } else if size >= ctx.config.size_split() && fitness::may_split(ctx, level) {
         split::begin_split(ctx, now, level);
     } else if let Some(away) = colocation::slots_to_split_off(ctx, level) {
         split::split_off(ctx, relocation, now, level, away);
-    } else if ctx.tree.is_root(level) && level > 1 && seats <= 1 {
+    } else if ctx.tree.is_root(level) && level > 1 && size <= 1 {
         dissolve_root(ctx, now, level);
-    } else if colocation.has_to_follow(ctx, level) && post.track.is_orderly(now) {
+    } else if colocation.has_to_follow(ctx, level) && role.collector.can_transfer(now) {
         transfer::begin_transfer(ctx, relocation, now, level);
-    } else if seats < ctx.config.size_min && siblings > 1 && may_merge(ctx, level) {
+    } else if size < ctx.config.size_min && siblings > 1 && may_merge(ctx, level) {
         // A refused cluster has already waited its turn.
-        let refused = post.busy.is_some();
+        let refused = role.busy.is_some();
         // The size is meaningless while some members may have crashed.
         if eviction::all_members_active(ctx, now, level)
             && (refused || ctx.rng.random_bool(MERGE_CHANCE))
         {
             merge::begin_merge(ctx, relocation, now, level);
         }
-    } else if post.track.is_orderly(now)
+    } else if role.collector.can_transfer(now)
         && fitness::may_transfer(ctx, level)
         && (fitness::resigns(ctx, level)
             || has_higher_role(ctx, now, level)
@@ -69,22 +69,22 @@ pub(super) fn start_due_change(
 
 /// Whether a sibling admits this cluster's members, or the cluster may move to another parent.
 fn may_merge(ctx: &Ctx, level: u8) -> bool {
-    let post = ctx.tree.posts.get(&level);
-    let Some((post, up)) = post.and_then(|post| Some((post, post.up.as_ref()?))) else {
+    let role = ctx.tree.roles.get(&level);
+    let Some((role, up)) = role.and_then(|role| Some((role, role.up.as_ref()?))) else {
         return false;
     };
-    let label = label::common(&post.view.roster);
+    let label = label::common(&role.view.roster);
     level > 1
-        || up.siblings().any(|(_, seat)| seat.marks().lets_in(label))
+        || up.siblings().any(|(_, entry)| entry.marks().admits(label))
         || relocation::may_have_another_parent(ctx, level)
 }
 
 /// Whether the first deputy is so much more central that it should take the role.
 fn has_better_deputy(ctx: &Ctx, now: Time, level: u8) -> bool {
-    let Some(post) = ctx.tree.posts.get(&level).filter(|_| level == 1) else {
+    let Some(role) = ctx.tree.roles.get(&level).filter(|_| level == 1) else {
         return false;
     };
-    let view = &post.view;
+    let view = &role.view;
     let first = view.deputies.0.first().copied();
     let (Some(first), Some(ours)) = (first, view.roster.find(ctx.id())) else {
         return false;
@@ -93,56 +93,56 @@ fn has_better_deputy(ctx: &Ctx, now: Time, level: u8) -> bool {
     let busy = view
         .roster
         .get(first)
-        .is_some_and(|it| post.leads_above(it.id()));
+        .is_some_and(|it| role.leads_above(it.id()));
     // Coordinates drift, so a role that was just transferred stays for longer.
-    let wait = if post.given {
+    let wait = if role.given {
         ctx.config.membership.relocation_interval
     } else {
         ctx.config.agent.two_roles_max
     };
     !busy
-        && now.since(post.since) >= wait
+        && now.since(role.since) >= wait
         && decide::is_more_central(&view.roster, first, ours)
         && eviction::all_members_active(ctx, now, level)
 }
 
 /// Whether this node has held a higher role for long enough to give up the one at `level`.
 fn has_higher_role(ctx: &Ctx, now: Time, level: u8) -> bool {
-    let two_posts = ctx.config.agent.two_roles_max;
-    let mut higher = ctx.tree.posts.range(level + 1..);
-    higher.any(|(_, post)| now.since(post.since) >= two_posts)
+    let two_roles_max = ctx.config.agent.two_roles_max;
+    let mut higher = ctx.tree.roles.range(level + 1..);
+    higher.any(|(_, role)| now.since(role.since) >= two_roles_max)
 }
 
 /// Dissolves a root with at most one child, which becomes the root.
 fn dissolve_root(ctx: &mut Ctx, now: Time, level: u8) {
-    let Some(post) = ctx.tree.posts.get(&level) else {
+    let Some(role) = ctx.tree.roles.get(&level) else {
         return;
     };
-    let cluster = post.view.cluster;
-    let child = post.view.roster.iter().next();
-    match child.map(|(_, seat)| seat.contact.clone()) {
-        Some(child) => ctx.send_to(now, &child, Message::Crown(cluster)),
+    let cluster = role.view.cluster;
+    let child = role.view.roster.iter().next();
+    match child.map(|(_, entry)| entry.contact.clone()) {
+        Some(child) => ctx.send_to(now, &child, Message::BecomeRoot(cluster)),
         None => role::end(ctx, level),
     }
 }
 
 pub(crate) fn on_become_root(ctx: &mut Ctx, now: Time, from: NodeId, cluster: ClusterRef) {
-    let above = |post: &Post| {
-        let up = post.up.as_ref().map(|up| &up.view);
+    let above = |role: &AgentRole| {
+        let up = role.up.as_ref().map(|up| &up.view);
         up.is_some_and(|view| view.cluster == cluster && view.agent.id == from)
     };
-    let found = ctx.tree.posts.iter().find(|(_, post)| above(post));
+    let found = ctx.tree.roles.iter().find(|(_, role)| above(role));
     let Some(level) = found.map(|(&level, _)| level) else {
         return;
     };
-    let whole = query::tree_size(ctx, now);
-    let Some(post) = ctx.tree.posts.get_mut(&level) else {
+    let tree_size = query::tree_size(ctx, now);
+    let Some(role) = ctx.tree.roles.get_mut(&level) else {
         return;
     };
     // This cluster takes over the old root's count of missing nodes.
-    post.lost = whole;
-    if let Some(up) = post.up.take() {
-        post.alone_since = now;
+    role.lost = tree_size;
+    if let Some(up) = role.up.take() {
+        role.alone_since = now;
         let leave = Leave {
             tag: cluster.tag(),
             slot: up.slot,
@@ -150,21 +150,21 @@ pub(crate) fn on_become_root(ctx: &mut Ctx, now: Time, from: NodeId, cluster: Cl
         };
         ctx.send(now, from, Message::Leave(leave));
     }
-    ctx.timers.clear(Timer::Doubt(level + 1));
+    ctx.timers.clear(Timer::Takeover(level + 1));
     role::on_path_changed(ctx, level);
     role::rename_without_parent(ctx, now, level);
 }
 
 /// Retries or abandons the split, merge or role transfer at `level`.
-pub(crate) fn on_change_due(ctx: &mut Ctx, relocation: &mut Scout, now: Time, level: u8) {
-    let Some(post) = ctx.tree.posts.get(&level) else {
+pub(crate) fn on_change_due(ctx: &mut Ctx, relocation: &mut Relocation, now: Time, level: u8) {
+    let Some(role) = ctx.tree.roles.get(&level) else {
         return;
     };
-    match &post.phase {
+    match &role.phase {
         Phase::Dividing { .. } => split::divide(ctx, relocation, now, level),
-        Phase::Asking(_) if now < post.calm_until => role::ask_parent(ctx, now, level),
+        Phase::Asking(_) if now < role.paused_until => role::ask_parent(ctx, now, level),
         Phase::Asking(_) => {
-            let parent = post.up.as_ref().map(|up| up.view.agent.id);
+            let parent = role.up.as_ref().map(|up| up.view.agent.id);
             ctx.report_all_unresponsive(now, parent);
             role::abort_change(ctx, now, level);
         }
@@ -179,7 +179,7 @@ pub(crate) fn on_change_due(ctx: &mut Ctx, relocation: &mut Scout, now: Time, le
 
 /// Gives up the role at `level` before leaving. It goes to the first deputy, unless that would
 /// replace a fit agent with an unfit one; the cluster then merges into a sibling.
-pub(crate) fn give_up_role(ctx: &mut Ctx, relocation: &mut Scout, now: Time, level: u8) {
+pub(crate) fn give_up_role(ctx: &mut Ctx, relocation: &mut Relocation, now: Time, level: u8) {
     if !fitness::may_transfer(ctx, level) && fitness::has_fit_sibling(ctx, level) {
         merge::begin_merge(ctx, relocation, now, level);
     } else {

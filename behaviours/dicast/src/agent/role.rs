@@ -6,35 +6,35 @@ use opus_core::{ClusterRef, Time, pack::Few};
 use crate::{
     Message,
     aggregate::KeyId,
-    cluster::{DEPUTIES, Seat, View, path_digest},
+    cluster::{DEPUTIES, MemberEntry, View, path_digest},
     ctx::Ctx,
     decide,
-    membership::relocation::Scout,
+    membership::relocation::Relocation,
     timer::Timer,
     tree::{
-        FORMER, Former,
+        FORWARDING_LIFETIME, Forwarding,
         membership::Membership,
-        role::{Phase, Post, Request},
+        role::{AgentRole, EpochRequest, Phase},
     },
     values::{query, report},
-    wire::{Claim, Fenced, Takeover, Twin},
+    wire::{Fenced, Reshape, RoleClaim, Takeover},
 };
 
 /// Makes this node the agent of `view`.
 pub(crate) fn start(
     ctx: &mut Ctx,
-    relocation: &mut Scout,
+    relocation: &mut Relocation,
     now: Time,
     view: View,
     up: Option<Membership>,
 ) {
     let level = view.level;
-    let post = Post::new(now, view, up, &ctx.keys, now + ctx.config.heartbeat);
-    ctx.tree.posts.insert(level, Box::new(post));
-    ctx.tree.seeks.remove(&(level + 1));
+    let role = AgentRole::new(now, view, up, &ctx.keys, now + ctx.config.heartbeat);
+    ctx.tree.roles.insert(level, Box::new(role));
+    ctx.tree.searches.remove(&(level + 1));
     // A pending relocation would take this node away from its members.
     relocation.forget();
-    if ctx.timers.get(Timer::Scout).is_none() {
+    if ctx.timers.get(Timer::Relocation).is_none() {
         relocation.schedule(ctx, now, true);
     }
     rank_deputies(ctx, now, level);
@@ -45,7 +45,7 @@ pub(crate) fn start(
 /// and `double` count the nodes that belong to no slot.
 pub(crate) fn take_over(
     ctx: &mut Ctx,
-    relocation: &mut Scout,
+    relocation: &mut Relocation,
     now: Time,
     old: ClusterRef,
     view: View,
@@ -54,22 +54,22 @@ pub(crate) fn take_over(
 ) {
     let level = view.level;
     // Read the size first, because afterwards this cluster may look like the whole tree.
-    let whole = query::tree_size(ctx, now);
+    let tree_size = query::tree_size(ctx, now);
     // Members that this node cannot dial will ask for the cluster under its old name.
-    ctx.tree.formers.push(Former {
+    ctx.tree.forwardings.push(Forwarding {
         old,
         cluster: view.cluster,
         agent: ctx.me.contact.clone(),
         slots: Some(view.roster.iter().map(|(slot, _)| slot).collect()),
-        until: now + FORMER,
+        until: now + FORWARDING_LIFETIME,
     });
     start(ctx, relocation, now, view, up);
-    if let Some(post) = ctx.tree.posts.get_mut(&level) {
-        post.lost = whole;
-        post.track.inherit(now, missing, double);
+    if let Some(role) = ctx.tree.roles.get_mut(&level) {
+        role.lost = tree_size;
+        role.collector.inherit(now, missing, double);
     }
     announce_takeover(ctx, now, level, old);
-    if ctx.tree.posts[&level].up.is_some() {
+    if ctx.tree.roles[&level].up.is_some() {
         report::send_heartbeat(ctx, now, level + 1);
     }
 }
@@ -80,46 +80,49 @@ pub(crate) fn inherited_uncertainty(ctx: &Ctx, view: &View) -> (u64, u64) {
     let Some(membership) = ctx.tree.membership(view.level) else {
         return (0, 0);
     };
-    let told = membership.link.inbox.get(KeyId::MEMBERS, Some(view.level));
-    told.map_or((0, 0), |held| {
-        let seated = u64::from(view.roster.size());
-        let waiting = seated.saturating_sub(held.down.count());
-        let waiting = waiting.min(held.down.missing());
-        (held.down.missing(), held.down.double() + waiting)
+    let published = membership
+        .uplink
+        .inbox
+        .get(KeyId::MEMBERS, Some(view.level));
+    published.map_or((0, 0), |received| {
+        let occupied = u64::from(view.roster.size());
+        let waiting = occupied.saturating_sub(received.down.count());
+        let waiting = waiting.min(received.down.missing());
+        (received.down.missing(), received.down.double() + waiting)
     })
 }
 
 /// Ranks the deputies after a roster change: three at level 1, and all eligible members above.
 pub(super) fn rank_deputies(ctx: &mut Ctx, now: Time, level: u8) {
     let (proven, me) = (ctx.config.agent.proven_uptime, ctx.id());
-    let (posts, barred) = (&mut ctx.tree.posts, &ctx.barred);
-    let Some(post) = posts.get_mut(&level) else {
+    let (roles, barred) = (&mut ctx.tree.roles, &ctx.barred);
+    let Some(role) = roles.get_mut(&level) else {
         return;
     };
-    let roster = &post.view.roster;
-    let may = |seat: &Seat| seat.id() != me && !barred.contains(seat.id());
-    let mut ranked = decide::deputies(&post.view.deputies.0, roster, proven, may);
+    let roster = &role.view.roster;
+    let may = |entry: &MemberEntry| entry.id() != me && !barred.contains(entry.id());
+    let mut ranked = decide::deputies(&role.view.deputies.0, roster, proven, may);
     // The agent of an ancestor comes last.
     let busy = |slot: &u8| {
         roster
             .get(*slot)
-            .is_some_and(|it| post.leads_above(it.id()))
+            .is_some_and(|it| role.leads_above(it.id()))
     };
     ranked.sort_by_key(busy);
     if level == 1 {
         ranked.truncate(DEPUTIES);
     }
-    post.view.deputies = Few(ranked);
-    post.heartbeats.view_digest = post.view.digest();
-    post.track.sync(now, &post.view);
+    role.view.deputies = Few(ranked);
+    role.heartbeats.view_digest = role.view.digest();
+    role.collector.sync(now, &role.view);
 }
 
 /// Updates the digests after the cluster at `level` or its path changed. Members then request
 /// the changes.
 pub(crate) fn on_path_changed(ctx: &mut Ctx, level: u8) {
-    if let Some(post) = ctx.tree.posts.get_mut(&level) {
-        post.heartbeats.path_digest = path_digest(&post.path());
-        post.heartbeats.view_digest = post.view.digest();
+    if let Some(role) = ctx.tree.roles.get_mut(&level) {
+        role.heartbeats.path_digest = path_digest(&role.path());
+        role.heartbeats.view_digest = role.view.digest();
     }
 }
 
@@ -127,23 +130,23 @@ pub(crate) fn on_path_changed(ctx: &mut Ctx, level: u8) {
 pub(super) fn rename(ctx: &mut Ctx, now: Time, level: u8, next: ClusterRef) {
     let me = ctx.me.contact.clone();
     let pause = ctx.config.heartbeat;
-    let Some(post) = ctx.tree.posts.get_mut(&level) else {
+    let Some(role) = ctx.tree.roles.get_mut(&level) else {
         return;
     };
     ctx.timers.clear(Timer::Change(level));
-    let old = std::mem::replace(&mut post.view.cluster, next);
-    if let Some(up) = &mut post.up {
-        up.link.renew();
+    let old = std::mem::replace(&mut role.view.cluster, next);
+    if let Some(up) = &mut role.up {
+        up.uplink.renew();
     }
-    post.phase = Phase::Acting;
-    post.calm_until = now + pause;
-    let slots = post.view.roster.iter().map(|(slot, _)| slot);
-    ctx.tree.formers.push(Former {
+    role.phase = Phase::Acting;
+    role.paused_until = now + pause;
+    let slots = role.view.roster.iter().map(|(slot, _)| slot);
+    ctx.tree.forwardings.push(Forwarding {
         old,
         cluster: next,
         agent: me,
         slots: Some(slots.collect()),
-        until: now + FORMER,
+        until: now + FORWARDING_LIFETIME,
     });
     rank_deputies(ctx, now, level);
     on_path_changed(ctx, level);
@@ -153,8 +156,8 @@ pub(super) fn rename(ctx: &mut Ctx, now: Time, level: u8, next: ClusterRef) {
 /// Renames a cluster that lost its parent. The former parent may still grant the old name,
 /// beyond a partition or before it learns of the change.
 pub(crate) fn rename_without_parent(ctx: &mut Ctx, now: Time, level: u8) {
-    let post = ctx.tree.posts.get(&level);
-    if post.is_some_and(|post| !matches!(post.phase, Phase::Leaving)) {
+    let role = ctx.tree.roles.get(&level);
+    if role.is_some_and(|role| !matches!(role.phase, Phase::Leaving)) {
         let cluster = ctx.new_name();
         rename(ctx, now, level, cluster);
     }
@@ -162,50 +165,50 @@ pub(crate) fn rename_without_parent(ctx: &mut Ctx, now: Time, level: u8) {
 
 /// Announces the successor of cluster `old` to all members at `level`, including this node.
 fn announce_takeover(ctx: &mut Ctx, now: Time, level: u8, old: ClusterRef) {
-    let Some(post) = ctx.tree.posts.get(&level) else {
+    let Some(role) = ctx.tree.roles.get(&level) else {
         return;
     };
-    let (cluster, agent) = (post.view.cluster, &ctx.me.contact);
-    let told = post.view.roster.iter().map(|(slot, seat)| {
+    let (cluster, agent) = (role.view.cluster, &ctx.me.contact);
+    let messages = role.view.roster.iter().map(|(slot, entry)| {
         let takeover = Takeover {
             old,
             cluster,
             agent: agent.clone(),
             slot,
         };
-        (seat.contact.clone(), takeover)
+        (entry.contact.clone(), takeover)
     });
-    for (to, takeover) in told.collect::<Vec<_>>() {
+    for (to, takeover) in messages.collect::<Vec<_>>() {
         ctx.send_to(now, &to, Message::Takeover(takeover));
     }
 }
 
 /// Sends the request of the current phase to the parent.
 pub(super) fn ask_parent(ctx: &mut Ctx, now: Time, level: u8) {
-    let Some(post) = ctx.tree.posts.get(&level) else {
+    let Some(role) = ctx.tree.roles.get(&level) else {
         return;
     };
-    let (Phase::Asking(request), Some(up)) = (&post.phase, &post.up) else {
+    let (Phase::Asking(request), Some(up)) = (&role.phase, &role.up) else {
         abort_change(ctx, now, level);
         return;
     };
-    let cluster = post.view.cluster;
+    let cluster = role.view.cluster;
     let to = up.view.agent.clone();
     let message = match request {
-        Request::Split { sibling, .. } => Message::Twin(Twin {
+        EpochRequest::Split { sibling, .. } => Message::Reshape(Reshape {
             cluster,
             add: Some(sibling.clone()),
             absorb: None,
         }),
-        Request::Absorb { other, .. } => Message::Twin(Twin {
+        EpochRequest::Absorb { other, .. } => Message::Reshape(Reshape {
             cluster,
             add: None,
             absorb: Some(other.view.cluster),
         }),
-        Request::Yield { to } => Message::Claim(Claim {
+        EpochRequest::Transfer { to } => Message::RoleClaim(RoleClaim {
             cluster,
-            seat: to.clone(),
-            yields: true,
+            entry: to.clone(),
+            voluntary: true,
         }),
     };
     ctx.timers.set(
@@ -218,9 +221,9 @@ pub(super) fn ask_parent(ctx: &mut Ctx, now: Time, level: u8) {
 /// Abandons the current operation and pauses before the next.
 pub(super) fn abort_change(ctx: &mut Ctx, now: Time, level: u8) {
     ctx.timers.clear(Timer::Change(level));
-    if let Some(post) = ctx.tree.posts.get_mut(&level) {
-        post.phase = Phase::Acting;
-        post.calm_until = now + ctx.config.agent.change_pause;
+    if let Some(role) = ctx.tree.roles.get_mut(&level) {
+        role.phase = Phase::Acting;
+        role.paused_until = now + ctx.config.agent.change_pause;
     }
 }
 
@@ -234,12 +237,12 @@ pub(crate) fn on_lost(ctx: &mut Ctx, now: Time, level: u8, fenced: &Fenced) {
 /// Drops the level-1 role if this node belongs to another cluster; a level-1 agent must be a
 /// member.
 pub(crate) fn drop_if_outdated(ctx: &mut Ctx) {
-    let Some(post) = ctx.tree.posts.get(&1) else {
+    let Some(role) = ctx.tree.roles.get(&1) else {
         return;
     };
     let leaf = ctx.tree.leaf.as_ref().map(|leaf| &leaf.view);
     let ours = leaf.is_some_and(|leaf| {
-        leaf.cluster == post.view.cluster && leaf.agent.id == ctx.me.contact.id
+        leaf.cluster == role.view.cluster && leaf.agent.id == ctx.me.contact.id
     });
     if !ours {
         end(ctx, 1);
@@ -248,18 +251,18 @@ pub(crate) fn drop_if_outdated(ctx: &mut Ctx) {
 
 /// Drops the role at `level` with its search, transfer and timers.
 pub(super) fn end(ctx: &mut Ctx, level: u8) {
-    ctx.tree.posts.remove(&level);
-    ctx.tree.seeks.remove(&(level + 1));
-    ctx.tree.handovers.remove(&level);
+    ctx.tree.roles.remove(&level);
+    ctx.tree.searches.remove(&(level + 1));
+    ctx.tree.transfers.remove(&level);
     for timer in [
         Timer::Change(level),
-        Timer::Handover(level),
-        Timer::Seek(level + 1),
-        Timer::Silence(level + 1),
-        Timer::Doubt(level + 1),
+        Timer::RoleTransfer(level),
+        Timer::JoinSearch(level + 1),
+        Timer::AgentSilence(level + 1),
+        Timer::Takeover(level + 1),
         Timer::Report(level + 1),
         Timer::Push(level),
-        Timer::Judge(level),
+        Timer::MemberSilence(level),
     ] {
         ctx.timers.clear(timer);
     }

@@ -5,11 +5,11 @@ use opus_core::{NodeId, Time};
 use super::role;
 use crate::{
     Message,
-    cluster::Seat,
+    cluster::MemberEntry,
+    collector::DOUBLE_JOINED,
     ctx::Ctx,
-    track::DOUBLE_JOINED,
-    tree::role::Child,
-    wire::{Compare, Fenced, Leave, Moved, Renewed, Welcome},
+    tree::role::MemberState,
+    wire::{EntryUpdate, Fenced, Leave, ViewDelta, ViewDigest, Welcome},
 };
 
 /// Adds a member and notifies the others; the caller notifies the new member. If `counted`, its
@@ -20,24 +20,24 @@ pub(super) fn add_member(
     ctx: &mut Ctx,
     now: Time,
     level: u8,
-    seat: Seat,
+    entry: MemberEntry,
     counted: bool,
 ) -> Option<u8> {
-    remove_other_entry(ctx, now, level, seat.id(), None);
+    remove_other_entry(ctx, now, level, entry.id(), None);
     let size_min = ctx.config.size_min;
-    let post = ctx.tree.posts.get_mut(&level)?;
-    let nodes = seat.size;
-    let haunted = |slot| post.track.is_haunted(slot);
-    let slot = post.view.roster.add_but(seat, haunted)?;
-    post.children.insert(slot, Child::new(now));
+    let role = ctx.tree.roles.get_mut(&level)?;
+    let nodes = entry.size;
+    let is_reserved = |slot| role.collector.is_absorbed(slot);
+    let slot = role.view.roster.add_sparing(entry, is_reserved)?;
+    role.children.insert(slot, MemberState::new(now));
     on_entry_changed(ctx, now, level, slot);
-    if let Some(post) = ctx.tree.posts.get_mut(&level) {
-        let few = post.view.roster.len() < size_min;
-        let first = level == 1 && post.up.is_none() && few;
+    if let Some(role) = ctx.tree.roles.get_mut(&level) {
+        let few = role.view.roster.len() < size_min;
+        let first = level == 1 && role.up.is_none() && few;
         if counted && !first {
-            post.track.hold(now, slot);
+            role.collector.hold(now, slot);
         } else if counted {
-            post.track.suspect(now, slot, nodes, DOUBLE_JOINED);
+            role.collector.suspect(now, slot, nodes, DOUBLE_JOINED);
         }
     }
     Some(slot)
@@ -46,35 +46,39 @@ pub(super) fn add_member(
 /// Removes any other entry of `id`. A node appears once per cluster: as itself, or as the agent
 /// of one child.
 fn remove_other_entry(ctx: &mut Ctx, now: Time, level: u8, id: NodeId, but: Option<u8>) {
-    let seats = ctx
+    let entries = ctx
         .tree
-        .posts
+        .roles
         .get(&level)
-        .map(|post| post.view.roster.iter());
-    let other = seats
+        .map(|role| role.view.roster.iter());
+    let other = entries
         .into_iter()
         .flatten()
-        .find(|(slot, seat)| seat.id() == id && Some(*slot) != but);
+        .find(|(slot, entry)| entry.id() == id && Some(*slot) != but);
     if let Some(slot) = other.map(|(slot, _)| slot) {
         remove_member(ctx, now, level, slot);
     }
 }
 
 /// Replaces the entry in `slot`, and notifies the members if it differs.
-pub(super) fn replace_entry(ctx: &mut Ctx, now: Time, level: u8, slot: u8, seat: Seat) {
-    remove_other_entry(ctx, now, level, seat.id(), Some(slot));
-    let Some(post) = ctx.tree.posts.get_mut(&level) else {
+pub(super) fn replace_entry(ctx: &mut Ctx, now: Time, level: u8, slot: u8, entry: MemberEntry) {
+    remove_other_entry(ctx, now, level, entry.id(), Some(slot));
+    let Some(role) = ctx.tree.roles.get_mut(&level) else {
         return;
     };
-    let old = post.view.roster.get(slot);
+    let old = role.view.roster.get(slot);
     let same = old.is_some_and(|old| {
-        let who = |seat: &Seat| (seat.id(), seat.incarnation, seat.child(), seat.marks());
-        who(old) == who(&seat)
+        let who =
+            |entry: &MemberEntry| (entry.id(), entry.incarnation, entry.child(), entry.marks());
+        who(old) == who(&entry)
     });
-    post.view.roster.put(slot, seat);
-    let child = post.children.entry(slot).or_insert_with(|| Child::new(now));
-    child.heard = now;
-    child.trial = None;
+    role.view.roster.put(slot, entry);
+    let child = role
+        .children
+        .entry(slot)
+        .or_insert_with(|| MemberState::new(now));
+    child.last_received = now;
+    child.suspicion = None;
     if !same {
         child.seq = 0;
         on_entry_changed(ctx, now, level, slot);
@@ -82,38 +86,38 @@ pub(super) fn replace_entry(ctx: &mut Ctx, now: Time, level: u8, slot: u8, seat:
 }
 
 /// Removes a member and notifies the others.
-pub(super) fn remove_member(ctx: &mut Ctx, now: Time, level: u8, slot: u8) -> Option<Seat> {
-    let post = ctx.tree.posts.get_mut(&level)?;
-    let seat = post.view.roster.remove(slot)?;
-    post.children.remove(&slot);
+pub(super) fn remove_member(ctx: &mut Ctx, now: Time, level: u8, slot: u8) -> Option<MemberEntry> {
+    let role = ctx.tree.roles.get_mut(&level)?;
+    let entry = role.view.roster.remove(slot)?;
+    role.children.remove(&slot);
     on_entry_changed(ctx, now, level, slot);
-    Some(seat)
+    Some(entry)
 }
 
 /// Ranks the deputies again and sends the changed entry to all other members.
 pub(super) fn on_entry_changed(ctx: &mut Ctx, now: Time, level: u8, slot: u8) {
     let before = ctx
         .tree
-        .posts
+        .roles
         .get(&level)
-        .map(|post| post.view.deputies.clone());
+        .map(|role| role.view.deputies.clone());
     role::rank_deputies(ctx, now, level);
-    let Some(post) = ctx.tree.posts.get(&level) else {
+    let Some(role) = ctx.tree.roles.get(&level) else {
         return;
     };
-    let view = &post.view;
-    let moved = Moved {
+    let view = &role.view;
+    let update = EntryUpdate {
         tag: view.cluster.tag(),
         slot,
-        seat: view.roster.get(slot).cloned(),
+        entry: view.roster.get(slot).cloned(),
         deputies: view.deputies.clone(),
     };
-    let newcomer = moved.seat.as_ref().map(Seat::id);
-    let members = view.roster.iter().map(|(_, seat)| seat.id());
+    let newcomer = update.entry.as_ref().map(MemberEntry::id);
+    let members = view.roster.iter().map(|(_, entry)| entry.id());
     let members: Vec<NodeId> = members.filter(|id| Some(*id) != newcomer).collect();
     let renamed = before.as_ref() != Some(&view.deputies);
     for to in members {
-        ctx.send(now, to, Message::Moved(moved.clone()));
+        ctx.send(now, to, Message::EntryUpdate(update.clone()));
     }
     if renamed {
         role::on_path_changed(ctx, level);
@@ -125,19 +129,19 @@ pub(super) fn send_welcome(ctx: &mut Ctx, now: Time, level: u8, slot: u8) {
     let Some(welcome) = welcome_for(ctx, level, slot) else {
         return;
     };
-    let Some(seat) = welcome.view.roster.get(slot) else {
+    let Some(entry) = welcome.view.roster.get(slot) else {
         return;
     };
-    let to = seat.contact.clone();
+    let to = entry.contact.clone();
     ctx.send_to(now, &to, Message::Welcome(welcome));
 }
 
 pub(crate) fn welcome_for(ctx: &Ctx, level: u8, slot: u8) -> Option<Welcome> {
-    let post = ctx.tree.posts.get(&level)?;
+    let role = ctx.tree.roles.get(&level)?;
     Some(Welcome {
-        view: post.view.clone(),
+        view: role.view.clone(),
         slot,
-        path: post.path(),
+        path: role.path(),
     })
 }
 
@@ -147,16 +151,16 @@ pub(crate) fn on_leave(ctx: &mut Ctx, now: Time, from: NodeId, leave: Leave) {
     let Some(level) = known.or_else(|| ctx.tree.role_of_former_tag(now, leave.tag)) else {
         return;
     };
-    let Some(post) = ctx.tree.posts.get_mut(&level) else {
+    let Some(role) = ctx.tree.roles.get_mut(&level) else {
         return;
     };
-    let seat = post.view.roster.get(slot);
-    if seat.is_some_and(|seat| seat.id() == from) {
+    let entry = role.view.roster.get(slot);
+    if entry.is_some_and(|entry| entry.id() == from) {
         if leave.known {
-            post.track.depart(now, slot);
+            role.collector.depart(now, slot);
         } else if level > 1 {
             // The child may have joined another tree.
-            post.track.lose(now, slot);
+            role.collector.lose(now, slot);
         }
         remove_member(ctx, now, level, slot);
     }
@@ -165,36 +169,38 @@ pub(crate) fn on_leave(ctx: &mut Ctx, now: Time, from: NodeId, leave: Leave) {
 pub(crate) fn on_get_view(ctx: &mut Ctx, now: Time, from: NodeId, tag: u16) {
     let Some(level) = ctx.tree.role_of_tag(tag) else {
         if !forward_member(ctx, now, from, tag) {
-            ctx.send(now, from, Message::Stranger(tag));
+            ctx.send(now, from, Message::NotMember(tag));
         }
         return;
     };
-    match ctx.tree.posts[&level].view.roster.find(from) {
+    match ctx.tree.roles[&level].view.roster.find(from) {
         Some(slot) => send_welcome(ctx, now, level, slot),
-        None => ctx.send(now, from, Message::Stranger(tag)),
+        None => ctx.send(now, from, Message::NotMember(tag)),
     }
 }
 
 pub(crate) fn on_get_path(ctx: &mut Ctx, now: Time, from: NodeId, tag: u16) {
-    let post = ctx
+    let role = ctx
         .tree
         .role_of_tag(tag)
-        .and_then(|level| ctx.tree.posts.get(&level));
-    let answer = match post.filter(|post| post.view.roster.find(from).is_some()) {
-        Some(post) => Message::Path((tag, post.path())),
-        None => Message::Stranger(tag),
+        .and_then(|level| ctx.tree.roles.get(&level));
+    let answer = match role.filter(|role| role.view.roster.find(from).is_some()) {
+        Some(role) => Message::Path((tag, role.path())),
+        None => Message::NotMember(tag),
     };
     ctx.send(now, from, answer);
 }
 
 /// Answers a member's view digests with a delta.
-pub(crate) fn on_view_digest(ctx: &mut Ctx, now: Time, from: NodeId, compare: &Compare) {
-    let level = ctx.tree.role_of_tag(compare.tag);
-    let post = level.and_then(|level| ctx.tree.posts.get(&level));
-    let seated = post.and_then(|post| Some((post, post.view.roster.find(from)?)));
-    let answer = match seated {
-        Some((post, slot)) => Message::Renewed(Renewed::of(&post.view, slot, post.path(), compare)),
-        None => Message::Stranger(compare.tag),
+pub(crate) fn on_view_digest(ctx: &mut Ctx, now: Time, from: NodeId, digest: &ViewDigest) {
+    let level = ctx.tree.role_of_tag(digest.tag);
+    let role = level.and_then(|level| ctx.tree.roles.get(&level));
+    let occupied = role.and_then(|role| Some((role, role.view.roster.find(from)?)));
+    let answer = match occupied {
+        Some((role, slot)) => {
+            Message::ViewDelta(ViewDelta::of(&role.view, slot, role.path(), digest))
+        }
+        None => Message::NotMember(digest.tag),
     };
     ctx.send(now, from, answer);
 }
@@ -202,19 +208,18 @@ pub(crate) fn on_view_digest(ctx: &mut Ctx, now: Time, from: NodeId, compare: &C
 /// Sends the current name and epoch to a member that uses an earlier one. Returns false if `to`
 /// is not a member.
 fn forward_member(ctx: &mut Ctx, now: Time, to: NodeId, tag: u16) -> bool {
-    let former = ctx.tree.formers.iter().rfind(|former| {
-        let ours =
-            ctx.tree.posts.values().any(|post| {
-                post.view.cluster == former.cluster && post.view.roster.find(to).is_some()
-            });
-        former.old.tag() == tag && former.until > now && ours
+    let forwarding = ctx.tree.forwardings.iter().rfind(|forwarding| {
+        let ours = ctx.tree.roles.values().any(|role| {
+            role.view.cluster == forwarding.cluster && role.view.roster.find(to).is_some()
+        });
+        forwarding.old.tag() == tag && forwarding.until > now && ours
     });
-    let Some(former) = former else {
+    let Some(forwarding) = forwarding else {
         return false;
     };
     let fenced = Fenced {
-        old: former.old,
-        cluster: former.cluster,
+        old: forwarding.old,
+        cluster: forwarding.cluster,
         agent: ctx.me.contact.clone(),
     };
     ctx.send(now, to, Message::Fenced(fenced));

@@ -1,6 +1,6 @@
 //! Splitting an oversized cluster by its members' delays to two poles.
 //!
-//! The parent grants the agent's next epoch and adds the new sibling in one step ([`Twin`]).
+//! The parent grants the agent's next epoch and adds the new sibling in one step ([`Reshape`]).
 //! Members move only after that.
 
 use std::collections::BTreeMap;
@@ -11,19 +11,19 @@ use opus_model::Place;
 use super::{role, roster, transfer};
 use crate::{
     Message,
-    cluster::{Roster, Seat, Standing, View},
+    cluster::{EntryStatus, MemberEntry, Roster, View},
     ctx::Ctx,
     decide,
-    label::{self, Marks},
-    membership::relocation::Scout,
-    requests::{Purpose, Requests},
+    label::{self, MemberFlags},
+    membership::relocation::Relocation,
+    requests::{MeasurementPurpose, Requests},
     timer::Timer,
     tree::{
-        FORMER, Former,
+        FORWARDING_LIFETIME, Forwarding,
         membership::Membership,
-        role::{Phase, Request},
+        role::{EpochRequest, Phase},
     },
-    wire::{Poles, Sides, Welcome},
+    wire::{SplitDelays, SplitProbe, Welcome},
 };
 
 /// Percentage of the members whose measurements a split waits for. Joining nodes wait for the
@@ -33,33 +33,37 @@ const ANSWERED_PERCENT: usize = 80;
 /// Asks the members for their delay to two poles.
 pub(super) fn begin_split(ctx: &mut Ctx, now: Time, level: u8) {
     let wait = ctx.config.agent.change_timeout / 2;
-    let Some(post) = ctx.tree.posts.get_mut(&level) else {
+    let Some(role) = ctx.tree.roles.get_mut(&level) else {
         return;
     };
-    let roster = &post.view.roster;
+    let roster = &role.view.roster;
     let Some((one, other)) = decide::poles(roster) else {
         return;
     };
-    let contact = |slot| roster.get(slot).map(|seat: &Seat| seat.contact.clone());
+    let contact = |slot| {
+        roster
+            .get(slot)
+            .map(|entry: &MemberEntry| entry.contact.clone())
+    };
     let (Some(one_is), Some(other_is)) = (contact(one), contact(other)) else {
         return;
     };
-    let poles = Poles {
-        tag: post.view.cluster.tag(),
+    let poles = SplitProbe {
+        tag: role.view.cluster.tag(),
         one: one_is,
         other: other_is,
     };
     let members: Vec<Contact> = roster
         .iter()
-        .map(|(_, seat)| seat.contact.clone())
+        .map(|(_, entry)| entry.contact.clone())
         .collect();
-    post.phase = Phase::Dividing {
+    role.phase = Phase::Dividing {
         poles: (one, other),
         sides: BTreeMap::new(),
     };
     ctx.timers.set(Timer::Change(level), now + wait);
     for to in members {
-        ctx.send_to(now, &to, Message::Poles(poles.clone()));
+        ctx.send_to(now, &to, Message::SplitProbe(poles.clone()));
     }
 }
 
@@ -68,7 +72,7 @@ pub(crate) fn on_split_probe(
     requests: &mut Requests,
     now: Time,
     from: NodeId,
-    poles: Poles,
+    poles: SplitProbe,
 ) {
     let Some(level) = ctx.tree.level_of_tag(poles.tag, from) else {
         return;
@@ -76,10 +80,10 @@ pub(crate) fn on_split_probe(
     let Some(membership) = ctx.tree.membership_mut(level) else {
         return;
     };
-    membership.hear(now);
+    membership.on_agent_message(now);
     let slot = membership.slot;
     let me = ctx.id();
-    let purpose = Purpose::Poles {
+    let purpose = MeasurementPurpose::SplitProbe {
         agent: from,
         tag: poles.tag,
         slot,
@@ -93,23 +97,23 @@ pub(crate) fn on_split_probe(
 
 pub(crate) fn on_split_delays(
     ctx: &mut Ctx,
-    relocation: &mut Scout,
+    relocation: &mut Relocation,
     now: Time,
     from: NodeId,
-    answer: &Sides,
+    answer: &SplitDelays,
 ) {
     let Some(level) = ctx.tree.role_of_tag(answer.tag) else {
         return;
     };
-    let Some(post) = ctx.tree.posts.get_mut(&level) else {
+    let Some(role) = ctx.tree.roles.get_mut(&level) else {
         return;
     };
-    let seat = post.view.roster.get(answer.slot);
-    let members = post.view.roster.len();
-    let Phase::Dividing { sides, .. } = &mut post.phase else {
+    let entry = role.view.roster.get(answer.slot);
+    let members = role.view.roster.len();
+    let Phase::Dividing { sides, .. } = &mut role.phase else {
         return;
     };
-    if seat.is_some_and(|seat| seat.id() == from) {
+    if entry.is_some_and(|entry| entry.id() == from) {
         sides.insert(answer.slot, (answer.one_us, answer.other_us));
     }
     if sides.len() * 100 >= members * ANSWERED_PERCENT {
@@ -118,15 +122,15 @@ pub(crate) fn on_split_delays(
 }
 
 /// Selects the departing members and asks the parent for a sibling.
-pub(super) fn divide(ctx: &mut Ctx, relocation: &mut Scout, now: Time, level: u8) {
+pub(super) fn divide(ctx: &mut Ctx, relocation: &mut Relocation, now: Time, level: u8) {
     let (me, size_min) = (ctx.id(), ctx.config.size_min);
-    let Some(post) = ctx.tree.posts.get(&level) else {
+    let Some(role) = ctx.tree.roles.get(&level) else {
         return;
     };
-    let Phase::Dividing { poles, sides } = &post.phase else {
+    let Phase::Dividing { poles, sides } = &role.phase else {
         return;
     };
-    let roster = &post.view.roster;
+    let roster = &role.view.roster;
     let away = leaving(roster, *poles, sides, size_min, me, ctx.me.place);
     split_off(ctx, relocation, now, level, away);
 }
@@ -134,7 +138,7 @@ pub(super) fn divide(ctx: &mut Ctx, relocation: &mut Scout, now: Time, level: u8
 /// Asks the parent for a new sibling with the members in `away`.
 pub(super) fn split_off(
     ctx: &mut Ctx,
-    relocation: &mut Scout,
+    relocation: &mut Relocation,
     now: Time,
     level: u8,
     away: Vec<u8>,
@@ -142,12 +146,12 @@ pub(super) fn split_off(
     let (me, proven) = (ctx.id(), ctx.config.agent.proven_uptime);
     let size_min = ctx.config.size_min;
     let name = ctx.new_name();
-    let (posts, barred) = (&mut ctx.tree.posts, &ctx.barred);
-    let Some(post) = posts.get_mut(&level) else {
+    let (roles, barred) = (&mut ctx.tree.roles, &ctx.barred);
+    let Some(role) = roles.get_mut(&level) else {
         return;
     };
-    let side: Roster = seats_of(&post.view.roster, &away);
-    let may = |seat: &Seat| seat.id() != me && !barred.contains(seat.id());
+    let side: Roster = entries_of(&role.view.roster, &away);
+    let may = |entry: &MemberEntry| entry.id() != me && !barred.contains(entry.id());
     let ranked = decide::rank(&side, proven, may);
     let first = ranked.first().and_then(|&slot| side.get(slot));
     let Some(agent) = first.cloned() else {
@@ -155,21 +159,21 @@ pub(super) fn split_off(
         return;
     };
     let label = label::owner(&side, size_min).filter(|_| level == 1);
-    let below = side.iter().all(|(_, seat)| seat.marks().closed);
-    let marks = Marks {
+    let below = side.iter().all(|(_, entry)| entry.marks().closed);
+    let flags = MemberFlags {
         label,
         closed: label.is_some() || level > 1 && below,
         ..agent.marks()
     };
-    let sibling = Seat {
-        standing: Standing::of(marks, Some(name)).after(agent.standing.up_s),
+    let sibling = MemberEntry {
+        status: EntryStatus::of(flags, Some(name)).after(agent.status.up_s),
         size: side.size(),
-        place: decide::centre(side.iter().map(|(_, seat)| seat.place)),
+        place: decide::centre(side.iter().map(|(_, entry)| entry.place)),
         ..agent
     };
-    post.phase = Phase::Asking(Request::Split { away, sibling });
-    post.calm_until = now + ctx.config.agent.change_timeout;
-    if post.up.is_none() && !ctx.tree.seeks.contains_key(&(level + 1)) {
+    role.phase = Phase::Asking(EpochRequest::Split { away, sibling });
+    role.paused_until = now + ctx.config.agent.change_timeout;
+    if role.up.is_none() && !ctx.tree.searches.contains_key(&(level + 1)) {
         split_root(ctx, relocation, now, level);
     } else {
         role::ask_parent(ctx, now, level);
@@ -177,27 +181,27 @@ pub(super) fn split_off(
 }
 
 /// Splits the root by creating a new root above both halves.
-fn split_root(ctx: &mut Ctx, relocation: &mut Scout, now: Time, level: u8) {
+fn split_root(ctx: &mut Ctx, relocation: &mut Relocation, now: Time, level: u8) {
     let above = level + 1;
     if above > LEVELS_MAX {
         role::abort_change(ctx, now, level);
         return;
     }
     let root = ctx.new_name();
-    let Some(mut mine) = ctx.entry_of_role(now, level) else {
+    let Some(mut own_half) = ctx.entry_of_role(now, level) else {
         return;
     };
-    let Some(post) = ctx.tree.posts.get_mut(&level) else {
+    let Some(role) = ctx.tree.roles.get_mut(&level) else {
         return;
     };
-    let Phase::Asking(Request::Split { sibling, .. }) = &post.phase else {
+    let Phase::Asking(EpochRequest::Split { sibling, .. }) = &role.phase else {
         return;
     };
-    let next = post.view.cluster.next();
-    let lost = post.lost;
-    mine.stand_for(next);
-    mine.size = mine.size.saturating_sub(sibling.size);
-    let roster: Roster = [(0, mine), (1, sibling.clone())].into_iter().collect();
+    let next = role.view.cluster.next();
+    let lost = role.lost;
+    own_half.set_child(next);
+    own_half.size = own_half.size.saturating_sub(sibling.size);
+    let roster: Roster = [(0, own_half), (1, sibling.clone())].into_iter().collect();
     let view = View {
         cluster: root,
         level: above,
@@ -206,17 +210,17 @@ fn split_root(ctx: &mut Ctx, relocation: &mut Scout, now: Time, level: u8) {
         roster,
     };
     role::start(ctx, relocation, now, view, None);
-    if let Some(post) = ctx.tree.posts.get_mut(&above) {
+    if let Some(role) = ctx.tree.roles.get_mut(&above) {
         // A partition of a larger tree remains one.
-        post.lost = lost;
-        for child in post.children.values_mut() {
+        role.lost = lost;
+        for child in role.children.values_mut() {
             child.native = true;
         }
     }
     if let Some(welcome) = roster::welcome_for(ctx, above, 0)
-        && let Some(post) = ctx.tree.posts.get_mut(&level)
+        && let Some(role) = ctx.tree.roles.get_mut(&level)
     {
-        post.up = Some(Membership::new(now, welcome, ctx.me.contact.id));
+        role.up = Some(Membership::new(now, welcome, ctx.me.contact.id));
     }
     finish_split(ctx, relocation, now, level, next, 1);
 }
@@ -225,23 +229,23 @@ fn split_root(ctx: &mut Ctx, relocation: &mut Scout, now: Time, level: u8) {
 /// others.
 pub(super) fn finish_split(
     ctx: &mut Ctx,
-    relocation: &mut Scout,
+    relocation: &mut Relocation,
     now: Time,
     level: u8,
     next: ClusterRef,
     at: u8,
 ) {
-    let Some(post) = ctx.tree.posts.get(&level) else {
+    let Some(role) = ctx.tree.roles.get(&level) else {
         return;
     };
-    let Phase::Asking(Request::Split { away, sibling }) = &post.phase else {
+    let Phase::Asking(EpochRequest::Split { away, sibling }) = &role.phase else {
         return;
     };
     let (away, sibling) = (away.clone(), sibling.clone());
     let Some(cluster) = sibling.child() else {
         return;
     };
-    let up = post.up.as_ref().map(|up| {
+    let up = role.up.as_ref().map(|up| {
         let mut view = up.view.clone();
         view.roster.put(at, sibling.clone());
         Welcome {
@@ -250,33 +254,33 @@ pub(super) fn finish_split(
             path: up.path.clone(),
         }
     });
-    let leaving = seats_of(&post.view.roster, &away);
-    let heir = (cluster, &sibling.contact);
+    let leaving = entries_of(&role.view.roster, &away);
+    let successor = (cluster, &sibling.contact);
     // Missing nodes without a slot stay with this half.
-    let office = transfer::build_transfer(ctx, now, level, heir, leaving, up, (0, 0));
-    let Some(post) = ctx.tree.posts.get_mut(&level) else {
+    let transfer = transfer::build_transfer(ctx, now, level, successor, leaving, up, (0, 0));
+    let Some(role) = ctx.tree.roles.get_mut(&level) else {
         return;
     };
     for slot in &away {
-        post.view.roster.remove(*slot);
-        post.children.remove(slot);
+        role.view.roster.remove(*slot);
+        role.children.remove(slot);
     }
-    ctx.tree.formers.push(Former {
-        old: post.view.cluster,
+    ctx.tree.forwardings.push(Forwarding {
+        old: role.view.cluster,
         cluster,
         agent: sibling.contact,
         slots: Some(away),
-        until: now + FORMER,
+        until: now + FORWARDING_LIFETIME,
     });
-    if let Some(office) = office {
-        transfer::send_transfer(ctx, relocation, now, office);
+    if let Some(transfer) = transfer {
+        transfer::send_transfer(ctx, relocation, now, transfer);
     }
     role::rename(ctx, now, level, next);
 }
 
-fn seats_of(roster: &Roster, slots: &[u8]) -> Roster {
-    let seat = |&slot| Some((slot, roster.get(slot)?.clone()));
-    slots.iter().filter_map(seat).collect()
+fn entries_of(roster: &Roster, slots: &[u8]) -> Roster {
+    let entry = |&slot| Some((slot, roster.get(slot)?.clone()));
+    slots.iter().filter_map(entry).collect()
 }
 
 /// Returns the departing half: the one without the agent or, if the agent is not a member, the one
@@ -289,23 +293,23 @@ fn leaving(
     agent: NodeId,
     place: Place,
 ) -> Vec<u8> {
-    let estimate = |seat: &Seat, pole: u8| {
+    let estimate = |entry: &MemberEntry, pole: u8| {
         let pole = roster.get(pole).map(|pole| pole.place).unwrap_or_default();
-        seat.place.estimate_us(pole)
+        entry.place.estimate_us(pole)
     };
-    let measured = roster.iter().map(|(slot, seat)| {
+    let measured = roster.iter().map(|(slot, entry)| {
         let (one_us, other_us) = sides
             .get(&slot)
             .copied()
-            .unwrap_or_else(|| (estimate(seat, one), estimate(seat, other)));
+            .unwrap_or_else(|| (estimate(entry, one), estimate(entry, other)));
         (slot, one_us, other_us)
     });
-    let label = |slot: u8| roster.get(slot).and_then(|seat| seat.marks().label);
+    let label = |slot: u8| roster.get(slot).and_then(|entry| entry.marks().label);
     let to_other = decide::cut(measured.collect(), label, size_min);
     let stays_at_other = if let Some(slot) = roster.find(agent) {
         to_other.contains(&slot)
     } else {
-        let us = |pole: u8| roster.get(pole).map(|seat| seat.place.estimate_us(place));
+        let us = |pole: u8| roster.get(pole).map(|entry| entry.place.estimate_us(place));
         us(other) < us(one)
     };
     let mut away = if stays_at_other {

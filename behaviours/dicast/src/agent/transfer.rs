@@ -7,33 +7,33 @@ use crate::{
     Message,
     cluster::{Roster, View},
     ctx::Ctx,
-    membership::relocation::Scout,
+    membership::relocation::Relocation,
     timer::Timer,
     tree::{
-        Handover,
+        PendingTransfer,
         membership::Membership,
-        role::{Phase, Request},
+        role::{EpochRequest, Phase},
     },
-    wire::{Fenced, Grant, OFFICE_FAR_MAX, Office, Welcome},
+    wire::{Fenced, Grant, RoleTransfer, TRANSFER_CONTACTS_MAX, Welcome},
 };
 
 /// Transmissions of a role transfer before its receiver counts as lost.
 const TRIES: u8 = 5;
 
 /// Starts transferring the role at `level` to the first deputy, which needs the parent's grant.
-pub(super) fn begin_transfer(ctx: &mut Ctx, relocation: &mut Scout, now: Time, level: u8) {
-    let Some(post) = ctx.tree.posts.get_mut(&level) else {
+pub(super) fn begin_transfer(ctx: &mut Ctx, relocation: &mut Relocation, now: Time, level: u8) {
+    let Some(role) = ctx.tree.roles.get_mut(&level) else {
         return;
     };
-    let view = &post.view;
+    let view = &role.view;
     let first = view.deputies.0.first();
     let Some(to) = first.and_then(|&slot| view.roster.get(slot)).cloned() else {
         return;
     };
-    let root = post.up.is_none();
+    let root = role.up.is_none();
     let contact = to.contact.clone();
-    post.phase = Phase::Asking(Request::Yield { to });
-    post.calm_until = now + ctx.config.agent.change_timeout;
+    role.phase = Phase::Asking(EpochRequest::Transfer { to });
+    role.paused_until = now + ctx.config.agent.change_timeout;
     if root {
         let cluster = ctx.new_name();
         transfer_role(ctx, relocation, now, level, &contact, cluster, None);
@@ -46,17 +46,17 @@ pub(super) fn begin_transfer(ctx: &mut Ctx, relocation: &mut Scout, now: Time, l
 /// else.
 pub(crate) fn on_transfer_granted(
     ctx: &mut Ctx,
-    relocation: &mut Scout,
+    relocation: &mut Relocation,
     now: Time,
     from: NodeId,
     grant: &Grant,
 ) -> bool {
-    let asked = ctx.tree.posts.iter().find_map(|(&level, post)| {
-        let Phase::Asking(Request::Yield { to }) = &post.phase else {
+    let asked = ctx.tree.roles.iter().find_map(|(&level, role)| {
+        let Phase::Asking(EpochRequest::Transfer { to }) = &role.phase else {
             return None;
         };
-        let above = post.up.as_ref().is_some_and(|up| up.knows(from));
-        let fits = post.view.cluster == grant.old && grant.up.view.level == level + 1;
+        let above = role.up.as_ref().is_some_and(|up| up.knows(from));
+        let fits = role.view.cluster == grant.old && grant.up.view.level == level + 1;
         (above && fits).then(|| (level, to.contact.clone()))
     });
     let Some((level, to)) = asked else {
@@ -76,22 +76,30 @@ pub(crate) fn on_transfer_granted(
 
 fn transfer_role(
     ctx: &mut Ctx,
-    relocation: &mut Scout,
+    relocation: &mut Relocation,
     now: Time,
     level: u8,
     to: &Contact,
     cluster: ClusterRef,
     up: Option<Welcome>,
 ) {
-    let Some(post) = ctx.tree.posts.get_mut(&level) else {
+    let Some(role) = ctx.tree.roles.get_mut(&level) else {
         return;
     };
     ctx.timers.clear(Timer::Change(level));
-    post.phase = Phase::Leaving;
-    let unseated = post.track.unseated(now);
-    let whole = post.view.roster.clone();
-    if let Some(office) = build_transfer(ctx, now, level, (cluster, to), whole, up, unseated) {
-        send_transfer(ctx, relocation, now, office);
+    role.phase = Phase::Leaving;
+    let without_slot = role.collector.without_slot(now);
+    let all_members = role.view.roster.clone();
+    if let Some(transfer) = build_transfer(
+        ctx,
+        now,
+        level,
+        (cluster, to),
+        all_members,
+        up,
+        without_slot,
+    ) {
+        send_transfer(ctx, relocation, now, transfer);
     }
 }
 
@@ -105,9 +113,9 @@ pub(super) fn build_transfer(
     roster: Roster,
     up: Option<Welcome>,
     (missing, double): (u32, u32),
-) -> Option<Office> {
-    let post = ctx.tree.posts.get(&level)?;
-    let books = Few(post.track.books(now, &roster));
+) -> Option<RoleTransfer> {
+    let role = ctx.tree.roles.get(&level)?;
+    let adjustments = Few(role.collector.adjustments(now, &roster));
     let view = View {
         cluster,
         level,
@@ -115,12 +123,12 @@ pub(super) fn build_transfer(
         deputies: Few(Vec::new()),
         roster,
     };
-    Some(Office {
-        old: post.view.cluster,
+    Some(RoleTransfer {
+        old: role.view.cluster,
         view,
         up,
         far: remote_contacts(ctx),
-        books,
+        adjustments,
         missing,
         double,
         barred: ctx.barred.to_wire(),
@@ -128,86 +136,97 @@ pub(super) fn build_transfer(
 }
 
 /// Returns contacts that may lead to another tree, newest first.
-fn remote_contacts(ctx: &Ctx) -> Few<Contact, OFFICE_FAR_MAX> {
+fn remote_contacts(ctx: &Ctx) -> Few<Contact, TRANSFER_CONTACTS_MAX> {
     let known = ctx.contacts.newest_first();
-    Few(known.take(OFFICE_FAR_MAX).cloned().collect())
+    Few(known.take(TRANSFER_CONTACTS_MAX).cloned().collect())
 }
 
 /// Sends a role transfer to the new agent, and retransmits it until it is confirmed.
-pub(super) fn send_transfer(ctx: &mut Ctx, relocation: &mut Scout, now: Time, office: Office) {
-    let level = office.view.level;
-    let handover = Handover { office, tries: 0 };
-    ctx.tree.handovers.insert(level, handover);
+pub(super) fn send_transfer(
+    ctx: &mut Ctx,
+    relocation: &mut Relocation,
+    now: Time,
+    transfer: RoleTransfer,
+) {
+    let level = transfer.view.level;
+    let pending = PendingTransfer { transfer, tries: 0 };
+    ctx.tree.transfers.insert(level, pending);
     on_transfer_timeout(ctx, relocation, now, level);
 }
 
-pub(crate) fn on_transfer_timeout(ctx: &mut Ctx, relocation: &mut Scout, now: Time, level: u8) {
-    let Some(handover) = ctx.tree.handovers.get_mut(&level) else {
+pub(crate) fn on_transfer_timeout(
+    ctx: &mut Ctx,
+    relocation: &mut Relocation,
+    now: Time,
+    level: u8,
+) {
+    let Some(pending) = ctx.tree.transfers.get_mut(&level) else {
         return;
     };
-    if handover.tries >= TRIES {
+    if pending.tries >= TRIES {
         finish_transfer(ctx, relocation, now, level);
         return;
     }
-    handover.tries += 1;
-    let office = handover.office.clone();
-    let to = office.view.agent.clone();
+    pending.tries += 1;
+    let transfer = pending.transfer.clone();
+    let to = transfer.view.agent.clone();
     ctx.timers.set(
-        Timer::Handover(level),
+        Timer::RoleTransfer(level),
         now + ctx.config.membership.claim_timeout,
     );
-    ctx.send_to(now, &to, Message::Office(Box::new(office)));
+    ctx.send_to(now, &to, Message::RoleTransfer(Box::new(transfer)));
 }
 
 /// Accepts a role from its current holder.
 pub(crate) fn on_role_transfer(
     ctx: &mut Ctx,
-    relocation: &mut Scout,
+    relocation: &mut Relocation,
     now: Time,
     from: NodeId,
-    office: Office,
+    transfer: RoleTransfer,
 ) {
-    let level = office.view.level;
-    let cluster = office.view.cluster;
-    if office.view.agent.id != ctx.id() {
+    let level = transfer.view.level;
+    let cluster = transfer.view.cluster;
+    if transfer.view.agent.id != ctx.id() {
         return;
     }
-    let held = ctx.tree.posts.get(&level).map(|post| post.view.cluster);
+    let held = ctx.tree.roles.get(&level).map(|role| role.view.cluster);
     if held != Some(cluster) {
-        let sits = ctx.tree.membership(level).is_some_and(|membership| {
+        let is_member = ctx.tree.membership(level).is_some_and(|membership| {
             let view = &membership.view;
-            view.cluster == office.old && view.agent.id == from
+            view.cluster == transfer.old && view.agent.id == from
         });
-        if !sits || held.is_some() {
+        if !is_member || held.is_some() {
             return;
         }
         let me = ctx.id();
-        let up = office.up.map(|up| Membership::new(now, up, me));
+        let up = transfer.up.map(|up| Membership::new(now, up, me));
         let above = up.as_ref().map(|up| up.view.level);
         if above.is_some_and(|above| above != level + 1) {
             return;
         }
-        for contact in office.far.0 {
+        for contact in transfer.far.0 {
             ctx.add_seed(contact);
         }
-        for id in office.barred.0 {
+        for id in transfer.barred.0 {
             ctx.barred.insert(now, id);
         }
         let members = ctx.tree.membership(level).map(|it| it.view.roster.len());
-        let whole = members.is_some_and(|members| office.view.roster.len() >= members);
-        let (old, view) = (office.old, office.view);
-        let nodes = (u64::from(office.missing), u64::from(office.double));
+        let all_members = members.is_some_and(|members| transfer.view.roster.len() >= members);
+        let (old, view) = (transfer.old, transfer.view);
+        let nodes = (u64::from(transfer.missing), u64::from(transfer.double));
         role::take_over(ctx, relocation, now, old, view, up, nodes);
-        if let Some(post) = ctx.tree.posts.get_mut(&level) {
+        if let Some(role) = ctx.tree.roles.get_mut(&level) {
             // A child cluster learns the tree's size from its parent; only a root must remember
             // it.
-            post.lost.take_if(|_| post.up.is_some());
-            post.track.take_books(now, &office.books.0);
-            post.given = whole;
+            role.lost.take_if(|_| role.up.is_some());
+            role.collector
+                .apply_adjustments(now, &transfer.adjustments.0);
+            role.given = all_members;
         }
     }
     let confirmed = Fenced {
-        old: office.old,
+        old: transfer.old,
         cluster,
         agent: ctx.me.contact.clone(),
     };
@@ -217,13 +236,13 @@ pub(crate) fn on_role_transfer(
 /// Handles the new agent's confirmation of a role transfer.
 pub(crate) fn on_transfer_confirmed(
     ctx: &mut Ctx,
-    relocation: &mut Scout,
+    relocation: &mut Relocation,
     now: Time,
     from: NodeId,
     fenced: &Fenced,
 ) {
-    let given = ctx.tree.handovers.iter().find(|(_, handover)| {
-        let view = &handover.office.view;
+    let given = ctx.tree.transfers.iter().find(|(_, pending)| {
+        let view = &pending.transfer.view;
         view.agent.id == from && view.cluster == fenced.cluster
     });
     if let Some((&level, _)) = given {
@@ -231,15 +250,19 @@ pub(crate) fn on_transfer_confirmed(
     }
 }
 
-fn finish_transfer(ctx: &mut Ctx, relocation: &mut Scout, now: Time, level: u8) {
-    ctx.timers.clear(Timer::Handover(level));
-    let Some(Handover { office, .. }) = ctx.tree.handovers.remove(&level) else {
+fn finish_transfer(ctx: &mut Ctx, relocation: &mut Relocation, now: Time, level: u8) {
+    ctx.timers.clear(Timer::RoleTransfer(level));
+    let Some(PendingTransfer { transfer, .. }) = ctx.tree.transfers.remove(&level) else {
         return;
     };
-    let post = ctx.tree.posts.get(&level);
-    if post.is_some_and(|post| matches!(post.phase, Phase::Leaving)) {
-        ctx.tree
-            .add_forwarding(now, office.old, office.view.cluster, office.view.agent);
+    let role = ctx.tree.roles.get(&level);
+    if role.is_some_and(|role| matches!(role.phase, Phase::Leaving)) {
+        ctx.tree.add_forwarding(
+            now,
+            transfer.old,
+            transfer.view.cluster,
+            transfer.view.agent,
+        );
         role::end(ctx, level);
         // An agent stays with its members, so a nearer cluster may exist for this node.
         relocation.extend_early_phase(ctx, now);

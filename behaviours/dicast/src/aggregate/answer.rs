@@ -62,17 +62,17 @@ impl Answer {
     /// Evaluates a record with the additional error `down`, in the unit of the value. Returns
     /// `None` if the record covers no node.
     pub fn of(record: &Record, down: f64, spec: &KeySpec) -> Option<Self> {
-        let middle = Middle::of(record, spec)?;
+        let middle = PointEstimate::of(record, spec)?;
         let half = middle.half + down;
-        let told = |value, bounds| Self::told(value, bounds, record, spec);
+        let build = |value, bounds| Self::with_bounds(value, bounds, record, spec);
         let around = |number| within(number, half, record.count, record.double, spec);
         let answer = match &record.summary {
             Summary::Nothing => return None,
             Summary::Quantiles(sketch) => {
                 let (_, lo, hi) = sketch.quantile(0.5, half, spec)?;
-                told(Value::Quantiles(Quantiles::clone(sketch)), (lo, hi))
+                build(Value::Quantiles(Quantiles::clone(sketch)), (lo, hi))
             }
-            Summary::Top(top) => told(Value::Top(Top::clone(top)), around(middle.number)),
+            Summary::Top(top) => build(Value::Top(Top::clone(top)), around(middle.number)),
             Summary::Count
             | Summary::Sum(_)
             | Summary::Weighted { .. }
@@ -80,14 +80,19 @@ impl Answer {
             | Summary::Extreme(_)
             | Summary::Distinct(_) => {
                 let (lo, hi) = around(middle.number);
-                told(Value::Number(middle.number.clamp(lo, hi)), (lo, hi))
+                build(Value::Number(middle.number.clamp(lo, hi)), (lo, hi))
             }
         };
         Some(Self { half, ..answer })
     }
 
     /// Builds an answer from a value and its bounds; the other fields come from `record`.
-    pub(super) fn told(value: Value, bounds: (f64, f64), record: &Record, spec: &KeySpec) -> Self {
+    pub(super) fn with_bounds(
+        value: Value,
+        bounds: (f64, f64),
+        record: &Record,
+        spec: &KeySpec,
+    ) -> Self {
         Self {
             value,
             lo: bounds.0,
@@ -109,8 +114,8 @@ impl Answer {
             age,
             ..Record::NOTHING
         };
-        let told = Self::told(Value::Number(x.clamp(lo, hi)), (lo, hi), &record, spec);
-        Self { half, ..told }
+        let answer = Self::with_bounds(Value::Number(x.clamp(lo, hi)), (lo, hi), &record, spec);
+        Self { half, ..answer }
     }
 
     /// Returns the `share`-quantile as (value, lower bound, upper bound), or `None` unless the
@@ -125,25 +130,25 @@ impl Answer {
 
 /// The point estimate of a record and its error bound.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Middle {
+pub(super) struct PointEstimate {
     /// In the unit of the value; for quantiles unused.
     pub(super) number: f64,
     /// In the unit of the value, or in ranks for quantiles. Includes duplicates and rounding.
     pub(super) half: f64,
 }
 
-impl Middle {
+impl PointEstimate {
     /// `None` if the record covers no node.
     pub(super) fn of(record: &Record, spec: &KeySpec) -> Option<Self> {
         let n = record.count as f64;
-        let wrong = record.slack + record.double as f64 * spec.repeat();
+        let wrong = record.error_bound + record.double as f64 * spec.repeat();
         let (number, half, scale) = match &record.summary {
             Summary::Nothing => return None,
             Summary::Count => (n, record.double as f64, 0.0),
             Summary::Sum(sum) if spec.function == Function::Sum => (*sum, wrong, n * spec.reach()),
             Summary::Sum(sum) => (sum / n, wrong / n, spec.reach()),
             Summary::Weighted { sum, weight } => {
-                let at_least = weight - record.slack * 2.0 / spec.span();
+                let at_least = weight - record.error_bound * 2.0 / spec.span();
                 if at_least <= 0.0 {
                     (spec.centre(), spec.span(), 0.0)
                 } else {
@@ -186,7 +191,7 @@ pub(super) fn within(
 ) -> (f64, f64) {
     let (lo, hi) = spec.range;
     let (n, once) = (count as f64, count.saturating_sub(double) as f64);
-    let (least, most) = match spec.function {
+    let (lower, upper) = match spec.function {
         Function::Count => (once, n),
         Function::Sum => ((n * lo).min(once * lo), (n * hi).max(once * hi)),
         Function::Variance => (0.0, spec.span() * spec.span() / 4.0),
@@ -198,6 +203,6 @@ pub(super) fn within(
         | Function::TopK(_)
         | Function::Quantiles => (lo, hi),
     };
-    let clamp = |x: f64| x.clamp(least, most);
+    let clamp = |x: f64| x.clamp(lower, upper);
     (clamp(number - half), clamp(number + half))
 }

@@ -16,28 +16,28 @@ use super::{
     key::{Function, KeyId, KeySpec},
     record::Record,
     report::KEYS_MAX,
-    roll::Between,
+    snapshot::SumBounds,
     summary::Summary,
 };
 
 /// Length of one history window. A node remembers its own values for one to two windows.
-const PAST: Duration = Duration::from_secs(8);
+const WINDOW: Duration = Duration::from_secs(8);
 
 /// Time for a changed key definition to reach all nodes.
-const SETTLED: Duration = Duration::from_secs(15);
+const KEY_PROPAGATION: Duration = Duration::from_secs(15);
 
 /// Tolerated difference between the member counts of a record and a roster, in addition to 25 %.
-const STRAY: u64 = 2;
+const COUNT_TOLERANCE: u64 = 2;
 
 /// The reported value of one key for a cluster or a member.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Row {
+pub struct AuditRow {
     /// The key.
     pub key: KeyId,
     /// Sum over the nodes.
     pub value: f32,
     /// Error bound of the sum.
-    pub slack: f32,
+    pub error_bound: f32,
     /// Number of nodes covered.
     pub count: u32,
     /// Number of missing nodes.
@@ -46,16 +46,16 @@ pub struct Row {
     pub age: Duration,
 }
 
-packed!(Row {
+packed!(AuditRow {
     key,
     value,
-    slack,
+    error_bound,
     count,
     missing,
     age
 });
 
-impl Row {
+impl AuditRow {
     /// Returns `None` unless the record is a sum.
     pub(crate) fn of_record(key: KeyId, record: &Record) -> Option<Self> {
         let value = match record.summary {
@@ -73,7 +73,7 @@ impl Row {
         Some(Self {
             key,
             value: round32(value),
-            slack: round32(record.slack),
+            error_bound: round32(record.error_bound),
             count: whole(record.count),
             missing: whole(record.missing),
             age: record.age,
@@ -81,11 +81,11 @@ impl Row {
     }
 
     /// Builds the row of one node whose value stayed within the given bounds.
-    fn of_node(key: KeyId, (least, most): (f64, f64), age: Duration) -> Self {
+    fn of_node(key: KeyId, (lower, upper): (f64, f64), age: Duration) -> Self {
         Self {
             key,
-            value: round32(f64::midpoint(least, most)),
-            slack: round32((most - least) / 2.0),
+            value: round32(f64::midpoint(lower, upper)),
+            error_bound: round32((upper - lower) / 2.0),
             count: 1,
             missing: 0,
             age,
@@ -93,16 +93,16 @@ impl Row {
     }
 
     fn bounds(&self) -> (f64, f64) {
-        let (value, slack) = (f64::from(self.value), f64::from(self.slack).max(0.0));
+        let (value, error_bound) = (f64::from(self.value), f64::from(self.error_bound).max(0.0));
         // Both numbers were rounded for the wire.
-        let rounded = (value.abs() + slack) * 1e-6;
-        (value - slack - rounded, value + slack + rounded)
+        let rounded = (value.abs() + error_bound) * 1e-6;
+        (value - error_bound - rounded, value + error_bound + rounded)
     }
 }
 
 /// Direction in which a statement deviates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Off {
+pub(crate) enum Deviation {
     Less,
     More,
 }
@@ -117,55 +117,60 @@ pub(crate) const fn is_sum(spec: &KeySpec) -> bool {
 ///
 /// `moved` is the recent change of this node's own value. Between two snapshots, all other members
 /// may have changed by as much and changed back.
-pub(crate) fn refutes(row: &Row, told: &Between, moved: f64, spec: &KeySpec) -> Option<Off> {
+pub(crate) fn refutes(
+    row: &AuditRow,
+    observed: &SumBounds,
+    moved: f64,
+    spec: &KeySpec,
+) -> Option<Deviation> {
     let count = u64::from(row.count);
-    let known = told.always + told.sometimes;
-    if let Some(off) = refutes_count(row, (told.always, known)) {
+    let known = observed.always + observed.sometimes;
+    if let Some(off) = refutes_count(row, (observed.always, known)) {
         return Some(off);
     }
     let (lo, hi) = spec.range;
     let more = count.saturating_sub(known) as f64;
-    let fewer = told.always.saturating_sub(count) as f64;
-    let free = told.moved + moved * known as f64 + spec.span();
-    let least = told.least + more * lo.min(0.0) - fewer * hi.max(0.0) - free;
-    let most = told.most + more * hi.max(0.0) - fewer * lo.min(0.0) + free;
+    let fewer = observed.always.saturating_sub(count) as f64;
+    let free = observed.moved + moved * known as f64 + spec.span();
+    let lower = observed.lower + more * lo.min(0.0) - fewer * hi.max(0.0) - free;
+    let upper = observed.upper + more * hi.max(0.0) - fewer * lo.min(0.0) + free;
     let (below, above) = row.bounds();
     match () {
-        () if above < least => Some(Off::Less),
-        () if below > most => Some(Off::More),
+        () if above < lower => Some(Deviation::Less),
+        () if below > upper => Some(Deviation::More),
         () => None,
     }
 }
 
 /// Like [`refutes`] for the member count, which stayed within the given bounds.
-pub(crate) fn refutes_count(row: &Row, (least, most): (u64, u64)) -> Option<Off> {
+pub(crate) fn refutes_count(row: &AuditRow, (lower, upper): (u64, u64)) -> Option<Deviation> {
     let count = u64::from(row.count);
-    let stray = STRAY + most / 4;
+    let tolerance = COUNT_TOLERANCE + upper / 4;
     match () {
-        () if count > most + stray => Some(Off::More),
-        () if count + u64::from(row.missing) + stray < least => Some(Off::Less),
+        () if count > upper + tolerance => Some(Deviation::More),
+        () if count + u64::from(row.missing) + tolerance < lower => Some(Deviation::Less),
         () => None,
     }
 }
 
 /// Whether a member's reply contradicts the minimum and maximum that the snapshots listed for it.
-pub(crate) fn refutes_entries(row: &Row, told: [(f64, f64); 2]) -> bool {
-    let [(least, below), (most, above)] = told;
+pub(crate) fn refutes_entries(row: &AuditRow, observed: [(f64, f64); 2]) -> bool {
+    let [(lower, below), (upper, above)] = observed;
     let (lo, hi) = row.bounds();
-    least + below < lo || most - above > hi
+    lower + below < lo || upper - above > hi
 }
 
 /// Recent minimum and maximum of this node's own values, in two time windows.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Past {
+pub(crate) struct ValueHistory {
     /// Start of the previous and of the current window.
     began: (Time, Time),
     /// At most [`KEYS_MAX`].
-    rows: Vec<Mine>,
+    rows: Vec<KeyHistory>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Mine {
+struct KeyHistory {
     key: KeyId,
     /// Earlier samples are ignored.
     since: Time,
@@ -175,17 +180,17 @@ struct Mine {
     current: (f32, f32),
 }
 
-impl Past {
+impl ValueHistory {
     /// Records a new value of `key`.
     pub(crate) fn note(&mut self, now: Time, key: KeyId, x: f64) {
         let value = round32(x.clamp(f64::from(f32::MIN), f64::from(f32::MAX)));
-        if let Some(mine) = self.rows.iter_mut().find(|mine| mine.key == key) {
-            mine.value = value;
-            let (least, most) = mine.current;
-            mine.current = (least.min(value), most.max(value));
+        if let Some(history) = self.rows.iter_mut().find(|history| history.key == key) {
+            history.value = value;
+            let (lower, upper) = history.current;
+            history.current = (lower.min(value), upper.max(value));
         } else if self.rows.len() < KEYS_MAX {
             self.rows.reserve_exact(1);
-            self.rows.push(Mine {
+            self.rows.push(KeyHistory {
                 key,
                 since: now,
                 value,
@@ -197,23 +202,23 @@ impl Past {
 
     /// Drops the history of a key that has no numeric value.
     pub(crate) fn forget(&mut self, key: KeyId) {
-        self.rows.retain(|mine| mine.key != key);
+        self.rows.retain(|history| history.key != key);
     }
 
     /// Suspends checks of redefined keys until all nodes know the new definitions.
     pub(crate) fn change(&mut self, now: Time, keys: &[KeyId]) {
-        for mine in self.rows.iter_mut().filter(|it| keys.contains(&it.key)) {
-            mine.since = now + SETTLED;
+        for history in self.rows.iter_mut().filter(|it| keys.contains(&it.key)) {
+            history.since = now + KEY_PROPAGATION;
         }
     }
 
     /// Starts a new window if the current one has ended.
     pub(crate) fn turn(&mut self, now: Time) {
-        if now.since(self.began.1) >= PAST {
+        if now.since(self.began.1) >= WINDOW {
             self.began = (self.began.1, now);
-            for mine in &mut self.rows {
-                mine.before = mine.current;
-                mine.current = (mine.value, mine.value);
+            for history in &mut self.rows {
+                history.before = history.current;
+                history.current = (history.value, history.value);
             }
         }
     }
@@ -221,16 +226,16 @@ impl Past {
     /// Returns the clamped minimum and maximum since `from` or earlier, or `None` if the history is
     /// too short.
     fn between(&self, key: KeyId, from: Time, spec: &KeySpec) -> Option<(f64, f64)> {
-        let mine = self.rows.iter().find(|mine| mine.key == key)?;
-        let known = mine.since <= from && self.began.0 <= from;
-        known.then(|| mine.ends(spec)).flatten()
+        let history = self.rows.iter().find(|history| history.key == key)?;
+        let known = history.since <= from && self.began.0 <= from;
+        known.then(|| history.ends(spec)).flatten()
     }
 
     /// Returns the recent variation of this node's value.
     pub(crate) fn moved(&self, key: KeyId, spec: &KeySpec) -> f64 {
-        let ours = self.rows.iter().find(|mine| mine.key == key);
-        let ends = ours.and_then(|mine| mine.ends(spec));
-        ends.map_or(0.0, |(least, most)| most - least)
+        let ours = self.rows.iter().find(|history| history.key == key);
+        let ends = ours.and_then(|history| history.ends(spec));
+        ends.map_or(0.0, |(lower, upper)| upper - lower)
     }
 
     /// Whether a value attributed to this node since `from` contradicts its history. Returns `None`
@@ -243,25 +248,31 @@ impl Past {
         spec: &KeySpec,
     ) -> Option<bool> {
         let ours = self.between(key, from, spec)?;
-        let row = Row::of_node(key, ours, Duration::ZERO);
+        let row = AuditRow::of_node(key, ours, Duration::ZERO);
         Some(refutes_entries(&row, [(x, half), (x, half)]))
     }
 
     /// Builds the reply to an audit request, covering at most the time since the node joined at
-    /// `seated`.
-    pub(crate) fn row(&self, now: Time, key: KeyId, seated: Time, spec: &KeySpec) -> Option<Row> {
-        let from = self.began.0.max(seated);
+    /// `joined`.
+    pub(crate) fn row(
+        &self,
+        now: Time,
+        key: KeyId,
+        joined: Time,
+        spec: &KeySpec,
+    ) -> Option<AuditRow> {
+        let from = self.began.0.max(joined);
         let ours = self.between(key, from, spec)?;
-        Some(Row::of_node(key, ours, now.since(from)))
+        Some(AuditRow::of_node(key, ours, now.since(from)))
     }
 }
 
-impl Mine {
+impl KeyHistory {
     /// Returns the minimum and maximum of both windows, clamped and rounded as peers see them.
     fn ends(&self, spec: &KeySpec) -> Option<(f64, f64)> {
-        let least = spec.admit(f64::from(self.before.0.min(self.current.0)))?;
-        let most = spec.admit(f64::from(self.before.1.max(self.current.1)))?;
-        Some((f64::from(least), f64::from(most)))
+        let lower = spec.admit(f64::from(self.before.0.min(self.current.0)))?;
+        let upper = spec.admit(f64::from(self.before.1.max(self.current.1)))?;
+        Some((f64::from(lower), f64::from(upper)))
     }
 }
 

@@ -20,9 +20,9 @@ use super::{
 pub const DOWN_SHARE: f64 = 0.5;
 /// STAR's rule: a child whose width is below this fraction of its step reports with every heartbeat
 /// anyway, so its width goes to the other children.
-const WIDTH_LEAST: f64 = 0.8;
+const WIDTH_MIN: f64 = 0.8;
 /// Step assumed for a constant child, to avoid division by zero.
-const STEP_LEAST: f32 = 1e-6;
+const STEP_MIN: f32 = 1e-6;
 
 /// A key's budget, divided among the levels.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -117,7 +117,7 @@ fn over_levels(up: f64, count: &[f64; LEVELS_MAX], spec: &KeySpec) -> [f64; LEVE
 /// `budget` is in the unit of the error bound. `steps` is each child's change per heartbeat, as
 /// measured by `Slots::steps`. A child that would report with every heartbeat anyway gets 0.
 pub fn within_cluster(budget: f64, steps: &[f32]) -> Vec<f32> {
-    let moved = |step: f32| if step > STEP_LEAST { step } else { STEP_LEAST };
+    let moved = |step: f32| if step > STEP_MIN { step } else { STEP_MIN };
     let shares: Vec<f64> = steps
         .iter()
         .map(|step| {
@@ -135,7 +135,7 @@ pub fn within_cluster(budget: f64, steps: &[f32]) -> Vec<f32> {
         let total: f64 = rest.iter().map(|child| shares[*child]).sum();
         let scale = budget.max(0.0) / total;
         let restless = order[first];
-        if scale * shares[restless] >= WIDTH_LEAST * f64::from(steps[restless]) {
+        if scale * shares[restless] >= WIDTH_MIN * f64::from(steps[restless]) {
             for child in rest {
                 widths[*child] = floor32(scale * shares[*child]);
             }

@@ -44,15 +44,15 @@ pub enum Change {
     /// The value was withdrawn.
     Withdrawn(KeyId),
     /// A cluster's record, or a node's set of items.
-    Record(KeyId, Box<Told>),
+    Record(KeyId, Box<EncodedRecord>),
 }
 
 /// A record at wire precision.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Told {
+pub struct EncodedRecord {
     summary: Summary,
     count: u64,
-    slack: Up24,
+    error_bound: Up24,
     missing: Up8,
     double: Up8,
 }
@@ -81,10 +81,10 @@ impl Change {
     pub fn of_record(key: KeyId, record: &Record) -> Self {
         Self::Record(
             key,
-            Box::new(Told {
+            Box::new(EncodedRecord {
                 summary: record.summary.clone(),
                 count: record.count,
-                slack: Up24::of(record.slack),
+                error_bound: Up24::of(record.error_bound),
                 missing: Up8::of(record.missing),
                 double: Up8::of(record.double),
             }),
@@ -109,14 +109,14 @@ impl Change {
             Self::Value(_, x) => Sample::Number(f64::from(*x)),
             Self::Weighted(_, x, weight) => Sample::Weighted(f64::from(*x), f64::from(*weight)),
             Self::Withdrawn(_) => return Some(Record::NOTHING),
-            Self::Record(_, told) => {
+            Self::Record(_, encoded) => {
                 let record = Record {
-                    summary: told.summary.clone(),
-                    count: told.count,
-                    slack: told.slack.value(),
+                    summary: encoded.summary.clone(),
+                    count: encoded.count,
+                    error_bound: encoded.error_bound.value(),
                     age: Duration::ZERO,
-                    missing: told.missing.value(),
-                    double: told.double.value(),
+                    missing: encoded.missing.value(),
+                    double: encoded.double.value(),
                 };
                 return record.admitted(spec);
             }
@@ -167,7 +167,7 @@ impl Pack for Change {
                 weight.pack(to);
             }
             Self::Withdrawn(_) => {}
-            Self::Record(_, told) => told.pack(to),
+            Self::Record(_, encoded) => encoded.pack(to),
         }
     }
 
@@ -182,11 +182,11 @@ impl Pack for Change {
     }
 }
 
-impl Pack for Told {
+impl Pack for EncodedRecord {
     fn pack(&self, to: &mut Writer) {
         self.summary.pack(to);
         to.varint(self.count);
-        self.slack.pack(to);
+        self.error_bound.pack(to);
         self.missing.pack(to);
         self.double.pack(to);
     }
@@ -195,7 +195,7 @@ impl Pack for Told {
         Ok(Self {
             summary: Summary::unpack(from)?,
             count: from.varint(NODES_MAX)?,
-            slack: Up24::unpack(from)?,
+            error_bound: Up24::unpack(from)?,
             missing: Up8::unpack(from)?,
             double: Up8::unpack(from)?,
         })

@@ -19,11 +19,11 @@ const LOOSE: f64 = 1.0 / 64.0;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Filter {
     width: f32,
-    sent: Option<Sent>,
+    sent: Option<LastSent>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-struct Sent {
+struct LastSent {
     /// As the receiver decodes it.
     record: Record,
     seq: u32,
@@ -55,16 +55,16 @@ impl Filter {
     /// tighter error bound, or differs and has waited for `wait`. A `wait` of zero means no time
     /// limit.
     pub fn due(&self, now: Time, current: &Record, spec: &KeySpec, wait: Duration) -> bool {
-        let Some(Sent { record, at, .. }) = &self.sent else {
+        let Some(LastSent { record, at, .. }) = &self.sent else {
             return true;
         };
         let width = f64::from(self.width);
-        if current.strays_from(record, spec) > width {
+        if current.deviation_from(record, spec) > width {
             return true;
         }
-        let loose = record.slack - current.slack;
+        let loose = record.error_bound - current.error_bound;
         let tiny = f64::from(f32::MIN_POSITIVE);
-        if loose > tiny && loose > LOOSE * (current.slack + width) {
+        if loose > tiny && loose > LOOSE * (current.error_bound + width) {
             return true;
         }
         let waited = wait > Duration::ZERO && now.since(*at) >= wait;
@@ -78,7 +78,7 @@ impl Filter {
 
     /// Notes that report `seq` carries `record`, given as the receiver decodes it.
     pub fn on_sent(&mut self, now: Time, seq: u32, record: Record) {
-        self.sent = Some(Sent {
+        self.sent = Some(LastSent {
             record,
             seq,
             at: now,

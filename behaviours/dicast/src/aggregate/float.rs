@@ -190,8 +190,8 @@ mod tests {
 
         #[test]
         fn node_counts_never_round_down(x in 0..=Up8::MAX) {
-            let told = Up8::of(x).value();
-            prop_assert!(told >= x && told <= x + x / 8);
+            let reported = Up8::of(x).value();
+            prop_assert!(reported >= x && reported <= x + x / 8);
         }
 
         #[test]

@@ -25,8 +25,8 @@ pub struct Grants {
 #[derive(Clone, Copy, Debug, Default)]
 struct Grant {
     assumed: f32,
-    told: f32,
-    /// Round in which `told` was set.
+    granted: f32,
+    /// Round in which `granted` was set.
     round: u32,
     confirmed: bool,
 }
@@ -58,8 +58,8 @@ impl Grants {
         };
         for (slot, grant) in grants.iter_mut().enumerate() {
             let target = target_of(slot);
-            if target < grant.assumed && target.to_bits() != grant.told.to_bits() {
-                grant.tell(target, round);
+            if target < grant.assumed && target.to_bits() != grant.granted.to_bits() {
+                grant.grant_width(target, round);
             }
         }
         let assumed: f64 = grants.iter().map(|grant| f64::from(grant.assumed)).sum();
@@ -70,19 +70,19 @@ impl Grants {
             if growth > 0.0 && growth <= free {
                 free -= growth;
                 grant.assumed = target;
-                grant.tell(target, round);
+                grant.grant_width(target, round);
             }
         }
     }
 
     /// Returns the round and the unconfirmed widths to send to a child, if there are any.
-    pub fn to_tell(&self, slot: u8) -> Option<(u32, Vec<(KeyId, f32)>)> {
+    pub fn unconfirmed(&self, slot: u8) -> Option<(u32, Vec<(KeyId, f32)>)> {
         let widths: Vec<_> = self
             .keys
             .iter()
             .filter_map(|(key, grants)| Some((*key, grants.get(usize::from(slot))?)))
             .filter(|(_, grant)| grant.round > 0 && !grant.confirmed)
-            .map(|(key, grant)| (key, grant.told))
+            .map(|(key, grant)| (key, grant.granted))
             .collect();
         (!widths.is_empty()).then_some((self.round, widths))
     }
@@ -93,7 +93,7 @@ impl Grants {
         for grant in self.of_slot(slot) {
             if grant.round > 0 && round >= grant.round && !grant.confirmed {
                 grant.confirmed = true;
-                grant.assumed = grant.told;
+                grant.assumed = grant.granted;
             }
         }
     }
@@ -117,8 +117,8 @@ impl Grants {
 }
 
 impl Grant {
-    fn tell(&mut self, width: f32, round: u32) {
-        self.told = width;
+    fn grant_width(&mut self, width: f32, round: u32) {
+        self.granted = width;
         self.round = round;
         self.confirmed = false;
     }
@@ -141,13 +141,13 @@ mod tests {
     fn width_grows_only_after_another_shrinks() {
         let mut grants = Grants::default();
         grants.plan(KEY, &[(0, 3.0), (1, 1.0)], 4.0);
-        let (round, told) = grants.to_tell(0).unwrap();
-        assert_eq!((round, told), (1, vec![(KEY, 3.0)]));
+        let (round, granted) = grants.unconfirmed(0).unwrap();
+        assert_eq!((round, granted), (1, vec![(KEY, 3.0)]));
         grants.on_confirmed(0, 1);
-        assert_eq!(grants.to_tell(0), None);
+        assert_eq!(grants.unconfirmed(0), None);
         let targets = [(0, 1.0), (1, 3.0)];
         grants.plan(KEY, &targets, 4.0);
-        assert_eq!(grants.to_tell(0), Some((2, vec![(KEY, 1.0)])));
+        assert_eq!(grants.unconfirmed(0), Some((2, vec![(KEY, 1.0)])));
         assert_eq!(
             grants.all_assumed(KEY).take(2).collect::<Vec<_>>(),
             [3.0, 1.0]
@@ -170,7 +170,7 @@ mod tests {
     enum Step {
         Plan(Vec<f32>),
         /// The child receives the current grant or an earlier one.
-        Tell(u8, prop::sample::Index),
+        Deliver(u8, prop::sample::Index),
         Confirm(u8),
         NewTerm(u8),
     }
@@ -179,7 +179,7 @@ mod tests {
         let slot = 0..4_u8;
         prop_oneof![
             proptest::collection::vec(0.0..3.0_f32, 4).prop_map(Step::Plan),
-            (slot.clone(), any::<prop::sample::Index>()).prop_map(|(a, b)| Step::Tell(a, b)),
+            (slot.clone(), any::<prop::sample::Index>()).prop_map(|(a, b)| Step::Deliver(a, b)),
             slot.clone().prop_map(Step::Confirm),
             slot.prop_map(Step::NewTerm),
         ]
@@ -199,9 +199,9 @@ mod tests {
                         let targets: Vec<_> = (0..).zip(widths).collect();
                         grants.plan(KEY, &targets, 8.0);
                     }
-                    Step::Tell(slot, which) => {
+                    Step::Deliver(slot, which) => {
                         let sent = &mut wire[usize::from(slot)];
-                        if let Some((round, widths)) = grants.to_tell(slot) {
+                        if let Some((round, widths)) = grants.unconfirmed(slot) {
                             sent.push((round, widths[0].1));
                         }
                         if !sent.is_empty() {

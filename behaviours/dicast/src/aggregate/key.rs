@@ -264,8 +264,8 @@ impl KeySpec {
         }
     }
 
-    /// Maximum error caused by one node counted twice, in the unit of `Record::slack`. Duplicates
-    /// do not affect extremes and unions.
+    /// Maximum error caused by one node counted twice, in the unit of `Record::error_bound`.
+    /// Duplicates do not affect extremes and unions.
     pub fn repeat(&self) -> f64 {
         match self.function {
             Function::Count | Function::Quantiles => 1.0,

@@ -3,7 +3,7 @@
 //! A parent knows only that a child's value is still within its filter. It therefore adds the
 //! widest filter that the child may be using to the child's error bound. Regardless of message
 //! loss, the `count` nodes each had values at some time within `age` whose aggregate is within
-//! `slack` of `summary`.
+//! `error_bound` of `summary`.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ pub struct Record {
     /// function: that of the sum for sum and mean; span/2 per unit of weight for the weighted mean;
     /// the key's unit squared for the variance; the key's unit for extremes and lists; nodes for
     /// quantiles; items for distinct counts.
-    pub slack: f64,
+    pub error_bound: f64,
     /// Maximum age of the contributing values.
     pub age: Duration,
     /// Maximum number of known nodes that are missing.
@@ -41,7 +41,7 @@ impl Record {
     pub const NOTHING: Self = Self {
         summary: Summary::Nothing,
         count: 0,
-        slack: 0.0,
+        error_bound: 0.0,
         age: Duration::ZERO,
         missing: 0,
         double: 0,
@@ -62,23 +62,23 @@ impl Record {
         self.missing = self.missing.min(NODES_MAX);
         self.double = self.double.min(self.count);
         self.age = self.age.min(AGE_MAX);
-        let finite = self.slack >= 0.0 && self.slack.is_finite();
+        let finite = self.error_bound >= 0.0 && self.error_bound.is_finite();
         (finite && self.summary.clamp(self.count, spec)).then_some(self)
     }
 
     /// Returns the filter width that `sent` needs to represent this record, or infinity if none
     /// suffices.
     ///
-    /// The receiver assumes that the true value is within `sent.slack + width` of `sent.summary`.
-    /// The distance moved and the growth of the error bound therefore count equally. Counts are
-    /// exact and must match.
-    pub fn strays_from(&self, sent: &Self, spec: &KeySpec) -> f64 {
+    /// The receiver assumes that the true value is within `sent.error_bound + width` of
+    /// `sent.summary`. The distance moved and the growth of the error bound therefore count
+    /// equally. Counts are exact and must match.
+    pub fn deviation_from(&self, sent: &Self, spec: &KeySpec) -> f64 {
         // Compare at wire precision.
         let nodes = |it: &Self| (it.count, Up8::of(it.missing), Up8::of(it.double));
         if nodes(self) != nodes(sent) {
             return f64::INFINITY;
         }
-        (self.summary.distance(&sent.summary, spec) + self.slack - sent.slack).max(0.0)
+        (self.summary.distance(&sent.summary, spec) + self.error_bound - sent.error_bound).max(0.0)
     }
 }
 
@@ -125,7 +125,7 @@ impl<'a> Fold<'a> {
         if child.count == 0 {
             return;
         }
-        let wrong = child.slack + width;
+        let wrong = child.error_bound + width;
         match (self.adds, &child.summary) {
             (Adds::AlongPath, Summary::Extreme(value)) => {
                 let value = f64::from(*value);
@@ -136,8 +136,8 @@ impl<'a> Fold<'a> {
                     (Some(old), _) => (old.0.max(lo), old.1.max(hi)),
                 });
             }
-            (Adds::AlongPath, _) => mine.slack = mine.slack.max(wrong),
-            (Adds::OverSenders, _) => mine.slack += wrong,
+            (Adds::AlongPath, _) => mine.error_bound = mine.error_bound.max(wrong),
+            (Adds::OverSenders, _) => mine.error_bound += wrong,
             (Adds::Nowhere, _) => {}
         }
         match (&mut mine.summary, &child.summary) {
@@ -164,7 +164,7 @@ impl<'a> Fold<'a> {
         if let (Some((lo, hi)), Summary::Extreme(value)) = (self.between, &self.record.summary) {
             // An extreme of intervals is no wider than its widest, often narrower.
             let value = f64::from(*value);
-            self.record.slack = (value - lo).max(hi - value).max(0.0);
+            self.record.error_bound = (value - lo).max(hi - value).max(0.0);
         }
         self.record
     }

@@ -44,7 +44,7 @@ const FULL_BYTES_MAX: usize = 6_000;
 pub struct Report {
     /// Report number, non-zero and increasing within a term. The reporter or the enclosing message
     /// assigns it.
-    pub beat: u32,
+    pub number: u32,
     /// Number of the last set of changes; 0 if there was none.
     pub seq: u32,
     /// The last round of widths that is in force.
@@ -61,7 +61,7 @@ pub struct Report {
 
 /// Where a sender's value of a key comes from.
 #[derive(Clone, Copy, Debug)]
-pub enum Source<'a> {
+pub enum ItemSource<'a> {
     /// A node's own value.
     Own(&'a Sample),
     /// A cluster's record, with its age.
@@ -76,7 +76,7 @@ pub struct Item<'a> {
     /// Its spec.
     pub spec: &'a KeySpec,
     /// Its value.
-    pub source: Source<'a>,
+    pub source: ItemSource<'a>,
     /// Maximum delay of a change within the filter; zero means unlimited.
     pub wait: Duration,
 }
@@ -85,7 +85,7 @@ pub struct Item<'a> {
 #[derive(Clone, Debug)]
 pub struct Reporter {
     node: u64,
-    beat: u32,
+    number: u32,
     seq: u32,
     round: u32,
     filters: FlatMap<KeyId, Filter>,
@@ -102,7 +102,7 @@ impl Reporter {
     pub fn new(node: u64) -> Self {
         Self {
             node,
-            beat: 0,
+            number: 0,
             seq: 0,
             round: 0,
             filters: FlatMap::new(),
@@ -154,7 +154,7 @@ impl Reporter {
     /// beyond [`KEYS_MAX`] are ignored. A previously reported key that is absent is withdrawn.
     pub fn compose(&mut self, now: Time, items: &[Item<'_>]) -> Report {
         let items = &items[..items.len().min(KEYS_MAX)];
-        self.beat = self.beat.saturating_add(1);
+        self.number = self.number.saturating_add(1);
         let full = std::mem::take(&mut self.full);
         if full {
             self.recent.clear();
@@ -174,11 +174,11 @@ impl Reporter {
             self.recent.push_front(changes.into());
         }
         let ages = items.iter().map(|item| match item.source {
-            Source::Own(_) => Duration::ZERO,
-            Source::Cluster(record) => record.age,
+            ItemSource::Own(_) => Duration::ZERO,
+            ItemSource::Cluster(record) => record.age,
         });
         Report {
-            beat: self.beat,
+            number: self.number,
             seq: self.seq,
             round: self.round,
             age: ages.max().unwrap_or_default(),
@@ -262,15 +262,15 @@ impl Item<'_> {
     /// Returns the value as a record, or `None` if the sample does not match the key's function.
     fn record(&self, node: u64) -> Option<Record> {
         match self.source {
-            Source::Own(sample) => Summary::of(sample, node, self.spec).map(Record::of_one),
-            Source::Cluster(record) => Some(record.clone()),
+            ItemSource::Own(sample) => Summary::of(sample, node, self.spec).map(Record::of_one),
+            ItemSource::Cluster(record) => Some(record.clone()),
         }
     }
 
     fn change(&self) -> Option<Change> {
         match self.source {
-            Source::Own(sample) => Change::of_sample(self.key, sample, self.spec),
-            Source::Cluster(record) => Some(Change::of_record(self.key, record)),
+            ItemSource::Own(sample) => Change::of_sample(self.key, sample, self.spec),
+            ItemSource::Cluster(record) => Some(Change::of_record(self.key, record)),
         }
     }
 }
@@ -280,29 +280,33 @@ const FULL: u8 = 1;
 const PARTIAL: u8 = 2;
 const AGED: u8 = 4;
 /// The older sets still contain changes.
-const LAGS: u8 = 8;
+const HAS_OLDER: u8 = 8;
 const SETS: u32 = 4;
 
 impl Report {
     /// Packs the report without its number.
     pub(crate) fn pack_body(&self, to: &mut Writer) {
         let bit = |set: bool, bit: u8| if set { bit } else { 0 };
-        let lags = self.sets.0.iter().skip(1).any(|set| !set.0.is_empty());
+        let has_older = self.sets.0.iter().skip(1).any(|set| !set.0.is_empty());
         let aged = !self.age.is_zero();
         let sets = u8::try_from(self.sets.0.len()).unwrap_or(u8::MAX) << SETS;
         let flags = bit(self.full, FULL) | bit(self.partial, PARTIAL);
-        (sets | flags | bit(aged, AGED) | bit(lags, LAGS)).pack(to);
+        (sets | flags | bit(aged, AGED) | bit(has_older, HAS_OLDER)).pack(to);
         self.seq.pack(to);
         self.round.pack(to);
         if aged {
             self.age.pack(to);
         }
-        let told = if lags { self.sets.0.len() } else { 1 };
-        self.sets.0.iter().take(told).for_each(|set| set.pack(to));
+        let encoded_sets = if has_older { self.sets.0.len() } else { 1 };
+        self.sets
+            .0
+            .iter()
+            .take(encoded_sets)
+            .for_each(|set| set.pack(to));
     }
 
-    /// Unpacks a report whose number is `beat`. Errors: [`Malformed`].
-    pub(crate) fn unpack_body(beat: u32, from: &mut Reader<'_>) -> Result<Self, Malformed> {
+    /// Unpacks a report whose number is `number`. Errors: [`Malformed`].
+    pub(crate) fn unpack_body(number: u32, from: &mut Reader<'_>) -> Result<Self, Malformed> {
         let flags = from.byte()?;
         let has = |part: u8| flags & part != 0;
         let count = usize::from(flags >> SETS);
@@ -312,20 +316,20 @@ impl Report {
         } else {
             Duration::ZERO
         };
-        if beat == 0 || count > SETS_MAX || count as u64 > u64::from(seq) {
+        if number == 0 || count > SETS_MAX || count as u64 > u64::from(seq) {
             return Err(Malformed::Invalid("invalid report number or set count"));
         }
         if has(FULL) && count != 1 {
             return Err(Malformed::Invalid("full report must have exactly one set"));
         }
-        let told = if has(LAGS) { count } else { count.min(1) };
+        let encoded_sets = if has(HAS_OLDER) { count } else { count.min(1) };
         let mut sets = Vec::with_capacity(count);
-        for _ in 0..told {
+        for _ in 0..encoded_sets {
             sets.push(Few::unpack(from)?);
         }
         sets.resize_with(count, Few::default);
         Ok(Self {
-            beat,
+            number,
             seq,
             round,
             age,
@@ -338,13 +342,13 @@ impl Report {
 
 impl Pack for Report {
     fn pack(&self, to: &mut Writer) {
-        self.beat.pack(to);
+        self.number.pack(to);
         self.pack_body(to);
     }
 
     fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let beat = u32::unpack(from)?;
-        Self::unpack_body(beat, from)
+        let number = u32::unpack(from)?;
+        Self::unpack_body(number, from)
     }
 }
 

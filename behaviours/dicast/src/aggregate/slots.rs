@@ -17,7 +17,7 @@ use std::{collections::BTreeMap, time::Duration};
 use opus_core::Time;
 
 use self::column::Column;
-pub use self::verdict::{Outcome, Verdict};
+pub use self::result::{Outcome, ReportResult};
 use super::{
     key::{KeyId, KeySpec, NODES_MAX},
     record::{AGE_MAX, Fold, Record},
@@ -27,7 +27,7 @@ use super::{
 use crate::cluster::SEATS_MAX;
 
 mod column;
-mod verdict;
+mod result;
 
 /// Limit of a slot's missing count, as a multiple of its node limit. Losses accumulate for ten
 /// minutes.
@@ -53,7 +53,7 @@ pub enum Occupant {
 
 /// How a slot became empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Vacated {
+pub enum Departure {
     /// Its nodes are counted elsewhere or have left permanently.
     Left,
     /// Its nodes may be alive.
@@ -63,7 +63,7 @@ pub enum Vacated {
 /// All slots of one cluster.
 #[derive(Clone, Debug)]
 pub struct Slots {
-    places: [Option<Place>; SEATS_MAX],
+    states: [Option<SlotState>; SEATS_MAX],
     /// Maximum number of nodes that one slot can represent.
     nodes_max: u64,
     /// A slot with older values counts as missing.
@@ -72,11 +72,11 @@ pub struct Slots {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct SlotState {
     node: u64,
     leaf: bool,
     term: Term,
-    beat: u32,
+    number: u32,
     /// All sets up to this one are known.
     seen: u32,
     /// Age of the oldest value at `at`, in microseconds, which compare faster than a `Duration`.
@@ -88,12 +88,12 @@ struct Place {
     answered: bool,
     /// Reported number of nodes.
     expected: u64,
-    counts: Counts,
+    mode: CountMode,
 }
 
 /// How a slot contributes to the cluster's record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Counts {
+enum CountMode {
     /// It counts, and this many of its nodes may also be counted in another slot.
     Twice(u64),
     /// Its nodes count as missing, because their previous cluster may still count them.
@@ -110,7 +110,7 @@ impl Slots {
     /// Creates empty slots that track only the member count.
     pub fn new() -> Self {
         Self {
-            places: [None; SEATS_MAX],
+            states: [None; SEATS_MAX],
             nodes_max: NODES_MAX,
             age_max: AGE_MAX,
             columns: BTreeMap::from([(KeyId::MEMBERS, Column::default())]),
@@ -150,18 +150,18 @@ impl Slots {
             Occupant::Leaf => 1,
             Occupant::Cluster(nodes) => nodes,
         };
-        self.places[usize::from(slot)] = Some(Place {
+        self.states[usize::from(slot)] = Some(SlotState {
             node,
             leaf,
             term: since,
-            beat: 0,
+            number: 0,
             seen: 0,
             age_us: 0,
             at: now,
             known: false,
             answered: false,
             expected,
-            counts: Counts::Twice(0),
+            mode: CountMode::Twice(0),
         });
         if leaf && let Some(column) = self.columns.get_mut(&KeyId::MEMBERS) {
             column.put(slot, 0, Record::of_one(Summary::Count), 0.0);
@@ -171,30 +171,30 @@ impl Slots {
 
     /// Sets a slot's age. A new agent uses this to count members that have not reported to it yet.
     pub fn presume_age(&mut self, slot: u8, now: Time, age: Duration) {
-        if let Some(Some(place)) = self.places.get_mut(usize::from(slot)) {
+        if let Some(Some(state)) = self.states.get_mut(usize::from(slot)) {
             let age_us = age.min(AGE_MAX).as_micros();
-            place.age_us = u64::try_from(age_us).unwrap_or(u64::MAX);
-            place.at = now;
+            state.age_us = u64::try_from(age_us).unwrap_or(u64::MAX);
+            state.at = now;
         }
     }
 
     /// Empties a slot.
-    pub fn vacate(&mut self, slot: u8, now: Time, how: Vacated) {
-        let Some(place) = self.place(slot).copied() else {
+    pub fn vacate(&mut self, slot: u8, now: Time, how: Departure) {
+        let Some(state) = self.state(slot).copied() else {
             return;
         };
-        if how == Vacated::Lost {
+        if how == Departure::Lost {
             for column in self.columns.values_mut() {
                 let nodes = match column.get(slot) {
                     Some(held) => held.record.count + held.record.missing,
-                    None if column.awaits(slot) || !place.known => place.expected,
+                    None if column.awaits(slot) || !state.known => state.expected,
                     None => 0,
                 };
                 column.on_gone(now, nodes);
             }
         }
         self.clear(slot);
-        self.places[usize::from(slot)] = None;
+        self.states[usize::from(slot)] = None;
     }
 
     /// Adds missing nodes that belong to no slot.
@@ -205,7 +205,7 @@ impl Slots {
     }
 
     /// Returns the number of missing nodes that belong to no slot.
-    pub fn unseated(&self, now: Time) -> u64 {
+    pub fn without_slot(&self, now: Time) -> u64 {
         let members = self.columns.get(&KeyId::MEMBERS);
         members.map_or(0, |column| column.missing(now))
     }
@@ -220,9 +220,9 @@ impl Slots {
             return false;
         }
         let mut awaited = 0;
-        for (slot, place) in (0_u32..).zip(&mut self.places) {
-            if let Some(place) = place {
-                place.answered = false;
+        for (slot, state) in (0_u32..).zip(&mut self.states) {
+            if let Some(state) = state {
+                state.answered = false;
                 awaited |= 1 << slot;
             }
         }
@@ -240,21 +240,21 @@ impl Slots {
     /// Marks up to `nodes` of the slot as possibly counted elsewhere in the tree too. The caller
     /// keeps the mark until all ancestors of the other slot may know that the nodes left.
     pub fn suspect_double(&mut self, slot: u8, nodes: u64) {
-        if let Some(Some(place)) = self.places.get_mut(usize::from(slot))
-            && place.counts != Counts::Held
+        if let Some(Some(state)) = self.states.get_mut(usize::from(slot))
+            && state.mode != CountMode::Held
         {
-            place.counts = Counts::Twice(nodes);
+            state.mode = CountMode::Twice(nodes);
         }
     }
 
     /// Holds or releases a slot. The nodes of a held slot count as missing, because they may be
     /// counted elsewhere. The caller holds it as long as it would mark possible duplicates.
     pub fn hold(&mut self, slot: u8, held: bool) {
-        if let Some(Some(place)) = self.places.get_mut(usize::from(slot)) {
-            match (place.counts, held) {
-                (_, true) => place.counts = Counts::Held,
-                (Counts::Held, false) => place.counts = Counts::Twice(0),
-                (Counts::Twice(_), false) => {}
+        if let Some(Some(state)) = self.states.get_mut(usize::from(slot)) {
+            match (state.mode, held) {
+                (_, true) => state.mode = CountMode::Held,
+                (CountMode::Held, false) => state.mode = CountMode::Twice(0),
+                (CountMode::Twice(_), false) => {}
             }
         }
     }
@@ -271,52 +271,52 @@ impl Slots {
         spec_of: impl Fn(KeyId) -> Option<&'s KeySpec>,
     ) -> Outcome {
         let mut outcome = Outcome {
-            verdict: Verdict::Ignored,
+            result: ReportResult::Ignored,
             new_term: false,
             changed: Vec::new(),
         };
-        let Some(mut place) = self.place(slot).copied() else {
+        let Some(mut state) = self.state(slot).copied() else {
             return outcome;
         };
-        if term < place.term || term == place.term && report.beat <= place.beat {
+        if term < state.term || term == state.term && report.number <= state.number {
             return outcome;
         }
-        if (term > place.term || place.beat == 0) && !report.full {
-            outcome.verdict = Verdict::Gap;
+        if (term > state.term || state.number == 0) && !report.full {
+            outcome.result = ReportResult::Gap;
             return outcome;
         }
-        outcome.new_term = term > place.term;
-        place.term = term;
-        place.beat = report.beat;
+        outcome.new_term = term > state.term;
+        state.term = term;
+        state.number = report.number;
         if report.full {
-            self.empty(slot, place.leaf, &mut outcome.changed);
-            place.answered = true;
+            self.empty(slot, state.leaf, &mut outcome.changed);
+            state.answered = true;
             // The single set of a full report replaces all earlier ones.
-            place.seen = report.seq.saturating_sub(1);
+            state.seen = report.seq.saturating_sub(1);
         }
-        let lawful = self.take_sets(slot, &mut place, report, spec_of, &mut outcome.changed);
+        let valid = self.take_sets(slot, &mut state, report, spec_of, &mut outcome.changed);
         outcome.changed.sort_unstable();
         outcome.changed.dedup();
-        outcome.verdict = match (lawful, place.seen < report.seq, report.partial) {
-            (false, ..) => Verdict::Refused,
-            (true, true, _) => Verdict::Gap,
-            (true, false, true) => Verdict::Partial,
-            (true, false, false) => Verdict::Fresh,
+        outcome.result = match (valid, state.seen < report.seq, report.partial) {
+            (false, ..) => ReportResult::Refused,
+            (true, true, _) => ReportResult::Gap,
+            (true, false, true) => ReportResult::Partial,
+            (true, false, false) => ReportResult::Fresh,
         };
         let age = report.age.saturating_add(transit).min(AGE_MAX);
         let age_us = u64::try_from(age.as_micros()).unwrap_or(u64::MAX);
-        let fresh = outcome.verdict == Verdict::Fresh;
-        let known_us = if fresh { 0 } else { place.age_us(now) };
-        (place.age_us, place.at) = (age_us.max(known_us), now);
+        let fresh = outcome.result == ReportResult::Fresh;
+        let known_us = if fresh { 0 } else { state.age_us(now) };
+        (state.age_us, state.at) = (age_us.max(known_us), now);
         if fresh {
-            place.known = true;
-            if place.answered {
+            state.known = true;
+            if state.answered {
                 for column in self.columns.values_mut() {
                     column.awaited &= !(1 << slot);
                 }
             }
         }
-        self.places[usize::from(slot)] = Some(place);
+        self.states[usize::from(slot)] = Some(state);
         outcome
     }
 
@@ -335,25 +335,25 @@ impl Slots {
         let mut widths = widths.into_iter();
         let mut oldest_us = 0;
         let stale_us = u64::try_from(self.age_max.as_micros()).unwrap_or(u64::MAX);
-        for (slot, place) in (0_u8..).zip(&self.places) {
+        for (slot, state) in (0_u8..).zip(&self.states) {
             let width = widths.next().unwrap_or(0.0);
-            let Some(place) = place else {
+            let Some(state) = state else {
                 continue;
             };
-            let age_us = place.age_us(now);
-            match (column.get(slot), place.counts) {
-                (Some(held), Counts::Twice(nodes)) if age_us <= stale_us => {
+            let age_us = state.age_us(now);
+            match (column.get(slot), state.mode) {
+                (Some(held), CountMode::Twice(nodes)) if age_us <= stale_us => {
                     fold.add_value(&held.record, f64::from(width));
                     fold.add_double(nodes.min(held.record.count));
                     if held.record.count > 0 {
                         oldest_us = age_us.max(oldest_us);
                     }
                 }
-                (Some(held), Counts::Held | Counts::Twice(_)) => {
+                (Some(held), CountMode::Held | CountMode::Twice(_)) => {
                     fold.add_missing(held.record.count + held.record.missing);
                 }
-                (None, _) if !place.known || column.awaits(slot) => {
-                    fold.add_missing(place.expected);
+                (None, _) if !state.known || column.awaits(slot) => {
+                    fold.add_missing(state.expected);
                 }
                 (None, _) => {}
             }
@@ -373,13 +373,13 @@ impl Slots {
         spec: &KeySpec,
         width: f32,
     ) -> Option<Record> {
-        let (column, place) = (self.columns.get(&key)?, self.place(slot)?);
+        let (column, state) = (self.columns.get(&key)?, self.state(slot)?);
         let held = column.get(slot)?;
         let mut fold = Fold::new(spec);
-        match place.counts {
-            Counts::Held => fold.add_missing(held.record.count + held.record.missing),
-            Counts::Twice(nodes) => {
-                let age = Duration::from_micros(place.age_us(now));
+        match state.mode {
+            CountMode::Held => fold.add_missing(held.record.count + held.record.missing),
+            CountMode::Twice(nodes) => {
+                let age = Duration::from_micros(state.age_us(now));
                 fold.add(&held.record, f64::from(width), age);
                 fold.add_double(nodes.min(held.record.count));
             }
@@ -395,39 +395,39 @@ impl Slots {
 
     /// Whether the slot's sender still owes a full report.
     pub fn is_awaited(&self, slot: u8) -> bool {
-        self.place(slot).is_some_and(|place| !place.answered)
+        self.state(slot).is_some_and(|state| !state.answered)
     }
 
     /// The term of a slot's sender. Widths are granted per term, and a child ignores those of other
     /// terms.
     #[cfg(test)]
     pub(crate) fn term(&self, slot: u8) -> Option<Term> {
-        self.place(slot).map(|place| place.term)
+        self.state(slot).map(|state| state.term)
     }
 
     /// The age of a slot's oldest value.
     pub fn age(&self, slot: u8, now: Time) -> Option<Duration> {
-        let place = self.place(slot)?;
-        Some(Duration::from_micros(place.age_us(now)))
+        let state = self.state(slot)?;
+        Some(Duration::from_micros(state.age_us(now)))
     }
 
-    /// Returns each slot's root-mean-square change per heartbeat over the last `beats` heartbeats,
-    /// and resets the measurement. The budget split uses this.
-    pub fn steps(&mut self, key: KeyId, beats: u32) -> Vec<(u8, f32)> {
+    /// Returns each slot's root-mean-square change per heartbeat over the last `heartbeats`
+    /// intervals, and resets the measurement. The budget split uses this.
+    pub fn steps(&mut self, key: KeyId, heartbeats: u32) -> Vec<(u8, f32)> {
         let Some(column) = self.columns.get_mut(&key) else {
             return Vec::new();
         };
-        let beats = f64::from(beats.max(1));
+        let heartbeats = f64::from(heartbeats.max(1));
         let held = (0..).zip(&mut column.held);
         held.filter_map(|(slot, held)| {
             let moved = std::mem::take(&mut held.as_mut()?.moved);
-            Some((slot, super::float::round32(libm::sqrt(moved / beats))))
+            Some((slot, super::float::round32(libm::sqrt(moved / heartbeats))))
         })
         .collect()
     }
 
-    fn place(&self, slot: u8) -> Option<&Place> {
-        self.places.get(usize::from(slot))?.as_ref()
+    fn state(&self, slot: u8) -> Option<&SlotState> {
+        self.states.get(usize::from(slot))?.as_ref()
     }
 
     /// Applies the new change sets, oldest first. Returns false at the first change that is invalid
@@ -435,7 +435,7 @@ impl Slots {
     fn take_sets<'s>(
         &mut self,
         slot: u8,
-        place: &mut Place,
+        state: &mut SlotState,
         report: &Report,
         spec_of: impl Fn(KeyId) -> Option<&'s KeySpec>,
         changed: &mut Vec<KeyId>,
@@ -444,7 +444,7 @@ impl Slots {
         let newest_first = (0_u32..).zip(&report.sets.0);
         let numbered = newest_first.map(|(back, set)| (report.seq.saturating_sub(back), set));
         for (seq, set) in numbered.collect::<Vec<_>>().into_iter().rev() {
-            if seq <= place.seen {
+            if seq <= state.seen {
                 continue;
             }
             for change in &set.0 {
@@ -453,23 +453,24 @@ impl Slots {
                 let (Some(column), Some(spec)) = (column, spec_of(key)) else {
                     continue;
                 };
-                if key == KeyId::MEMBERS && place.leaf {
+                if key == KeyId::MEMBERS && state.leaf {
                     continue;
                 }
-                let record = change.record(place.node, spec);
-                let Some(record) = record.filter(|record| place.may_say(record, nodes_max)) else {
+                let record = change.record(state.node, spec);
+                let Some(record) = record.filter(|record| state.is_plausible(record, nodes_max))
+                else {
                     return false;
                 };
                 if column.take(slot, seq, record, spec) {
                     changed.push(key);
                 }
             }
-            if seq == place.seen + 1 {
-                place.seen = seq;
+            if seq == state.seen + 1 {
+                state.seen = seq;
             }
         }
         if let Some(members) = self.held(slot, KeyId::MEMBERS) {
-            place.expected = members.count;
+            state.expected = members.count;
         }
         true
     }
@@ -491,11 +492,14 @@ impl Slots {
     }
 }
 
-impl Place {
+impl SlotState {
     /// Whether `record` is plausible. A leaf reports exactly one node, without error.
-    const fn may_say(&self, record: &Record, nodes_max: u64) -> bool {
+    const fn is_plausible(&self, record: &Record, nodes_max: u64) -> bool {
         if self.leaf {
-            record.count <= 1 && record.missing == 0 && record.double == 0 && record.slack <= 0.0
+            record.count <= 1
+                && record.missing == 0
+                && record.double == 0
+                && record.error_bound <= 0.0
         } else {
             record.count <= nodes_max && record.missing <= nodes_max.saturating_mul(MISSING_SHARE)
         }

@@ -11,7 +11,7 @@
 //! A single discrepancy proves nothing. It must recur in a second snapshot, in a second reply of
 //! the parent, or with three members. The first deputy audits at the interval
 //! [`Config::audit`](crate::Config::audit), over a permanent connection. The others must dial, so
-//! they audit [`SELDOM`] times less often, or immediately after a warning.
+//! they audit [`SLOWDOWN`] times less often, or immediately after a warning.
 
 use std::time::Duration;
 
@@ -19,38 +19,38 @@ use opus_core::{Contact, NodeId, Time, pack::Few};
 use rand::{RngExt, seq::SliceRandom};
 
 use super::{
-    Audits, Ground, removal,
-    round::{Doubt, Round, Verdict, seat_bit},
+    Audits, Evidence, removal,
+    round::{AuditResult, AuditRound, Discrepancy, slot_bit},
 };
 use crate::{
     Message,
-    aggregate::{KeyId, Row, Seen, is_told},
+    aggregate::{AuditRow, KeyId, ObservedRanges, is_in_snapshots},
     cluster::DEPUTIES,
     ctx::Ctx,
-    membership::relocation::Scout,
-    wire::{AUDIT_KEYS_MAX, Audit, Audited},
+    membership::relocation::Relocation,
+    wire::{AUDIT_KEYS_MAX, Audit, AuditReply},
 };
 
 /// Factor by which the other deputies audit less often than the first. The first also dials a
 /// member only once in this many rounds. A dial costs about 5 kB.
-const SELDOM: u32 = 24;
+const SLOWDOWN: u32 = 24;
 
 /// Time for which a cluster and its agent must be unchanged before an audit.
-const AT_REST: Duration = Duration::from_secs(15);
+const STABLE_MIN: Duration = Duration::from_secs(15);
 
 /// Timeout of an audit round, which needs two snapshots and may lose messages.
-const ROUND: Duration = Duration::from_secs(30);
+const ROUND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Delay between a snapshot and the request to the parent, so that the parent's record is newer.
-const ASK_AFTER: Duration = Duration::from_secs(4);
+const PARENT_DELAY: Duration = Duration::from_secs(4);
 
 /// Retransmission interval and maximum attempts of a request.
-const ASK_AGAIN: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-const ASKS: u8 = 4;
+const ATTEMPTS_MAX: u8 = 4;
 
 /// Consecutive snapshots that must misreport this node's value.
-const WRONG_ROLLS: u8 = 2;
+const WRONG_SNAPSHOTS: u8 = 2;
 
 /// Consecutive members that must contradict the snapshots.
 const WRONG_MEMBERS: u32 = 3;
@@ -60,7 +60,12 @@ const ANSWERS_MAX: u8 = 64;
 
 impl Audits {
     /// Runs once per heartbeat.
-    pub(crate) fn on_heartbeat_tick(&mut self, ctx: &mut Ctx, relocation: &mut Scout, now: Time) {
+    pub(crate) fn on_heartbeat_tick(
+        &mut self,
+        ctx: &mut Ctx,
+        relocation: &mut Relocation,
+        now: Time,
+    ) {
         ctx.values.advance_history(now);
         ctx.barred.sweep(now);
         self.sweep(now);
@@ -81,21 +86,21 @@ impl Audits {
         let Some(leaf) = leaf.as_ref().filter(|_| config.audit.is_some()) else {
             return;
         };
-        let told = &leaf.link.roll;
+        let received = &leaf.uplink.snapshot;
         let (last, times) = self.wrong;
-        let Some(from) = told.from().filter(|_| told.number() != last) else {
+        let Some(from) = received.from().filter(|_| received.number() != last) else {
             return;
         };
         if let Some(round) = &mut self.round {
-            round.take(told);
+            round.take(received);
         }
         let mut wrong = None;
         if self.since <= from {
-            for key in told.keys() {
-                let Some(spec) = keys.spec(key).filter(|spec| is_told(spec)) else {
+            for key in received.keys() {
+                let Some(spec) = keys.spec(key).filter(|spec| is_in_snapshots(spec)) else {
                     continue;
                 };
-                let entry = told.entry(key, leaf.slot, spec);
+                let entry = received.entry(key, leaf.slot, spec);
                 let refuted =
                     entry.and_then(|entry| ctx.values.history().refutes(key, from, entry, spec));
                 if let Some(refuted) = refuted {
@@ -108,9 +113,9 @@ impl Audits {
             Some(false) => 0,
             None => times,
         };
-        self.wrong = (told.number(), times);
-        if wrong == Some(true) && times >= WRONG_ROLLS {
-            self.on_misreport(ctx, now, Ground::Own);
+        self.wrong = (received.number(), times);
+        if wrong == Some(true) && times >= WRONG_SNAPSHOTS {
+            self.on_misreport(ctx, now, Evidence::Own);
         }
         self.end_round(ctx, now);
     }
@@ -121,18 +126,18 @@ impl Audits {
             return;
         };
         let rank = leaf.view.rank(leaf.slot).filter(|rank| *rank < DEPUTIES);
-        let silent = leaf.link.roll.keys().next().is_none();
+        let silent = leaf.uplink.snapshot.keys().next().is_none();
         let Some(rank) = rank.filter(|_| !silent && leaf.view.agent.id != ctx.id()) else {
             (self.next_at, self.round) = (None, None);
             return;
         };
-        let every = if rank == 0 { period } else { period * SELDOM };
+        let every = if rank == 0 { period } else { period * SLOWDOWN };
         let Some(next_at) = self.next_at else {
             let phase = ctx.rng.random_range(0.0..1.0);
             self.next_at = Some(now + every.mul_f64(phase));
             return;
         };
-        let rested = now.since(self.since) >= AT_REST;
+        let rested = now.since(self.since) >= STABLE_MIN;
         // This node may have become the first deputy since it set the time.
         let next_at = next_at.min(now + every * 2);
         self.next_at = Some(next_at);
@@ -141,34 +146,34 @@ impl Audits {
         }
         let wait = every.mul_f64(ctx.rng.random_range(0.75..1.25));
         self.next_at = Some(now + wait);
-        self.turns = self.turns.wrapping_add(1);
+        self.rounds_started = self.rounds_started.wrapping_add(1);
         let slot = self.member_to_ask(ctx);
         self.open_round(ctx, now, slot);
     }
 
     /// Selects the slot of a member to ask, or `None` for the parent.
     fn member_to_ask(&mut self, ctx: &mut Ctx) -> Option<u8> {
-        let turns = self.turns;
-        let asked = match self.doubt {
-            Some((Doubt::Parent(..), _)) => return None,
-            Some((Doubt::Members(seats), _)) => seats,
+        let rounds_started = self.rounds_started;
+        let asked = match self.discrepancy {
+            Some((Discrepancy::Parent(..), _)) => return None,
+            Some((Discrepancy::Members(slots), _)) => slots,
             None => 0,
         };
         let leaf = ctx.tree.leaf.as_ref()?;
         let agent = leaf.view.agent.id;
         let others = leaf
             .siblings()
-            .filter(|(slot, seat)| seat.id() != agent && asked & seat_bit(*slot) == 0);
+            .filter(|(slot, entry)| entry.id() != agent && asked & slot_bit(*slot) == 0);
         let (mut near, mut far) = (Vec::new(), Vec::new());
-        for (slot, seat) in others {
-            let connected = ctx.links.is_connected(seat.id());
+        for (slot, entry) in others {
+            let connected = ctx.links.is_connected(entry.id());
             if connected { &mut near } else { &mut far }.push(slot);
         }
         let hinted = std::mem::take(&mut self.ask_members);
-        let seldom = hinted || asked != 0 || turns % SELDOM == SELDOM / 2;
+        let may_dial = hinted || asked != 0 || rounds_started % SLOWDOWN == SLOWDOWN / 2;
         let mut slots = match () {
-            () if !near.is_empty() && (seldom || turns % 2 == 1) => near,
-            () if seldom => far,
+            () if !near.is_empty() && (may_dial || rounds_started % 2 == 1) => near,
+            () if may_dial => far,
             () => return None,
         };
         let (some, _) = slots.partial_shuffle(&mut ctx.rng, 1);
@@ -180,31 +185,32 @@ impl Audits {
             return;
         };
         let member = slot.and_then(|slot| leaf.view.roster.get(slot));
-        let whom = match slot {
-            Some(_) => member.map(|seat| seat.contact.clone()),
+        let peer = match slot {
+            Some(_) => member.map(|entry| entry.contact.clone()),
             None => parent_to_ask(ctx),
         };
-        let told = &leaf.link.roll;
-        let (Some(whom), Some(from)) = (whom, told.from()) else {
+        let received = &leaf.uplink.snapshot;
+        let (Some(peer), Some(from)) = (peer, received.from()) else {
             return;
         };
-        let mut keys: Vec<KeyId> = told.keys().collect();
-        let most = AUDIT_KEYS_MAX - usize::from(slot.is_none());
-        let (keys, _) = keys.partial_shuffle(&mut ctx.rng, most);
-        let mut seen: Vec<Seen> = keys.iter().map(|key| Seen::new(*key)).collect();
+        let mut keys: Vec<KeyId> = received.keys().collect();
+        let upper = AUDIT_KEYS_MAX - usize::from(slot.is_none());
+        let (keys, _) = keys.partial_shuffle(&mut ctx.rng, upper);
+        let mut seen: Vec<ObservedRanges> =
+            keys.iter().map(|key| ObservedRanges::new(*key)).collect();
         for seen in &mut seen {
-            seen.take(told);
+            seen.take(received);
         }
         let members = leaf.view.roster.len() as u64;
-        self.round = Some(Box::new(Round {
+        self.round = Some(Box::new(AuditRound {
             slot,
-            whom,
+            peer,
             began: now,
             // The parent's record must be newer than a snapshot; a member's history reaches further
             // back.
-            from: if slot.is_some() { from } else { told.at() },
+            from: if slot.is_some() { from } else { received.at() },
             seen,
-            roll: told.number(),
+            snapshot: received.number(),
             members: (members, members),
             asked: None,
             asks: 0,
@@ -220,18 +226,18 @@ impl Audits {
             return;
         };
         let members = leaf.view.roster.len() as u64;
-        let (least, most) = round.members;
-        round.members = (least.min(members), most.max(members));
-        if now.since(round.began) > ROUND {
+        let (lower, upper) = round.members;
+        round.members = (lower.min(members), upper.max(members));
+        if now.since(round.began) > ROUND_TIMEOUT {
             self.round = None;
-            self.go_on(now);
+            self.retry_if_suspicious(now);
             return;
         }
         let waits = round
             .asked
-            .is_some_and(|(_, last)| now.since(last) < ASK_AGAIN);
-        let early = round.slot.is_none() && now.since(round.from) < ASK_AFTER;
-        if round.answer.is_some() || waits || early || round.asks >= ASKS {
+            .is_some_and(|(_, last)| now.since(last) < RETRY_INTERVAL);
+        let early = round.slot.is_none() && now.since(round.from) < PARENT_DELAY;
+        if round.answer.is_some() || waits || early || round.asks >= ATTEMPTS_MAX {
             return;
         }
         round.asks += 1;
@@ -246,8 +252,8 @@ impl Audits {
             member: round.slot.is_some(),
             keys: Few(keys),
         };
-        let whom = round.whom.clone();
-        ctx.send_to(now, &whom, Message::Audit(audit));
+        let peer = round.peer.clone();
+        ctx.send_to(now, &peer, Message::Audit(audit));
     }
 
     /// Answers an audit request with a child's record or with this node's own values.
@@ -262,24 +268,24 @@ impl Audits {
         };
         if let Some(rows) = rows {
             self.answered += 1;
-            let audited = Audited {
+            let reply = AuditReply {
                 cluster: audit.cluster,
                 member: audit.member,
                 rows: Few(rows),
             };
-            ctx.send(now, from, Message::Audited(audited));
+            ctx.send(now, from, Message::AuditReply(reply));
         }
     }
 
-    fn own_rows(&self, ctx: &Ctx, now: Time, from: NodeId, audit: &Audit) -> Option<Vec<Row>> {
+    fn own_rows(&self, ctx: &Ctx, now: Time, from: NodeId, audit: &Audit) -> Option<Vec<AuditRow>> {
         let leaf = ctx.tree.leaf.as_ref()?;
         let fits = leaf.view.cluster == audit.cluster && leaf.view.roster.find(from).is_some();
-        let seated = self
-            .seat
+        let is_current = self
+            .membership
             .is_some_and(|(cluster, _, slot)| cluster == audit.cluster && slot == leaf.slot);
-        (fits && seated).then_some(())?;
+        (fits && is_current).then_some(())?;
         let row = |key: &KeyId| {
-            let spec = ctx.keys.spec(*key).filter(|spec| is_told(spec))?;
+            let spec = ctx.keys.spec(*key).filter(|spec| is_in_snapshots(spec))?;
             ctx.values.history().row(now, *key, self.since, spec)
         };
         Some(audit.keys.0.iter().filter_map(row).collect())
@@ -290,18 +296,18 @@ impl Audits {
         ctx: &mut Ctx,
         now: Time,
         from: NodeId,
-        audited: Audited,
+        reply: AuditReply,
     ) {
         let cluster = ctx.tree.leaf.as_ref().map(|leaf| leaf.view.cluster);
         let Some(round) = &mut self.round else {
             return;
         };
-        let asked = round.whom.id == from && round.slot.is_some() == audited.member;
+        let asked = round.peer.id == from && round.slot.is_some() == reply.member;
         let open = round.asked.is_some() && round.answer.is_none();
-        if !asked || !open || cluster != Some(audited.cluster) {
+        if !asked || !open || cluster != Some(reply.cluster) {
             return;
         }
-        round.answer = Some((now, audited.rows.0));
+        round.answer = Some((now, reply.rows.0));
         self.end_round(ctx, now);
     }
 
@@ -311,29 +317,29 @@ impl Audits {
         let Some(round) = done else {
             return;
         };
-        let before = self.doubt.map(|(doubt, _)| doubt);
+        let before = self.discrepancy.map(|(discrepancy, _)| discrepancy);
         let keys = &ctx.keys;
         let spec = |key| {
             let spec = keys.spec(key)?;
             Some((spec, ctx.values.history().moved(key, spec)))
         };
-        match round.judge(before, spec) {
-            Verdict::Open => self.go_on(now),
-            Verdict::Honest => self.doubt = None,
-            Verdict::Wrong(doubt) => {
-                self.doubt = Some((doubt, now));
+        match round.evaluate(before, spec) {
+            AuditResult::Open => self.retry_if_suspicious(now),
+            AuditResult::Honest => self.discrepancy = None,
+            AuditResult::Wrong(discrepancy) => {
+                self.discrepancy = Some((discrepancy, now));
                 // Start the next round immediately.
                 self.next_at = Some(now);
-                match doubt {
-                    Doubt::Parent(..) if before == Some(doubt) => {
-                        self.on_misreport(ctx, now, Ground::Parent);
+                match discrepancy {
+                    Discrepancy::Parent(..) if before == Some(discrepancy) => {
+                        self.on_misreport(ctx, now, Evidence::Parent);
                     }
-                    Doubt::Parent(..) => removal::warn_deputies(ctx, now),
-                    Doubt::Members(seats) if seats.count_ones() >= WRONG_MEMBERS => {
-                        self.on_misreport(ctx, now, Ground::Members);
+                    Discrepancy::Parent(..) => removal::warn_deputies(ctx, now),
+                    Discrepancy::Members(slots) if slots.count_ones() >= WRONG_MEMBERS => {
+                        self.on_misreport(ctx, now, Evidence::Members);
                     }
                     // The member itself may have misreported its value to the agent.
-                    Doubt::Members(_) => {}
+                    Discrepancy::Members(_) => {}
                 }
             }
         }
@@ -348,7 +354,7 @@ pub(crate) fn kept_connection(ctx: &Ctx) -> Option<NodeId> {
         .leaf
         .as_ref()
         .filter(|_| ctx.config.audit.is_some())?;
-    leaf.link.roll.keys().next()?;
+    leaf.uplink.snapshot.keys().next()?;
     (leaf.view.rank(leaf.slot) == Some(0)).then_some(())?;
     parent_to_ask(ctx).map(|parent| parent.id)
 }
@@ -361,12 +367,12 @@ fn parent_to_ask(ctx: &Ctx) -> Option<Contact> {
     (agent != me && parent.id != agent && parent.id != me).then(|| parent.clone())
 }
 
-fn rows_of_child(ctx: &Ctx, now: Time, audit: &Audit) -> Option<Vec<Row>> {
-    let post = ctx.tree.posts.get(&2)?;
-    let slot = post.view.roster.find_child(audit.cluster)?;
+fn rows_of_child(ctx: &Ctx, now: Time, audit: &Audit) -> Option<Vec<AuditRow>> {
+    let role = ctx.tree.roles.get(&2)?;
+    let slot = role.view.roster.find_child(audit.cluster)?;
     let row = |key: &KeyId| {
         let spec = ctx.keys.spec(*key)?;
-        Row::of_record(*key, &post.record_of(now, slot, *key, spec)?)
+        AuditRow::of_record(*key, &role.record_of(now, slot, *key, spec)?)
     };
     Some(audit.keys.0.iter().filter_map(row).collect())
 }

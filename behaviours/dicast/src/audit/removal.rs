@@ -15,14 +15,14 @@ use std::time::Duration;
 
 use opus_core::{ClusterRef, NodeId, Time};
 
-use super::{Audits, Found, Ground, StoredAccusation, barred::BarredNodes};
+use super::{Audits, Evidence, Finding, StoredAccusation, barred::BarredNodes};
 use crate::{
     Event, Message,
     agent::{fitness, grant},
-    cluster::{DEPUTIES, Seat},
+    cluster::{DEPUTIES, MemberEntry},
     ctx::Ctx,
-    membership::{relocation::Scout, takeover},
-    wire::Liar,
+    membership::{relocation::Relocation, takeover},
+    wire::Accusation,
 };
 
 /// Maximum number of stored accusations, in total and per cluster. Overflow: the oldest is dropped.
@@ -39,19 +39,19 @@ const OWN_ACCUSERS: usize = 3;
 const OWN_SHARE: usize = 4;
 
 /// Transmissions of an accusation, one per heartbeat, to tolerate loss.
-const TELLS: u8 = 3;
+const TRANSMISSIONS: u8 = 3;
 
 /// Delay between the takeovers of consecutive deputies in a root cluster.
-const REVOLT_APART: Duration = Duration::from_secs(2);
+const TAKEOVER_INTERVAL: Duration = Duration::from_secs(2);
 
 impl StoredAccusation {
-    fn of(now: Time, liar: Liar) -> Self {
+    fn of(now: Time, accusation: Accusation) -> Self {
         Self {
-            cluster: liar.cluster,
-            agent: liar.agent,
-            rank: liar.rank,
-            own: liar.own,
-            seat: liar.seat,
+            cluster: accusation.cluster,
+            agent: accusation.agent,
+            rank: accusation.rank,
+            own: accusation.own,
+            entry: accusation.entry,
             at: now,
         }
     }
@@ -59,14 +59,14 @@ impl StoredAccusation {
 
 impl Audits {
     fn note_accusation(&mut self, accusation: StoredAccusation) {
-        let (cluster, by) = (accusation.cluster, accusation.seat.id());
+        let (cluster, by) = (accusation.cluster, accusation.entry.id());
         self.accusations
-            .retain(|it| it.cluster != cluster || it.seat.id() != by);
+            .retain(|it| it.cluster != cluster || it.entry.id() != by);
         let mut of_cluster = self.accusations.iter().filter(|it| it.cluster == cluster);
         let oldest = if of_cluster.clone().count() >= OF_CLUSTER_MAX {
-            let oldest = of_cluster.next().map(|it| it.seat.id());
+            let oldest = of_cluster.next().map(|it| it.entry.id());
             let is_it =
-                |it: &StoredAccusation| it.cluster == cluster && Some(it.seat.id()) == oldest;
+                |it: &StoredAccusation| it.cluster == cluster && Some(it.entry.id()) == oldest;
             self.accusations.iter().position(is_it)
         } else {
             (self.accusations.len() >= ACCUSATIONS_MAX).then_some(0)
@@ -85,33 +85,33 @@ impl Audits {
         size: usize,
         unfit_too: bool,
         barred: &BarredNodes,
-    ) -> Option<&Seat> {
+    ) -> Option<&MemberEntry> {
         let all = || {
             let accusations = self.accusations.iter();
             accusations.filter(move |it| it.cluster == cluster && it.agent == agent)
         };
         let compared = all().filter(|it| !it.own).count();
         let enough = compared >= ACCUSERS || all().count() >= OWN_ACCUSERS.max(size / OWN_SHARE);
-        let unfit = |it: &StoredAccusation| !it.seat.marks().fit;
-        let able = all().filter(|it| (unfit_too || !unfit(it)) && !barred.contains(it.seat.id()));
-        let first = able.min_by_key(|it| (unfit(it), it.rank, it.own, it.seat.id()))?;
-        enough.then_some(&first.seat)
+        let unfit = |it: &StoredAccusation| !it.entry.marks().fit;
+        let able = all().filter(|it| (unfit_too || !unfit(it)) && !barred.contains(it.entry.id()));
+        let first = able.min_by_key(|it| (unfit(it), it.rank, it.own, it.entry.id()))?;
+        enough.then_some(&first.entry)
     }
 
     /// Records a confirmed misreport and accuses the agent.
-    pub(super) fn on_misreport(&mut self, ctx: &mut Ctx, now: Time, ground: Ground) {
+    pub(super) fn on_misreport(&mut self, ctx: &mut Ctx, now: Time, evidence: Evidence) {
         let Some(agent) = ctx.tree.leaf.as_ref().map(|leaf| leaf.view.agent.id) else {
             return;
         };
         if agent == ctx.id() {
             return;
         }
-        let known = self.found.map(|found| found.ground);
-        let known = known.filter(|known| ground == Ground::Own && *known != Ground::Own);
-        self.found = Some(Found {
+        let known = self.found.map(|found| found.evidence);
+        let known = known.filter(|known| evidence == Evidence::Own && *known != Evidence::Own);
+        self.found = Some(Finding {
             at: now,
-            ground: known.unwrap_or(ground),
-            told: 0,
+            evidence: known.unwrap_or(evidence),
+            transmissions: 0,
         });
         ctx.barred.insert(now, agent);
         self.send_accusation(ctx, now);
@@ -120,69 +120,79 @@ impl Audits {
     /// Sends the accusation, unless it has been sent often enough.
     pub(super) fn send_accusation(&mut self, ctx: &mut Ctx, now: Time) {
         let found = self.found.as_mut();
-        let Some(found) = found.filter(|found| found.told < TELLS) else {
+        let Some(found) = found.filter(|found| found.transmissions < TRANSMISSIONS) else {
             return;
         };
-        found.told += 1;
-        let ground = found.ground;
-        let Some(liar) = build_accusation(ctx, now, ground, true) else {
+        found.transmissions += 1;
+        let evidence = found.evidence;
+        let Some(accusation) = build_accusation(ctx, now, evidence, true) else {
             return;
         };
         let parent = ctx.tree.leaf.as_ref().and_then(|leaf| leaf.path.0.first());
         match parent.map(|parent| parent.agent.clone()) {
-            Some(parent) => ctx.send_to(now, &parent, Message::Liar(liar.clone())),
-            None => self.note_local_accusation(ctx, now, &liar),
+            Some(parent) => ctx.send_to(now, &parent, Message::Accusation(accusation.clone())),
+            None => self.note_local_accusation(ctx, now, &accusation),
         }
-        send_to_deputies(ctx, now, &liar);
+        send_to_deputies(ctx, now, &accusation);
     }
 
-    pub(crate) fn on_accusation(&mut self, ctx: &mut Ctx, now: Time, from: NodeId, liar: Liar) {
-        if liar.seat.id() != from || liar.agent == from {
+    pub(crate) fn on_accusation(
+        &mut self,
+        ctx: &mut Ctx,
+        now: Time,
+        from: NodeId,
+        accusation: Accusation,
+    ) {
+        if accusation.entry.id() != from || accusation.agent == from {
             return;
         }
-        if let Some((2, slot)) = ctx.tree.child_of(liar.cluster).filter(|_| liar.sure) {
-            self.on_child_accused(ctx, now, slot, liar);
+        if let Some((2, slot)) = ctx
+            .tree
+            .child_of(accusation.cluster)
+            .filter(|_| accusation.sure)
+        {
+            self.on_child_accused(ctx, now, slot, accusation);
             return;
         }
         let leaf = ctx.tree.leaf.as_ref().map(|leaf| &leaf.view);
-        let fellow = leaf.is_some_and(|view| {
-            let ours = view.cluster == liar.cluster && view.agent.id == liar.agent;
+        let is_fellow_member = leaf.is_some_and(|view| {
+            let ours = view.cluster == accusation.cluster && view.agent.id == accusation.agent;
             ours && view.roster.find(from).is_some()
         });
-        if fellow {
-            self.audit_soon(now, liar.others);
-            if liar.sure {
-                self.note_local_accusation(ctx, now, &liar);
+        if is_fellow_member {
+            self.audit_soon(now, accusation.others);
+            if accusation.sure {
+                self.note_local_accusation(ctx, now, &accusation);
             }
         }
     }
 
     /// Handles an accusation against the agent of the child in `slot`.
-    fn on_child_accused(&mut self, ctx: &mut Ctx, now: Time, slot: u8, liar: Liar) {
+    fn on_child_accused(&mut self, ctx: &mut Ctx, now: Time, slot: u8, accusation: Accusation) {
         let level = 2;
-        let from = liar.seat.id();
-        let Some(post) = ctx.tree.posts.get(&level) else {
+        let from = accusation.entry.id();
+        let Some(role) = ctx.tree.roles.get(&level) else {
             return;
         };
-        let Some(seat) = post.view.roster.get(slot) else {
+        let Some(entry) = role.view.roster.get(slot) else {
             return;
         };
-        if seat.child() != Some(liar.cluster) {
+        if entry.child() != Some(accusation.cluster) {
             // The agent was already replaced, but the grant may have been lost.
-            if seat.id() != liar.agent {
-                let to = seat.id();
-                grant::send_grant(ctx, now, to, level, slot, liar.cluster);
+            if entry.id() != accusation.agent {
+                let to = entry.id();
+                grant::send_grant(ctx, now, to, level, slot, accusation.cluster);
             }
             return;
         }
-        let outsider = post.view.roster.find(from).is_some() || ctx.barred.contains(from);
-        if outsider || seat.id() != liar.agent || ctx.tree.is_role_ending(level) {
+        let outsider = role.view.roster.find(from).is_some() || ctx.barred.contains(from);
+        if outsider || entry.id() != accusation.agent || ctx.tree.is_role_ending(level) {
             return;
         }
-        let size = usize::try_from(seat.size).unwrap_or(usize::MAX);
-        let unfit_too = !seat.marks().fit;
-        let (cluster, agent) = (liar.cluster, liar.agent);
-        self.note_accusation(StoredAccusation::of(now, liar));
+        let size = usize::try_from(entry.size).unwrap_or(usize::MAX);
+        let unfit_too = !entry.marks().fit;
+        let (cluster, agent) = (accusation.cluster, accusation.agent);
+        self.note_accusation(StoredAccusation::of(now, accusation));
         let successor = self.successor((cluster, agent), size, unfit_too, &ctx.barred);
         let successor = successor.cloned();
         if let Some(successor) = successor {
@@ -194,25 +204,30 @@ impl Audits {
     }
 
     /// Stores a fellow member's accusation in a cluster without a parent.
-    fn note_local_accusation(&mut self, ctx: &mut Ctx, now: Time, liar: &Liar) {
+    fn note_local_accusation(&mut self, ctx: &mut Ctx, now: Time, accusation: &Accusation) {
         let Some(leaf) = ctx.tree.leaf.as_ref().filter(|leaf| leaf.path.0.is_empty()) else {
             return;
         };
         let (cluster, size) = (leaf.view.cluster, leaf.view.roster.len());
         let rank = leaf.view.rank(leaf.slot).filter(|rank| *rank < DEPUTIES);
-        self.note_accusation(StoredAccusation::of(now, liar.clone()));
-        let whom = (cluster, liar.agent);
-        let enough = self.successor(whom, size, true, &ctx.barred).is_some();
+        self.note_accusation(StoredAccusation::of(now, accusation.clone()));
+        let peer = (cluster, accusation.agent);
+        let enough = self.successor(peer, size, true, &ctx.barred).is_some();
         let (true, Some(rank)) = (enough && fitness::may_succeed(ctx, 1), rank) else {
             return;
         };
-        let turn = REVOLT_APART * u32::try_from(rank).unwrap_or(u32::MAX);
-        self.revolt_at.get_or_insert(now + turn);
+        let turn = TAKEOVER_INTERVAL * u32::try_from(rank).unwrap_or(u32::MAX);
+        self.takeover_at.get_or_insert(now + turn);
     }
 
     /// Takes over a root cluster from its accused agent, once this deputy's turn has come.
-    pub(super) fn take_over_if_due(&mut self, ctx: &mut Ctx, relocation: &mut Scout, now: Time) {
-        let due = self.revolt_at.take_if(|at| *at <= now).is_some();
+    pub(super) fn take_over_if_due(
+        &mut self,
+        ctx: &mut Ctx,
+        relocation: &mut Relocation,
+        now: Time,
+    ) {
+        let due = self.takeover_at.take_if(|at| *at <= now).is_some();
         let leaf = ctx.tree.leaf.as_ref().filter(|leaf| leaf.path.0.is_empty());
         let agent = leaf.map(|leaf| leaf.view.agent.id);
         let Some(agent) = agent.filter(|agent| due && *agent != ctx.id()) else {
@@ -226,36 +241,36 @@ impl Audits {
 
 /// Prompts the other deputies to audit too.
 pub(super) fn warn_deputies(ctx: &mut Ctx, now: Time) {
-    if let Some(liar) = build_accusation(ctx, now, Ground::Parent, false) {
-        send_to_deputies(ctx, now, &liar);
+    if let Some(accusation) = build_accusation(ctx, now, Evidence::Parent, false) {
+        send_to_deputies(ctx, now, &accusation);
     }
 }
 
-fn build_accusation(ctx: &Ctx, now: Time, ground: Ground, sure: bool) -> Option<Liar> {
+fn build_accusation(ctx: &Ctx, now: Time, evidence: Evidence, sure: bool) -> Option<Accusation> {
     let view = &ctx.tree.leaf.as_ref()?.view;
     let rank = ctx.tree.leaf.as_ref().and_then(|leaf| view.rank(leaf.slot));
     let rank = rank.filter(|rank| *rank < DEPUTIES);
-    Some(Liar {
+    Some(Accusation {
         cluster: view.cluster,
         agent: view.agent.id,
         rank: rank.map_or(u8::MAX, |rank| u8::try_from(rank).unwrap_or(u8::MAX)),
-        own: ground == Ground::Own,
-        others: ground == Ground::Members,
+        own: evidence == Evidence::Own,
+        others: evidence == Evidence::Members,
         sure,
-        seat: ctx.own_entry(now, Some(view.cluster), 0),
+        entry: ctx.own_entry(now, Some(view.cluster), 0),
     })
 }
 
-fn send_to_deputies(ctx: &mut Ctx, now: Time, liar: &Liar) {
+fn send_to_deputies(ctx: &mut Ctx, now: Time, accusation: &Accusation) {
     let me = ctx.id();
     let Some(view) = ctx.tree.leaf.as_ref().map(|leaf| &leaf.view) else {
         return;
     };
     let deputies = view.deputies.0.iter().take(DEPUTIES);
     let deputies = deputies.filter_map(|slot| view.roster.get(*slot));
-    let others = deputies.filter(|seat| seat.id() != me && seat.id() != liar.agent);
-    let others: Vec<_> = others.map(|seat| seat.contact.clone()).collect();
+    let others = deputies.filter(|entry| entry.id() != me && entry.id() != accusation.agent);
+    let others: Vec<_> = others.map(|entry| entry.contact.clone()).collect();
     for to in others {
-        ctx.send_to(now, &to, Message::Liar(liar.clone()));
+        ctx.send_to(now, &to, Message::Accusation(accusation.clone()));
     }
 }

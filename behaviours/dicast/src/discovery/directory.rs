@@ -13,28 +13,28 @@ use rand::RngExt;
 use crate::{
     Event, Name,
     ctx::Ctx,
-    timer::{PAUSES, doubled},
+    timer::{JITTER, doubled},
 };
 
 /// Range of the delay before a new root's first query, as a fraction of the announcement interval.
 /// It keeps the parts of a split tree from querying together.
-const SOON: (f64, f64) = (0.1, 0.5);
+const FIRST_QUERY_DELAY: (f64, f64) = (0.1, 0.5);
 
 /// Delay between a root's query and its publication. Any tree found replies within this time.
-const LOOKED: Duration = Duration::from_secs(5);
+const PUBLISH_DELAY: Duration = Duration::from_secs(5);
 
 /// The schedule of a root's directory queries and publications.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Directory {
+pub(crate) struct RootPublisher {
     /// Time of the next query.
-    look_at: Option<Time>,
+    query_at: Option<Time>,
     /// Time of the next publication.
     publish_at: Option<Time>,
     /// Queries since this node became a root.
-    looks: u32,
+    queries: u32,
 }
 
-impl Directory {
+impl RootPublisher {
     /// Runs a root's directory queries and publications. Called once per heartbeat.
     pub(crate) fn run_schedule(&mut self, ctx: &mut Ctx, now: Time) {
         let root = ctx
@@ -42,47 +42,49 @@ impl Directory {
             .root_level()
             .filter(|_| ctx.tree.leaving_since.is_none());
         let Some(level) = root else {
-            (self.look_at, self.publish_at) = (None, None);
-            self.looks = 0;
+            (self.query_at, self.publish_at) = (None, None);
+            self.queries = 0;
             return;
         };
         if self.publish_at.is_some_and(|at| now >= at) {
             self.publish_at = None;
             publish(ctx, level);
         }
-        let pause = match self.look_at {
+        let pause = match self.query_at {
             Some(at) if now < at => return,
             Some(_) => {
                 if !ctx.query_directory(now, Name::Root) {
                     // The join search has just queried the directory without success.
-                    self.look_at = Some(now + ctx.config.discovery.query_interval);
+                    self.query_at = Some(now + ctx.config.discovery.query_interval);
                     return;
                 }
                 let pause = self.next_interval(ctx);
-                self.looks = self.looks.saturating_add(1);
-                self.publish_at = Some(now + LOOKED);
-                pause.mul_f64(ctx.rng.random_range(PAUSES.0..PAUSES.1))
+                self.queries = self.queries.saturating_add(1);
+                self.publish_at = Some(now + PUBLISH_DELAY);
+                pause.mul_f64(ctx.rng.random_range(JITTER.0..JITTER.1))
             }
             None => {
-                let soon = ctx.rng.random_range(SOON.0..SOON.1);
+                let soon = ctx
+                    .rng
+                    .random_range(FIRST_QUERY_DELAY.0..FIRST_QUERY_DELAY.1);
                 ctx.config.discovery.announce_interval.mul_f64(soon)
             }
         };
-        self.look_at = Some(now + pause);
+        self.query_at = Some(now + pause);
     }
 
     /// Returns the interval until the next query, before jitter.
     fn next_interval(&self, ctx: &Ctx) -> Duration {
         doubled(
             ctx.config.discovery.announce_interval,
-            self.looks,
+            self.queries,
             ctx.config.discovery.publish_interval,
         )
     }
 }
 
 fn publish(ctx: &mut Ctx, level: u8) {
-    let root = ctx.tree.posts[&level].view.ancestor();
+    let root = ctx.tree.roles[&level].view.ancestor();
     let contacts = root.posts().cloned().collect();
     ctx.emit(Event::Publish {
         name: Name::Root,

@@ -16,37 +16,37 @@ use crate::{
     cluster::{Ancestor, DEPUTIES, nodes_max},
     ctx::Ctx,
     membership::{
-        relocation::Scout,
-        search::{self, NAMED_MAX},
+        relocation::Relocation,
+        search::{self, HINTS_MAX},
     },
-    timer::{PAUSES, Timer},
-    tree::{role::Phase, search::Seek},
+    timer::{JITTER, Timer},
+    tree::{role::Phase, search::JoinSearch},
     values::query::{self, Scope},
     wire::Hello,
 };
 
 /// Interval multiplier for the announcements of agents far from the root, while much of the tree is
 /// missing.
-const OTHERS_SELDOM: u32 = 6;
+const SLOWDOWN_PARTITIONED: u32 = 6;
 
 /// Interval multiplier for non-root agents at other times. They all know the same few nodes at the
 /// top, and each announcement costs a dial.
-const OTHERS_RARELY: u32 = 60;
+const SLOWDOWN_STABLE: u32 = 60;
 
 /// Time for which a new root announces itself to many contacts at once, because those tried first
 /// may all have crashed.
-const YOUNG: Duration = Duration::from_secs(15);
+const NEW_ROOT_FOR: Duration = Duration::from_secs(15);
 
 /// Contacts addressed at once by a cluster that lost its parent or by a new root: the agents and
 /// deputies of two clusters.
-pub(crate) const CALLED: usize = 8;
+pub(crate) const FANOUT_URGENT: usize = 8;
 
 /// Contacts addressed at once by a root that misses part of its tree, because most may have
 /// crashed.
-const GREETED: usize = 3;
+const FANOUT_PARTITIONED: usize = 3;
 
 /// Contacts of one result to which a root announces itself: one agent and three deputies.
-const GREETED_FOUND: usize = 4;
+const FANOUT_FOUND: usize = 4;
 
 /// The schedule and rate limits of this node's announcements.
 #[derive(Clone, Debug, Default)]
@@ -68,12 +68,12 @@ impl TreeMerge {
     /// Announces this tree to possible other trees. The root does so often; other agents do so
     /// occasionally, because they have different contacts.
     pub(crate) fn announce(&mut self, ctx: &mut Ctx, now: Time) {
-        let Some((&level, _)) = ctx.tree.posts.last_key_value() else {
+        let Some((&level, _)) = ctx.tree.roles.last_key_value() else {
             self.announce_as_leaf(ctx, now);
             return;
         };
         let root = ctx.tree.is_root(level);
-        let lower = ctx.tree.posts.range(..level).map(|(&it, _)| it);
+        let lower = ctx.tree.roles.range(..level).map(|(&it, _)| it);
         let alone: Vec<u8> = lower.filter(|&it| ctx.tree.is_root(it)).collect();
         // Only agents near the root announce more often, or the few known contacts would be
         // flooded.
@@ -81,18 +81,18 @@ impl TreeMerge {
         let many = (root || is_child_of_root(ctx, level)) && lost;
         let pause = match (root || many, lost) {
             (true, _) => 1,
-            (false, true) => OTHERS_SELDOM,
-            (false, false) => OTHERS_RARELY,
+            (false, true) => SLOWDOWN_PARTITIONED,
+            (false, false) => SLOWDOWN_STABLE,
         };
         let wait = ctx.config.discovery.announce_interval * pause;
         if now < self.next_announcement {
-            if self.next_announcement <= now + wait.mul_f64(PAUSES.1) {
+            if self.next_announcement <= now + wait.mul_f64(JITTER.1) {
                 return;
             }
             // The scheduled time is too far away for the current interval. A new root announces
             // immediately, and other agents after a random delay.
             if !root {
-                self.next_announcement = now + wait.mul_f64(ctx.rng.random_range(0.0..PAUSES.1));
+                self.next_announcement = now + wait.mul_f64(ctx.rng.random_range(0.0..JITTER.1));
                 return;
             }
         }
@@ -100,23 +100,23 @@ impl TreeMerge {
         for lower in alone {
             search::start_search(ctx, now, lower + 1);
         }
-        let post = &ctx.tree.posts[&level];
-        let young = now.since(post.alone_since) < YOUNG;
-        let roster = &post.view.roster;
+        let role = &ctx.tree.roles[&level];
+        let young = now.since(role.alone_since) < NEW_ROOT_FOR;
+        let roster = &role.view.roster;
         let known = ctx.contacts.iter();
-        let above = post.up.iter().flat_map(|up| &up.path.0);
+        let above = role.up.iter().flat_map(|up| &up.path.0);
         let above: BTreeSet<NodeId> = above.flat_map(Ancestor::posts).map(|it| it.id).collect();
         let ours = |id: NodeId| roster.find(id).is_some() || above.contains(&id);
         let seeds = known.filter(|seed| !ours(seed.id));
         let mut seeds: Vec<Contact> = seeds.cloned().collect();
         // Jitter spreads the announcements after a partition.
-        self.next_announcement = now + wait.mul_f64(ctx.rng.random_range(PAUSES.0..PAUSES.1));
+        self.next_announcement = now + wait.mul_f64(ctx.rng.random_range(JITTER.0..JITTER.1));
         if root {
             ctx.emit(Event::WantSeeds);
         }
         let count = match (root && many, young) {
-            (true, true) => CALLED,
-            (true, false) => GREETED,
+            (true, true) => FANOUT_URGENT,
+            (true, false) => FANOUT_PARTITIONED,
             (false, _) => 1,
         };
         let (chosen, _) = seeds.partial_shuffle(&mut ctx.rng, count);
@@ -136,8 +136,8 @@ impl TreeMerge {
         if now < self.next_announcement {
             return;
         }
-        let wait = ctx.config.discovery.announce_interval * OTHERS_SELDOM;
-        let drawn = wait.mul_f64(ctx.rng.random_range(PAUSES.0..PAUSES.1));
+        let wait = ctx.config.discovery.announce_interval * SLOWDOWN_PARTITIONED;
+        let drawn = wait.mul_f64(ctx.rng.random_range(JITTER.0..JITTER.1));
         let first = self.next_announcement == Time::ZERO;
         self.next_announcement = now + drawn;
         let (Some(leaf), Some(root)) = (&ctx.tree.leaf, ctx.tree.root()) else {
@@ -153,7 +153,7 @@ impl TreeMerge {
     pub(crate) fn on_hello(
         &mut self,
         ctx: &mut Ctx,
-        relocation: &mut Scout,
+        relocation: &mut Relocation,
         now: Time,
         from: NodeId,
         hello: Hello,
@@ -189,13 +189,13 @@ impl TreeMerge {
             }
             return;
         };
-        let Some(their) = hello.posts.0.first().cloned() else {
+        let Some(their) = hello.contacts.0.first().cloned() else {
             return;
         };
-        let size = ctx.tree.posts[&level].view.roster.size().max(1);
+        let size = ctx.tree.roles[&level].view.roster.size().max(1);
         let ours = (level, size, root.cluster.id);
-        let most = nodes_max(hello.height.saturating_add(1));
-        let theirs = (hello.height, hello.size.min(most), hello.root.id);
+        let upper = nodes_max(hello.height.saturating_add(1));
+        let theirs = (hello.height, hello.size.min(upper), hello.root.id);
         if hello.size == 0 || ours > theirs {
             if their.id != ctx.id() {
                 announce_to(ctx, now, level, &their);
@@ -217,21 +217,23 @@ impl TreeMerge {
 }
 
 /// Points the search for a parent at an announced tree. Returns whether there is such a search.
-fn follow_hello(ctx: &mut Ctx, relocation: &mut Scout, now: Time, hello: &Hello) -> bool {
+fn follow_hello(ctx: &mut Ctx, relocation: &mut Relocation, now: Time, hello: &Hello) -> bool {
     let join_wait = ctx.config.membership.join_timeout;
-    let mut orphans = ctx.tree.seeks.iter_mut();
+    let mut orphans = ctx.tree.searches.iter_mut();
     let orphan = orphans.find(|(target, _)| **target > 1 && **target <= hello.height);
-    let Some((&target, seek)) = orphan else {
+    let Some((&target, search)) = orphan else {
         return false;
     };
-    let Some(agent) = hello.posts.0.first() else {
+    let Some(agent) = hello.contacts.0.first() else {
         return true;
     };
     // Several peers announce the same root, which may have replied already. The limit keeps
     // unknown peers from extending the search forever.
-    let led = seek.led_at.is_some_and(|at| now.since(at) < join_wait);
-    if seek.asked != Some(agent.id) && !led && seek.named < NAMED_MAX {
-        seek.asked = None;
+    let led = search
+        .redirected_at
+        .is_some_and(|at| now.since(at) < join_wait);
+    if search.asked != Some(agent.id) && !led && search.named < HINTS_MAX {
+        search.asked = None;
         search::ask_first(ctx, now, target, std::slice::from_ref(agent), hello.height);
         search::ask_next(ctx, relocation, now, target);
     }
@@ -240,7 +242,7 @@ fn follow_hello(ctx: &mut Ctx, relocation: &mut Scout, now: Time, hello: &Hello)
 
 /// Whether the cluster at `level` is a child of the root.
 fn is_child_of_root(ctx: &Ctx, level: u8) -> bool {
-    let up = ctx.tree.posts.get(&level).and_then(|post| post.up.as_ref());
+    let up = ctx.tree.roles.get(&level).and_then(|role| role.up.as_ref());
     up.is_some_and(|up| up.path.0.is_empty())
 }
 
@@ -251,29 +253,29 @@ fn has_lost_many(ctx: &Ctx, now: Time) -> bool {
 }
 
 pub(crate) fn announce_to(ctx: &mut Ctx, now: Time, level: u8, to: &Contact) {
-    let view = &ctx.tree.posts[&level].view;
+    let view = &ctx.tree.roles[&level].view;
     let hello = announcement(&view.ancestor(), view.roster.size().max(1));
     ctx.send_to(now, to, Message::Hello(hello));
 }
 
 /// Merges this tree's root into an equally tall one, or makes it a descendant of a taller one.
 fn join_larger_tree(ctx: &mut Ctx, now: Time, level: u8, hello: &Hello) {
-    let acting = matches!(ctx.tree.posts[&level].phase, Phase::Acting);
+    let acting = matches!(ctx.tree.roles[&level].phase, Phase::Acting);
     if !acting {
         return;
     }
     if hello.height == level {
-        if let Some(into) = hello.posts.0.first().cloned() {
+        if let Some(into) = hello.contacts.0.first().cloned() {
             merge::merge_into(ctx, now, level, &into);
         }
         return;
     }
     let target = level + 1;
-    let posts = hello.posts.0.iter().cloned();
-    let next = posts.map(|contact| (contact, hello.height)).collect();
-    let seek = Seek::new(now, next);
-    ctx.tree.seeks.insert(target, seek);
-    ctx.timers.set(Timer::Seek(target), now);
+    let contacts = hello.contacts.0.iter().cloned();
+    let next = contacts.map(|contact| (contact, hello.height)).collect();
+    let search = JoinSearch::new(now, next);
+    ctx.tree.searches.insert(target, search);
+    ctx.timers.set(Timer::JoinSearch(target), now);
 }
 
 /// Announces a root to those contacts that are not its members.
@@ -281,21 +283,21 @@ pub(crate) fn announce_to_contacts(ctx: &mut Ctx, now: Time, contacts: &[Contact
     let Some(level) = ctx.tree.root_level() else {
         return;
     };
-    let roster = &ctx.tree.posts[&level].view.roster;
+    let roster = &ctx.tree.roles[&level].view.roster;
     let others = contacts.iter().filter(|it| roster.find(it.id).is_none());
-    let others: Vec<Contact> = others.take(GREETED_FOUND).cloned().collect();
+    let others: Vec<Contact> = others.take(FANOUT_FOUND).cloned().collect();
     for to in &others {
         announce_to(ctx, now, level, to);
     }
 }
 
 fn announcement(root: &Ancestor, size: u32) -> Hello {
-    let posts = root.posts().cloned();
+    let contacts = root.posts().cloned();
     Hello {
         root: root.cluster,
         height: root.level,
         size,
-        posts: Few(posts.take(DEPUTIES + 1).collect()),
+        contacts: Few(contacts.take(DEPUTIES + 1).collect()),
         relayed: false,
     }
 }

@@ -35,7 +35,7 @@ impl fmt::Debug for Label {
 
 /// Fitness, label and admission policy of a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Marks {
+pub struct MemberFlags {
     /// Whether it may hold an agent role: it is publicly reachable and healthy.
     pub fit: bool,
     /// A node's label, or the label to which a level-1 cluster is dedicated.
@@ -44,7 +44,7 @@ pub struct Marks {
     pub closed: bool,
 }
 
-impl Marks {
+impl MemberFlags {
     /// Creates the flags of a node without a label.
     pub const fn of(fit: bool) -> Self {
         Self {
@@ -55,7 +55,7 @@ impl Marks {
     }
 
     /// Whether a node with this label may join the cluster or its subtree.
-    pub fn lets_in(self, label: Option<Label>) -> bool {
+    pub fn admits(self, label: Option<Label>) -> bool {
         !self.closed || self.label.is_some() && self.label == label
     }
 }
@@ -66,7 +66,7 @@ const LABELLED: u8 = 2;
 const CLOSED: u8 = 4;
 
 /// One byte, followed by the label if there is one.
-impl Pack for Marks {
+impl Pack for MemberFlags {
     fn pack(&self, to: &mut Writer) {
         let bit = |set: bool, bit: u8| if set { bit } else { 0 };
         let labelled = bit(self.label.is_some(), LABELLED);

@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// Maximum number of messages to itself that one input may cause; more would indicate a loop.
-const LOCAL_MAX: usize = 4_096;
+const LOOPBACK_MAX: usize = 4_096;
 
 impl Machine for Dicast {
     const PROTOCOL: &'static str = "/opus/dicast/1";
@@ -81,9 +81,12 @@ impl Dicast {
     }
 
     fn on_message(&mut self, now: Time, from: NodeId, message: Message) {
-        if !self.ctx.me.running {
-            return;
+        if self.ctx.me.running {
+            self.route_message(now, from, message);
         }
+    }
+
+    fn route_message(&mut self, now: Time, from: NodeId, message: Message) {
         let Self {
             ctx,
             requests,
@@ -91,25 +94,27 @@ impl Dicast {
             ..
         } = self;
         match message {
-            Message::Beat(beat) => heartbeat::on_heartbeat(ctx, now, from, &beat),
-            Message::Pulse(pulse) => self.on_agent_heartbeat(now, from, &pulse),
-            Message::Check(nonce) => ctx.send(now, from, Message::Alive(nonce)),
-            Message::Alive(nonce) => self.on_pong(now, from, nonce),
-            Message::Accuse(accuse) => requests.serve_indirect_ping(ctx, now, from, accuse),
-            Message::Verdict(verdict) => self.on_ping_result(now, from, &verdict),
+            Message::Heartbeat(heartbeat) => heartbeat::on_heartbeat(ctx, now, from, &heartbeat),
+            Message::AgentHeartbeat(heartbeat) => self.on_agent_heartbeat(now, from, &heartbeat),
+            Message::Ping(nonce) => ctx.send(now, from, Message::Pong(nonce)),
+            Message::Pong(nonce) => self.on_pong(now, from, nonce),
+            Message::IndirectPing(request) => requests.serve_indirect_ping(ctx, now, from, request),
+            Message::PingResult(result) => self.on_ping_result(now, from, &result),
             Message::Join(join) => admit::on_join(ctx, now, from, &join),
-            Message::Places(places) => self.on_redirect(now, from, places),
+            Message::Redirect(redirect) => self.on_redirect(now, from, redirect),
             Message::Welcome(welcome) => self.on_welcome(now, from, welcome),
             Message::Busy((level, retry)) => self.on_busy(now, from, level, retry),
-            Message::Ask(tag) => roster::on_get_view(ctx, now, from, tag),
-            Message::AskPath(tag) => roster::on_get_path(ctx, now, from, tag),
+            Message::GetView(tag) => roster::on_get_view(ctx, now, from, tag),
+            Message::GetPath(tag) => roster::on_get_path(ctx, now, from, tag),
             Message::Path((tag, path)) => updates::on_path(ctx, now, from, tag, path),
-            Message::Stranger(tag) => {
+            Message::NotMember(tag) => {
                 updates::on_not_member(ctx, requests, relocation, now, from, tag);
             }
             Message::Leave(leave) => roster::on_leave(ctx, now, from, leave),
-            Message::Moved(moved) => updates::on_entry_update(ctx, relocation, now, from, moved),
-            Message::Claim(claim) => grant::on_claim(ctx, now, from, claim),
+            Message::EntryUpdate(update) => {
+                updates::on_entry_update(ctx, relocation, now, from, update);
+            }
+            Message::RoleClaim(claim) => grant::on_claim(ctx, now, from, claim),
             Message::Grant(grant) => {
                 takeover::on_grant(ctx, relocation, &self.audits, now, from, grant);
             }
@@ -117,38 +122,44 @@ impl Dicast {
             Message::Takeover(takeover) => {
                 updates::on_takeover(ctx, &mut self.offers, now, from, takeover);
             }
-            Message::Twin(twin) => grant::on_reshape(ctx, now, from, twin),
-            Message::Twinned(twinned) => merge::on_reshaped(ctx, relocation, now, from, &twinned),
-            Message::Poles(poles) => split::on_split_probe(ctx, requests, now, from, poles),
-            Message::Sides(sides) => split::on_split_delays(ctx, relocation, now, from, &sides),
-            Message::Office(office) => {
-                transfer::on_role_transfer(ctx, relocation, now, from, *office);
+            Message::Reshape(reshape) => grant::on_reshape(ctx, now, from, reshape),
+            Message::Reshaped(reshaped) => {
+                merge::on_reshaped(ctx, relocation, now, from, &reshaped);
+            }
+            Message::SplitProbe(poles) => split::on_split_probe(ctx, requests, now, from, poles),
+            Message::SplitDelays(sides) => {
+                split::on_split_delays(ctx, relocation, now, from, &sides);
+            }
+            Message::RoleTransfer(transfer) => {
+                transfer::on_role_transfer(ctx, relocation, now, from, *transfer);
             }
             Message::Merge(merge) => merge::on_merge(ctx, now, from, merge),
             Message::Merged(merged) => merge::on_merged(ctx, now, from, &merged),
-            Message::Crown(cluster) => maintenance::on_become_root(ctx, now, from, cluster),
+            Message::BecomeRoot(cluster) => maintenance::on_become_root(ctx, now, from, cluster),
             Message::Hello(hello) => self.tree_merge.on_hello(ctx, relocation, now, from, hello),
             Message::Push(push) => push::on_push(ctx, now, from, push),
-            Message::Got(got) => push::on_push_ack(ctx, now, from, &got),
+            Message::PushAck(ack) => push::on_push_ack(ctx, now, from, &ack),
             Message::Widths(widths) => widths::on_widths(ctx, from, &widths),
-            Message::Full(tag) => report::on_get_full_report(ctx, now, from, tag),
+            Message::GetFullReport(tag) => report::on_get_full_report(ctx, now, from, tag),
             Message::Specs(specs) => self.key_sync.on_specs(ctx, now, from, specs),
-            Message::Kin(kin) => self
+            Message::LabelCount(count) => self
                 .colocation
-                .on_label_count(ctx, relocation, now, from, &kin),
-            Message::Gather(gather) => relocation.on_colocate(ctx, now, from, &gather),
+                .on_label_count(ctx, relocation, now, from, &count),
+            Message::Colocate(colocate) => relocation.on_colocate(ctx, now, from, &colocate),
             Message::Audit(audit) => self.audits.on_audit(ctx, now, from, &audit),
-            Message::Audited(audited) => self.audits.on_audit_reply(ctx, now, from, audited),
-            Message::Liar(liar) => self.audits.on_accusation(ctx, now, from, liar),
-            Message::Compare(compare) => roster::on_view_digest(ctx, now, from, &compare),
-            Message::Renewed(renewed) => {
-                updates::on_view_delta(ctx, relocation, now, from, renewed);
+            Message::AuditReply(reply) => self.audits.on_audit_reply(ctx, now, from, reply),
+            Message::Accusation(accusation) => {
+                self.audits.on_accusation(ctx, now, from, accusation);
+            }
+            Message::ViewDigest(digest) => roster::on_view_digest(ctx, now, from, &digest),
+            Message::ViewDelta(delta) => {
+                updates::on_view_delta(ctx, relocation, now, from, delta);
             }
         }
     }
 
     fn drain_loopback(&mut self, now: Time) {
-        for _ in 0..LOCAL_MAX {
+        for _ in 0..LOOPBACK_MAX {
             let Some(message) = self.ctx.poll_loopback() else {
                 return;
             };
@@ -163,8 +174,8 @@ impl Dicast {
         role::drop_if_outdated(&mut self.ctx);
         self.keep_connections(now);
         let root = self.ctx.tree.root_cluster();
-        if let Some(root) = root.filter(|_| root != self.root_told) {
-            self.root_told = Some(root);
+        if let Some(root) = root.filter(|_| root != self.announced_root) {
+            self.announced_root = Some(root);
             self.ctx.emit(Event::RootChanged(root));
         }
         self.ctx.flush_links();
@@ -174,7 +185,7 @@ impl Dicast {
     fn keep_connections(&mut self, now: Time) {
         let ctx = &mut self.ctx;
         let me = ctx.id();
-        let above = ctx.tree.posts.values().filter_map(|post| post.up.as_ref());
+        let above = ctx.tree.roles.values().filter_map(|role| role.up.as_ref());
         let agents = ctx.tree.leaf.iter().chain(above).map(|it| it.view.agent.id);
         let agents = agents
             .chain(checks::kept_connection(ctx))
@@ -194,15 +205,19 @@ impl Dicast {
         } = self;
         match timer {
             Timer::Tick => self.on_tick(now),
-            Timer::Seek(target) => search::ask_next(ctx, relocation, now, target),
-            Timer::Scout => relocation.on_attempt_due(ctx, now),
-            Timer::Silence(level) => takeover::check_agent(ctx, requests, relocation, now, level),
-            Timer::Judge(level) => eviction::on_silence_timer(ctx, requests, now, level),
-            Timer::Doubt(level) => takeover::on_claim_due(ctx, requests, relocation, now, level),
+            Timer::JoinSearch(target) => search::ask_next(ctx, relocation, now, target),
+            Timer::Relocation => relocation.on_attempt_due(ctx, now),
+            Timer::AgentSilence(level) => {
+                takeover::check_agent(ctx, requests, relocation, now, level);
+            }
+            Timer::MemberSilence(level) => eviction::on_silence_timer(ctx, requests, now, level),
+            Timer::Takeover(level) => takeover::on_claim_due(ctx, requests, relocation, now, level),
             Timer::Change(level) => maintenance::on_change_due(ctx, relocation, now, level),
-            Timer::Handover(level) => transfer::on_transfer_timeout(ctx, relocation, now, level),
-            Timer::Check(nonce) => self.on_ping_timeout(now, nonce),
-            Timer::Question(nonce) => self.on_indirect_ping_timeout(now, nonce),
+            Timer::RoleTransfer(level) => {
+                transfer::on_transfer_timeout(ctx, relocation, now, level);
+            }
+            Timer::Ping(nonce) => self.on_ping_timeout(now, nonce),
+            Timer::IndirectPing(nonce) => self.on_indirect_ping_timeout(now, nonce),
             Timer::Measure(id) => self.on_measurement_done(now, id),
             Timer::Report(level) => report::on_report_due(ctx, now, level),
             Timer::Push(level) => push::on_push_due(ctx, now, level),
@@ -229,8 +244,8 @@ impl Dicast {
             report::send_heartbeat(ctx, now, level);
             takeover::check_agent(ctx, requests, relocation, now, level);
         }
-        let posts: Vec<u8> = ctx.tree.posts.keys().copied().collect();
-        for level in posts {
+        let roles: Vec<u8> = ctx.tree.roles.keys().copied().collect();
+        for level in roles {
             heartbeat::on_role_tick(ctx, requests, relocation, &self.colocation, now, level);
         }
         query::remember_tree_size(ctx, now);

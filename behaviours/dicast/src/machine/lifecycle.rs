@@ -17,7 +17,7 @@ use crate::{
     colocation::Colocation,
     discovery::tree_merge,
     label::Label,
-    membership::{relocation::Scout, search},
+    membership::{relocation::Relocation, search},
     timer::Timer,
     tree::{membership::Membership, role::Phase},
     wire::{Join, Leave},
@@ -82,8 +82,8 @@ impl Dicast {
         }
         if !known {
             // These peers are connected and will reply immediately.
-            for seek in ctx.tree.seeks.values_mut() {
-                seek.note(&contacts);
+            for search in ctx.tree.searches.values_mut() {
+                search.note(&contacts);
             }
             self.tree_merge.announce_to_connected(ctx, now, &contacts);
         }
@@ -91,7 +91,7 @@ impl Dicast {
             return;
         }
         // A search that awaits a reply or a measurement already has a better lead.
-        let targets = ctx.tree.seeks.keys().copied();
+        let targets = ctx.tree.searches.keys().copied();
         let pausing: Vec<u8> = targets
             .filter(|target| search::is_paused(ctx, *target))
             .collect();
@@ -103,7 +103,7 @@ impl Dicast {
                 continue;
             } else if ctx
                 .tree
-                .seeks
+                .searches
                 .get(&target)
                 .is_some_and(|it| it.next.is_empty())
             {
@@ -130,10 +130,10 @@ impl Dicast {
             return;
         }
         ctx.me.incarnation = ctx.me.incarnation.saturating_add(1);
-        let levels: Vec<u8> = ctx.tree.posts.keys().copied().collect();
+        let levels: Vec<u8> = ctx.tree.roles.keys().copied().collect();
         for level in levels {
-            if let Some(post) = ctx.tree.posts.get_mut(&level) {
-                post.view.agent = ctx.me.contact.clone();
+            if let Some(role) = ctx.tree.roles.get_mut(&level) {
+                role.view.agent = ctx.me.contact.clone();
             }
             role::on_path_changed(ctx, level);
         }
@@ -146,18 +146,18 @@ impl Dicast {
     /// entry.
     fn update_own_entry(&mut self, now: Time, level: u8) {
         let ctx = &mut self.ctx;
-        let seat = match level {
+        let entry = match level {
             1 => Some(ctx.own_entry(now, None, 1)),
             _ => ctx.entry_of_role(now, level - 1),
         };
         let agent = ctx.tree.membership(level).map(|m| m.view.agent.clone());
-        if let (Some(seat), Some(agent)) = (seat, agent) {
+        if let (Some(entry), Some(agent)) = (entry, agent) {
             let join = Join {
                 target: level,
                 at: level,
                 moves: false,
                 counted: true,
-                seat,
+                entry,
             };
             ctx.send_to(now, &agent, Message::Join(join));
         }
@@ -167,28 +167,28 @@ impl Dicast {
     pub(super) fn detect_stall(&mut self, now: Time) {
         let late_max = self.ctx.config.liveness.late_max;
         let due = self.ctx.timers.next(|_| "").map(|deadline| deadline.at);
-        let slept = due.and_then(|due| self.ctx.health.overslept(now, due, late_max));
-        if let Some(slept) = slept {
-            self.discount_stall(now, slept);
+        let stalled = due.and_then(|due| self.ctx.health.detect_stall(now, due, late_max));
+        if let Some(stalled) = stalled {
+            self.discount_stall(now, stalled);
         }
     }
 
-    /// Discounts the last `slept` from the silence of all peers, because a stalled process receives
-    /// nothing. It also postpones reply timeouts, since the driver may deliver timers before the
-    /// queued messages.
+    /// Discounts the last `stalled` from the silence of all peers, because a stalled process
+    /// receives nothing. It also postpones reply timeouts, since the driver may deliver timers
+    /// before the queued messages.
     ///
     /// The next agent heartbeats then understate their dwell times, which only overstates ages.
-    fn discount_stall(&mut self, now: Time, slept: Duration) {
+    fn discount_stall(&mut self, now: Time, stalled: Duration) {
         let ctx = &mut self.ctx;
-        let later = |at: &mut Time| *at = now.min(*at + slept);
-        let excuse_agent = |membership: &mut Membership| later(&mut membership.heard);
+        let later = |at: &mut Time| *at = now.min(*at + stalled);
+        let excuse_agent = |membership: &mut Membership| later(&mut membership.last_received);
         ctx.tree.leaf.iter_mut().for_each(excuse_agent);
-        for post in ctx.tree.posts.values_mut() {
-            post.up.iter_mut().for_each(excuse_agent);
-            for child in post.children.values_mut() {
-                later(&mut child.heard);
-                if let Some(trial) = &mut child.trial {
-                    later(&mut trial.began);
+        for role in ctx.tree.roles.values_mut() {
+            role.up.iter_mut().for_each(excuse_agent);
+            for child in role.children.values_mut() {
+                later(&mut child.last_received);
+                if let Some(suspicion) = &mut child.suspicion {
+                    later(&mut suspicion.began);
                 }
             }
         }
@@ -207,8 +207,8 @@ impl Dicast {
         if self.ctx.me.running && self.ctx.tree.leaving_since.is_none() {
             self.ctx.tree.leaving_since = Some(now);
             // A role with an operation in progress follows when that has finished.
-            let posts = self.ctx.tree.posts.iter();
-            let acting = posts.filter(|(_, post)| matches!(post.phase, Phase::Acting));
+            let roles = self.ctx.tree.roles.iter();
+            let acting = roles.filter(|(_, role)| matches!(role.phase, Phase::Acting));
             let levels = acting.map(|(level, _)| *level);
             for level in levels.collect::<Vec<_>>() {
                 maintenance::give_up_role(&mut self.ctx, &mut self.relocation, now, level);
@@ -242,15 +242,15 @@ impl Dicast {
     /// exists.
     fn is_alone(&self) -> bool {
         let me = self.ctx.id();
-        let mut posts = self.ctx.tree.posts.values();
-        posts.all(|post| post.view.roster.iter().all(|(_, seat)| seat.id() == me))
+        let mut roles = self.ctx.tree.roles.values();
+        roles.all(|role| role.view.roster.iter().all(|(_, entry)| entry.id() == me))
     }
 
     /// Clears the state of this run. Identity, contacts, keys and values remain.
     fn stop(&mut self) {
         self.ctx.stop();
         self.requests.clear();
-        self.relocation = Scout::default();
+        self.relocation = Relocation::default();
         self.colocation = Colocation::default();
         self.audits = Audits::default();
     }

@@ -8,32 +8,39 @@ use crate::{
     Dicast, Message,
     agent::{eviction, fitness, merge},
     membership::{join, search, takeover, updates},
-    requests::{Measurement, Purpose, Question, Why},
+    requests::{IndirectPingPurpose, Measurement, MeasurementPurpose, PingPurpose},
     timer::Timer,
-    wire::{Places, Pulse, Sides, Verdict, Welcome},
+    wire::{AgentHeartbeat, PingResult, Redirect, SplitDelays, Welcome},
 };
 
 impl Dicast {
-    pub(super) fn on_agent_heartbeat(&mut self, now: Time, from: NodeId, pulse: &Pulse) {
-        if let Some(level) = self.ctx.tree.level_of_tag(pulse.tag, from) {
-            updates::apply_agent_heartbeat(&mut self.ctx, now, from, level, pulse);
-            if pulse.roll.is_some() && level == 1 {
+    pub(super) fn on_agent_heartbeat(
+        &mut self,
+        now: Time,
+        from: NodeId,
+        heartbeat: &AgentHeartbeat,
+    ) {
+        if let Some(level) = self.ctx.tree.level_of_tag(heartbeat.tag, from) {
+            updates::apply_agent_heartbeat(&mut self.ctx, now, from, level, heartbeat);
+            if heartbeat.snapshot.is_some() && level == 1 {
                 self.audits.on_snapshot(&mut self.ctx, now);
             }
-        } else if let Some(leave) = self.relocation.leave_for(from, pulse.tag) {
+        } else if let Some(leave) = self.relocation.leave_for(from, heartbeat.tag) {
             // The sender has missed this node's departure.
             self.ctx.send(now, from, Message::Leave(leave));
         } else {
             self.offers
-                .query_unknown_agent(&mut self.ctx, now, from, pulse.tag);
+                .query_unknown_agent(&mut self.ctx, now, from, heartbeat.tag);
         }
     }
 
     /// Handles a new membership, or a newer view of an existing one.
     pub(super) fn on_welcome(&mut self, now: Time, from: NodeId, welcome: Welcome) {
         let level = welcome.view.level;
-        let mine = welcome.view.roster.get(welcome.slot);
-        if welcome.view.agent.id != from || mine.is_none_or(|seat| seat.id() != self.ctx.id()) {
+        let own_entry = welcome.view.roster.get(welcome.slot);
+        if welcome.view.agent.id != from
+            || own_entry.is_none_or(|entry| entry.id() != self.ctx.id())
+        {
             return;
         }
         let cluster = welcome.view.cluster;
@@ -58,9 +65,10 @@ impl Dicast {
             );
             return;
         }
-        let seek = self.ctx.tree.seeks.get(&level);
-        let sought = seek.is_some_and(|seek| seek.asked == Some(from))
-            || self.relocation.wants_seat_of(from) && self.relocation.may_accept(&self.ctx, level);
+        let search = self.ctx.tree.searches.get(&level);
+        let sought = search.is_some_and(|search| search.asked == Some(from))
+            || self.relocation.awaits_welcome_from(from)
+                && self.relocation.may_accept(&self.ctx, level);
         if join::represents_this_node(&self.ctx, &welcome)
             && (sought || join::lacks_live_agent(&self.ctx, now, level))
         {
@@ -74,7 +82,7 @@ impl Dicast {
     }
 
     /// Passes a redirect to the join search, the relocation attempt or the claim that awaits it.
-    pub(super) fn on_redirect(&mut self, now: Time, from: NodeId, places: Places) {
+    pub(super) fn on_redirect(&mut self, now: Time, from: NodeId, redirect: Redirect) {
         let Self {
             ctx,
             requests,
@@ -82,9 +90,9 @@ impl Dicast {
             ..
         } = self;
         if let Some(target) = ctx.tree.search_awaiting(from) {
-            search::follow_redirect(ctx, requests, relocation, now, target, places);
-        } else if !relocation.on_candidates(ctx, requests, now, from, &places) {
-            takeover::on_claim_redirected(ctx, now, from, &places);
+            search::follow_redirect(ctx, requests, relocation, now, target, redirect);
+        } else if !relocation.on_candidates(ctx, requests, now, from, &redirect) {
+            takeover::on_claim_redirected(ctx, now, from, &redirect);
         }
     }
 
@@ -114,7 +122,7 @@ impl Dicast {
             found.map(|&(_, rtt)| rtt)
         };
         match purpose {
-            Purpose::Seek {
+            MeasurementPurpose::JoinSearch {
                 target,
                 level,
                 agents,
@@ -128,11 +136,11 @@ impl Dicast {
                     rtt,
                 );
             }
-            Purpose::Scout { level, agents } => {
+            MeasurementPurpose::Relocation { level, agents } => {
                 self.relocation
                     .on_candidates_measured(&mut self.ctx, now, level, &agents, &rtts);
             }
-            Purpose::Poles {
+            MeasurementPurpose::SplitProbe {
                 agent,
                 tag,
                 slot,
@@ -147,80 +155,86 @@ impl Dicast {
                     }
                 };
                 if let (Some(one_us), Some(other_us)) = (us(one), us(other)) {
-                    let sides = Sides {
+                    let sides = SplitDelays {
                         tag,
                         slot,
                         one_us,
                         other_us,
                     };
-                    self.ctx.send(now, agent, Message::Sides(sides));
+                    self.ctx.send(now, agent, Message::SplitDelays(sides));
                 }
             }
         }
     }
 
     pub(super) fn on_ping_timeout(&mut self, now: Time, nonce: u64) {
-        if let Some(why) = self.requests.retry_ping(&mut self.ctx, now, nonce) {
-            self.on_ping_failed(now, &why);
+        if let Some(purpose) = self.requests.retry_ping(&mut self.ctx, now, nonce) {
+            self.on_ping_failed(now, &purpose);
         }
     }
 
     pub(super) fn on_pong(&mut self, now: Time, from: NodeId, nonce: u64) {
         match self.requests.finish_ping(&mut self.ctx, from, nonce) {
             None => eviction::on_late_pong(&mut self.ctx, now, from),
-            Some(Why::Agent(level)) => takeover::on_agent_alive(&mut self.ctx, now, level, from),
-            Some(Why::Member(level, slot)) => {
+            Some(PingPurpose::Agent(level)) => {
+                takeover::on_agent_alive(&mut self.ctx, now, level, from);
+            }
+            Some(PingPurpose::Member(level, slot)) => {
                 eviction::on_member_alive(&mut self.ctx, now, level, slot, true);
             }
-            Some(Why::Observe { asker, nonce }) => {
-                let verdict = Verdict { nonce, alive: true };
-                self.ctx.send(now, asker, Message::Verdict(verdict));
+            Some(PingPurpose::Indirect { asker, nonce }) => {
+                let result = PingResult { nonce, alive: true };
+                self.ctx.send(now, asker, Message::PingResult(result));
             }
         }
     }
 
-    fn on_ping_failed(&mut self, now: Time, why: &Why) {
-        match *why {
-            Why::Agent(level) => {
+    fn on_ping_failed(&mut self, now: Time, purpose: &PingPurpose) {
+        match *purpose {
+            PingPurpose::Agent(level) => {
                 takeover::on_agent_silent(&mut self.ctx, &mut self.relocation, now, level);
             }
-            Why::Member(level, slot) => {
+            PingPurpose::Member(level, slot) => {
                 eviction::on_member_silent(&mut self.ctx, &mut self.requests, now, level, slot);
             }
-            Why::Observe { asker, nonce } => {
-                let verdict = Verdict {
+            PingPurpose::Indirect { asker, nonce } => {
+                let result = PingResult {
                     nonce,
                     alive: false,
                 };
-                self.ctx.send(now, asker, Message::Verdict(verdict));
+                self.ctx.send(now, asker, Message::PingResult(result));
             }
         }
     }
 
-    pub(super) fn on_ping_result(&mut self, now: Time, from: NodeId, verdict: &Verdict) {
+    pub(super) fn on_ping_result(&mut self, now: Time, from: NodeId, result: &PingResult) {
         let Self {
             ctx,
             requests,
             relocation,
             ..
         } = self;
-        match requests.finish_indirect_ping(ctx, from, verdict.nonce) {
-            Some(Question::Agent(level)) => takeover::on_confirmation(
-                ctx,
-                requests,
-                relocation,
-                now,
-                level,
-                Some(verdict.alive),
-            ),
-            Some(Question::Member(level, slot)) if verdict.alive => {
+        match requests.finish_indirect_ping(ctx, from, result.nonce) {
+            Some(IndirectPingPurpose::Agent(level)) => {
+                takeover::on_confirmation(
+                    ctx,
+                    requests,
+                    relocation,
+                    now,
+                    level,
+                    Some(result.alive),
+                );
+            }
+            Some(IndirectPingPurpose::Member(level, slot)) if result.alive => {
                 eviction::on_member_alive(ctx, now, level, slot, false);
             }
-            Some(Question::Member(level, slot)) => eviction::confirm_silence(ctx, now, level, slot),
-            Some(Question::Deputy(level)) if verdict.alive => {
+            Some(IndirectPingPurpose::Member(level, slot)) => {
+                eviction::confirm_silence(ctx, now, level, slot);
+            }
+            Some(IndirectPingPurpose::Deputy(level)) if result.alive => {
                 fitness::on_deputy_reached(ctx, level);
             }
-            Some(Question::Deputy(_)) | None => {}
+            Some(IndirectPingPurpose::Deputy(_)) | None => {}
         }
     }
 
@@ -232,13 +246,13 @@ impl Dicast {
             ..
         } = self;
         match requests.expire_indirect_ping(ctx, now, nonce) {
-            Some(Question::Agent(level)) => {
+            Some(IndirectPingPurpose::Agent(level)) => {
                 takeover::on_confirmation(ctx, requests, relocation, now, level, None);
             }
-            Some(Question::Member(level, slot)) => {
+            Some(IndirectPingPurpose::Member(level, slot)) => {
                 eviction::retry_indirect_ping(ctx, requests, now, level, slot);
             }
-            Some(Question::Deputy(_)) | None => {}
+            Some(IndirectPingPurpose::Deputy(_)) | None => {}
         }
     }
 
@@ -257,12 +271,12 @@ impl Dicast {
     pub(super) fn on_dial_failed(&mut self, now: Time, peer: NodeId) {
         self.ctx.links.on_gone(peer);
         for nonce in self.requests.pings_to(peer) {
-            if let Some(why) = self.requests.cancel_ping(&mut self.ctx, nonce) {
-                self.on_ping_failed(now, &why);
+            if let Some(purpose) = self.requests.cancel_ping(&mut self.ctx, nonce) {
+                self.on_ping_failed(now, &purpose);
             }
         }
         if let Some(target) = self.ctx.tree.search_awaiting(peer) {
-            self.ctx.timers.set(Timer::Seek(target), now);
+            self.ctx.timers.set(Timer::JoinSearch(target), now);
         }
     }
 }

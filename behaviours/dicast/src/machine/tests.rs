@@ -1,7 +1,6 @@
 //! Tests of several machines on a simulated network, in virtual time.
 
 mod audit;
-mod beheaded;
 mod directory;
 mod expiry;
 mod fitness;
@@ -9,14 +8,15 @@ mod health;
 mod hostile;
 mod internet;
 mod labels;
+mod lifecycle;
 mod neighbours;
 mod orphans;
 mod overlap;
-mod posts;
 mod recovery;
+mod relocation;
+mod roles;
 mod schedules;
-mod scouts;
-mod starts;
+mod succession;
 mod values;
 mod world;
 
@@ -40,14 +40,14 @@ fn deputy_replaces_crashed_agent_under_next_epoch() {
     world.run(60);
     world.assert_one_tree();
     let root = world.root();
-    let posts = world.posts();
-    let (agent, view) = posts
+    let roles = world.clusters();
+    let (agent, view) = roles
         .values()
         .find(|(agent, view)| view.level == 1 && *agent != root)
         .unwrap();
     world.crash(agent.index());
     world.run(6);
-    let (successor, after) = world.posts()[&view.cluster.next()].clone();
+    let (successor, after) = world.clusters()[&view.cluster.next()].clone();
     assert_ne!(successor, *agent);
     assert_eq!(after.cluster, view.cluster.next());
     world.run(10);

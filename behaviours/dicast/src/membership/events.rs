@@ -10,11 +10,13 @@ use crate::{Event, cluster::Roster, ctx::Ctx};
 pub(super) fn emit_roster_changes(ctx: &mut Ctx, before: &Roster, after: &Roster) {
     let me = ctx.id();
     let others = |roster: &Roster| {
-        let seats = roster.iter().map(|(_, seat)| seat.contact.clone());
-        seats.filter(|contact| contact.id != me).collect::<Vec<_>>()
+        let entries = roster.iter().map(|(_, entry)| entry.contact.clone());
+        entries
+            .filter(|contact| contact.id != me)
+            .collect::<Vec<_>>()
     };
     let ids = |roster: &Roster| {
-        let ids = roster.iter().map(|(_, seat)| seat.id());
+        let ids = roster.iter().map(|(_, entry)| entry.id());
         ids.collect::<BTreeSet<NodeId>>()
     };
     let (had, has) = (ids(before), ids(after));
@@ -42,8 +44,8 @@ pub(super) fn emit_slot_change(
         return;
     };
     let elsewhere = |id: NodeId| {
-        let mut seats = leaf.view.roster.iter();
-        seats.any(|(at, seat)| at != slot && seat.id() == id)
+        let mut entries = leaf.view.roster.iter();
+        entries.any(|(at, entry)| at != slot && entry.id() == id)
     };
     let alone = |id: &NodeId| *id != me && !elsewhere(*id);
     let down = before.filter(alone).map(Event::MemberDown);

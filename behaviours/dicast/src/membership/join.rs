@@ -2,28 +2,28 @@
 
 use opus_core::Time;
 
-use super::{events, relocation::Scout};
+use super::{events, relocation::Relocation};
 use crate::{
     Event, Message,
     agent::role,
-    cluster::{Path, Seat},
+    cluster::{MemberEntry, Path},
     ctx::Ctx,
     timer::Timer,
-    tree::membership::{Doubt, Membership},
+    tree::membership::{AgentSuspicion, Membership},
     values::report,
     wire::{Leave, Welcome},
 };
 
 pub(crate) fn accept_membership(
     ctx: &mut Ctx,
-    relocation: &mut Scout,
+    relocation: &mut Relocation,
     now: Time,
     welcome: Welcome,
 ) {
     let level = welcome.view.level;
-    ctx.tree.seeks.remove(&level);
-    ctx.timers.clear(Timer::Seek(level));
-    ctx.timers.clear(Timer::Doubt(level));
+    ctx.tree.searches.remove(&level);
+    ctx.timers.clear(Timer::JoinSearch(level));
+    ctx.timers.clear(Timer::Takeover(level));
     ctx.note_root(&welcome.path);
     let before = ctx.tree.membership(level).cloned();
     let agent = welcome.view.agent.id;
@@ -34,14 +34,14 @@ pub(crate) fn accept_membership(
     });
     if let Some(before) = again {
         // The agent may not have noticed the absence, so the report numbers continue.
-        membership.link = before.link.clone();
+        membership.uplink = before.uplink.clone();
     } else if let Some(before) = before.as_ref().filter(|it| it.view.agent.id == agent) {
         // The same agent ignores reports with numbers below those that it has seen.
-        membership.link.words = before.link.words.clone();
+        membership.uplink.send_times = before.uplink.send_times.clone();
     }
     let moved = again.is_none();
     if level == 1 {
-        ctx.tree.freed_by = None;
+        ctx.tree.evicted_by = None;
         ctx.emit(Event::Joined(membership.view.cluster));
         let had = before.as_ref().map(|before| before.view.roster.clone());
         events::emit_roster_changes(ctx, &had.unwrap_or_default(), &membership.view.roster);
@@ -51,9 +51,9 @@ pub(crate) fn accept_membership(
         if moved && before.is_some() {
             relocation.extend_early_phase(ctx, now);
         }
-    } else if let Some(post) = ctx.tree.posts.get_mut(&(level - 1)) {
-        post.up = Some(membership);
-        post.lost = None;
+    } else if let Some(role) = ctx.tree.roles.get_mut(&(level - 1)) {
+        role.up = Some(membership);
+        role.lost = None;
         relocation.give_up(agent);
         role::on_path_changed(ctx, level - 1);
     }
@@ -74,26 +74,26 @@ pub(crate) fn accept_membership(
 
 /// Whether the offered entry represents this node or a cluster that it leads.
 pub(crate) fn represents_this_node(ctx: &Ctx, welcome: &Welcome) -> bool {
-    let seat = welcome.view.roster.get(welcome.slot);
-    let child = seat.and_then(Seat::child);
+    let entry = welcome.view.roster.get(welcome.slot);
+    let child = entry.and_then(MemberEntry::child);
     match welcome.view.level {
         1 => child.is_none(),
         level => ctx
             .tree
-            .posts
+            .roles
             .get(&(level - 1))
-            .is_some_and(|post| child.is_some_and(|child| child.id == post.view.cluster.id)),
+            .is_some_and(|role| child.is_some_and(|child| child.id == role.view.cluster.id)),
     }
 }
 
 /// Whether this node lacks a membership at `level` whose agent is known to be alive.
 pub(crate) fn lacks_live_agent(ctx: &Ctx, now: Time, level: u8) -> bool {
-    let patience = ctx.config.often();
+    let timeout = ctx.config.gap_max();
     match ctx.tree.membership(level) {
         None => !ctx.tree.is_root(level - 1),
         Some(membership) => {
-            let silent = now.since(membership.heard) > patience;
-            membership.doubt != Doubt::None || (level > 1 && silent)
+            let silent = now.since(membership.last_received) > timeout;
+            membership.suspicion != AgentSuspicion::None || (level > 1 && silent)
         }
     }
 }

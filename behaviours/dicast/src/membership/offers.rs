@@ -13,7 +13,7 @@ use crate::{Message, ctx::Ctx, wire::Leave};
 const OFFERS_MAX: usize = 4;
 
 /// How long an unsolicited offer is remembered.
-const DECLINED: Duration = Duration::from_secs(20);
+const OFFER_LIFETIME: Duration = Duration::from_secs(20);
 
 /// Recent unsolicited memberships.
 #[derive(Clone, Debug)]
@@ -21,20 +21,20 @@ pub(crate) struct Offers {
     /// Cluster id and slot of each offer, and when it first arrived.
     offers: BoundedQueue<((u64, u8), Time)>,
     /// When an unknown agent was last queried.
-    stray_at: Time,
+    queried_at: Time,
 }
 
 impl Offers {
     pub(crate) fn new() -> Self {
         Self {
             offers: BoundedQueue::new(OFFERS_MAX),
-            stray_at: Time::ZERO,
+            queried_at: Time::ZERO,
         }
     }
 
     #[cfg(test)]
     pub(crate) const fn last_query(&self) -> Time {
-        self.stray_at
+        self.queried_at
     }
 
     /// Declines an unsolicited membership on its second offer. After a merge, the first offer may
@@ -59,14 +59,14 @@ impl Offers {
     /// Records that a cluster considers this node the member in a slot, given as (cluster id,
     /// slot). Returns whether the same offer came at least one heartbeat ago and has not expired.
     /// Another slot is a new offer: this node's cluster may have merged into one that it just left.
-    pub(super) fn is_offered_again(&mut self, ctx: &Ctx, now: Time, seat: (u64, u8)) -> bool {
+    pub(super) fn is_offered_again(&mut self, ctx: &Ctx, now: Time, offer: (u64, u8)) -> bool {
         let mut offers = self.offers.iter().rev();
-        let last = offers.find(|(offered, _)| *offered == seat);
+        let last = offers.find(|(offered, _)| *offered == offer);
         let before = last.map(|(_, first)| now.since(*first));
-        if let Some(before) = before.filter(|before| *before < DECLINED) {
+        if let Some(before) = before.filter(|before| *before < OFFER_LIFETIME) {
             return before >= ctx.config.heartbeat;
         }
-        self.offers.push((seat, now));
+        self.offers.push((offer, now));
         false
     }
 
@@ -78,9 +78,9 @@ impl Offers {
         agent: NodeId,
         tag: u16,
     ) {
-        if now.since(self.stray_at) >= ctx.config.heartbeat {
-            self.stray_at = now;
-            ctx.send(now, agent, Message::Ask(tag));
+        if now.since(self.queried_at) >= ctx.config.heartbeat {
+            self.queried_at = now;
+            ctx.send(now, agent, Message::GetView(tag));
         }
     }
 }

@@ -2,58 +2,58 @@
 
 use opus_core::{Contact, Time};
 
-use super::{relocation::Scout, search};
+use super::{relocation::Relocation, search};
 use crate::{
     agent::role,
     cluster::Ancestor,
     ctx::Ctx,
-    discovery::tree_merge::{self, CALLED},
+    discovery::tree_merge::{self, FANOUT_URGENT},
     timer::Timer,
-    tree::membership::Doubt,
+    tree::membership::AgentSuspicion,
     values::query,
 };
 
 /// Starts the search for another cluster. The old view is kept for its contacts until then.
-pub(crate) fn lose_membership(ctx: &mut Ctx, relocation: &mut Scout, now: Time, level: u8) {
-    ctx.timers.clear(Timer::Doubt(level));
+pub(crate) fn lose_membership(ctx: &mut Ctx, relocation: &mut Relocation, now: Time, level: u8) {
+    ctx.timers.clear(Timer::Takeover(level));
     if let Some(membership) = ctx.tree.membership_mut(level) {
-        membership.doubt = Doubt::None;
+        membership.suspicion = AgentSuspicion::None;
     }
     if level > 1 {
         on_parent_lost(ctx, now, level - 1);
     } else {
         if let Some(leaf) = &ctx.tree.leaf {
-            let posts: Vec<_> = leaf.view.ancestor().posts().cloned().collect();
-            for contact in posts {
+            let leaders: Vec<_> = leaf.view.ancestor().posts().cloned().collect();
+            for contact in leaders {
                 ctx.add_seed(contact);
             }
         }
         relocation.reset();
-        ctx.timers.clear(Timer::Scout);
+        ctx.timers.clear(Timer::Relocation);
         search::start_search(ctx, now, 1);
     }
 }
 
 /// Starts the search for a new parent after the cluster at `level` lost its own.
 pub(super) fn on_parent_lost(ctx: &mut Ctx, now: Time, level: u8) {
-    let whole = query::tree_size(ctx, now);
-    let Some(post) = ctx.tree.posts.get_mut(&level) else {
+    let tree_size = query::tree_size(ctx, now);
+    let Some(role) = ctx.tree.roles.get_mut(&level) else {
         return;
     };
-    post.lost = whole.or(post.lost);
-    let up = post.up.take();
+    role.lost = tree_size.or(role.lost);
+    let up = role.up.take();
     if up.is_some() {
-        post.alone_since = now;
+        role.alone_since = now;
     }
     let above = up.iter().flat_map(|up| {
         let near = up.view.ancestor();
         std::iter::once(near).chain(up.path.0.iter().cloned())
     });
-    let posts = above.flat_map(|ancestor| ancestor.posts().cloned().collect::<Vec<_>>());
+    let leaders = above.flat_map(|ancestor| ancestor.posts().cloned().collect::<Vec<_>>());
     // Siblings come last, so they are asked first; they are the most likely to be alive.
     let siblings = up.iter().flat_map(|up| up.view.roster.iter());
-    let siblings = siblings.map(|(_, seat)| seat.contact.clone());
-    let contacts: Vec<Contact> = posts.chain(siblings).collect();
+    let siblings = siblings.map(|(_, entry)| entry.contact.clone());
+    let contacts: Vec<Contact> = leaders.chain(siblings).collect();
     for contact in contacts {
         ctx.add_seed(contact);
     }
@@ -76,7 +76,7 @@ fn ancestor_contacts(ctx: &Ctx, level: u8) -> Vec<Contact> {
     let mut all: Vec<Contact> = Vec::new();
     for contact in above.flat_map(Ancestor::posts) {
         let known = contact.id == me || all.iter().any(|it| it.id == contact.id);
-        if !known && all.len() < CALLED {
+        if !known && all.len() < FANOUT_URGENT {
             all.push(contact.clone());
         }
     }

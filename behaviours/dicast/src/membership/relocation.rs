@@ -14,17 +14,17 @@ use rand::RngExt;
 
 use crate::{
     Message,
-    cluster::Seat,
+    cluster::MemberEntry,
     ctx::Ctx,
     decide,
-    label::{self, Gather},
-    requests::{Purpose, Requests},
+    label::{self, Colocate},
+    requests::{MeasurementPurpose, Requests},
     timer::Timer,
     tree::{
-        membership::{Doubt, Membership},
-        role::{Phase, Post},
+        membership::{AgentSuspicion, Membership},
+        role::{AgentRole, Phase},
     },
-    wire::{Join, Leave, Places},
+    wire::{Join, Leave, Redirect},
 };
 
 /// A cluster is nearer only if the delay to its agent is at most this percentage of the current
@@ -42,27 +42,27 @@ const MEASURED_MAX: usize = 4;
 const WORTH_PERCENT: u64 = 95;
 
 /// Relative error, in thousandths, above which a coordinate is unreliable.
-const LOST_ERROR: u16 = 200;
+const COORDINATE_ERROR_MAX: u16 = 200;
 
 /// Factor by which the early phase may be extended.
-const LOOKS_TIMES: u32 = 3;
+const EARLY_EXTENSION_MAX: u32 = 3;
 
 /// Jitter range of the interval between attempts.
-const PAUSES: (f64, f64) = (0.5, 1.5);
+const INTERVAL_JITTER: (f64, f64) = (0.5, 1.5);
 
 /// Retransmissions of a leave message to the previous agent.
-const LEAVES_AGAIN: u8 = 2;
+const LEAVE_RETRANSMISSIONS: u8 = 2;
 
 /// Relocation: the periodic search for a nearer cluster for this node, or a nearer parent for its
 /// cluster.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Scout {
+pub(crate) struct Relocation {
     /// Attempts since this node joined the tree.
-    looks: u32,
+    attempts: u32,
     /// Whether the last attempt came after the early phase, when each dial must promise a gain.
     is_late: bool,
     /// Additional attempts granted to the early phase.
-    more: u32,
+    extra_attempts: u32,
     /// The pending query: peer, target level, and level of the queried cluster.
     asked: Option<(NodeId, u8, u8)>,
     /// The nearer agent that received a join request.
@@ -72,12 +72,12 @@ pub(crate) struct Scout {
     /// Level of a cluster that must change its parent regardless of distance, because no sibling
     /// admits its members or more nodes of their label are elsewhere.
     forced: Option<u8>,
-    vacated: Option<Box<Vacated>>,
+    previous: Option<Box<PreviousMembership>>,
 }
 
 /// The membership that this node left last.
 #[derive(Clone, Copy, Debug)]
-struct Vacated {
+struct PreviousMembership {
     /// Agent of that cluster.
     agent: NodeId,
     /// The message sent to it.
@@ -87,27 +87,27 @@ struct Vacated {
     repeats: u8,
 }
 
-impl Scout {
+impl Relocation {
     /// Starts over after this node lost its membership. A pending leave message is kept.
     pub(crate) fn reset(&mut self) {
         *self = Self {
-            vacated: self.vacated.take(),
+            previous: self.previous.take(),
             ..Self::default()
         };
     }
 
     /// Remembers a leave message for retransmission.
     pub(crate) fn note_left(&mut self, agent: NodeId, leave: Leave) {
-        self.vacated = Some(Box::new(Vacated {
+        self.previous = Some(Box::new(PreviousMembership {
             agent,
             leave,
-            repeats: LEAVES_AGAIN,
+            repeats: LEAVE_RETRANSMISSIONS,
         }));
     }
 
     /// Returns the leave message for `agent` if this node last left its cluster with this tag.
     pub(crate) fn leave_for(&self, agent: NodeId, tag: u16) -> Option<Leave> {
-        let left = self.vacated.as_ref().filter(|left| left.agent == agent)?;
+        let left = self.previous.as_ref().filter(|left| left.agent == agent)?;
         Some(left.leave).filter(|leave| leave.tag == tag)
     }
 
@@ -118,7 +118,7 @@ impl Scout {
     }
 
     /// Whether a join request to `agent` is pending.
-    pub(crate) fn wants_seat_of(&self, agent: NodeId) -> bool {
+    pub(crate) fn awaits_welcome_from(&self, agent: NodeId) -> bool {
         self.wanted == Some(agent)
     }
 
@@ -135,9 +135,9 @@ impl Scout {
         self.wanted.take_if(|wanted| *wanted == peer);
     }
 
-    /// Schedules the next attempt. `anew` abandons the current one.
-    pub(crate) fn schedule(&mut self, ctx: &mut Ctx, now: Time, anew: bool) {
-        if anew {
+    /// Schedules the next attempt. `restart` abandons the current one.
+    pub(crate) fn schedule(&mut self, ctx: &mut Ctx, now: Time, restart: bool) {
+        if restart {
             self.forget();
         }
         let config = &ctx.config;
@@ -146,25 +146,25 @@ impl Scout {
         } else {
             config.membership.relocation_interval
         };
-        let draw = ctx.rng.random_range(PAUSES.0..PAUSES.1);
-        ctx.timers.set(Timer::Scout, now + pause.mul_f64(draw));
+        let draw = ctx.rng.random_range(INTERVAL_JITTER.0..INTERVAL_JITTER.1);
+        ctx.timers.set(Timer::Relocation, now + pause.mul_f64(draw));
     }
 
     /// Whether the next attempt belongs to the early phase.
     fn is_early(&self, ctx: &Ctx) -> bool {
-        self.looks < ctx.config.membership.early_relocations + self.more
+        self.attempts < ctx.config.membership.early_relocations + self.extra_attempts
     }
 
     /// Extends the early phase by a quarter of its attempts, rounded up. Used in a new cluster, and
     /// after a nearer cluster refused the join.
     pub(crate) fn extend_early_phase(&mut self, ctx: &mut Ctx, now: Time) {
         let soon = ctx.config.membership.early_relocations;
-        let until = (self.looks + soon.div_ceil(4)).min(soon * LOOKS_TIMES);
-        let more = until.saturating_sub(soon);
-        if more > self.more {
-            self.more = more;
+        let until = (self.attempts + soon.div_ceil(4)).min(soon * EARLY_EXTENSION_MAX);
+        let extra_attempts = until.saturating_sub(soon);
+        if extra_attempts > self.extra_attempts {
+            self.extra_attempts = extra_attempts;
             let due = now + ctx.config.membership.early_relocation_interval;
-            ctx.timers.set_earliest(Timer::Scout, due);
+            ctx.timers.set_earliest(Timer::Relocation, due);
         }
     }
 
@@ -172,17 +172,17 @@ impl Scout {
     pub(crate) fn on_attempt_due(&mut self, ctx: &mut Ctx, now: Time) {
         let early = self.is_early(ctx);
         // A node with a label stays with its group regardless of distance.
-        let looks = ctx.tree.posts.is_empty() && ctx.me.label.is_none();
-        let may = looks && may_move(ctx);
-        let post = movable_role(ctx);
-        let from_root = self.looks % 2 == 1;
+        let eligible = ctx.tree.roles.is_empty() && ctx.me.label.is_none();
+        let may = eligible && may_move(ctx);
+        let role = movable_role(ctx);
+        let from_root = self.attempts % 2 == 1;
         // An early attempt that cannot run now does not count.
-        if may || !looks || !early {
-            self.looks = self.looks.saturating_add(1);
+        if may || !eligible || !early {
+            self.attempts = self.attempts.saturating_add(1);
         }
         self.is_late = !early;
         self.schedule(ctx, now, true);
-        if let Some(level) = post {
+        if let Some(level) = role {
             self.query_parent(ctx, now, level);
             return;
         }
@@ -190,14 +190,14 @@ impl Scout {
             return;
         };
         let top = leaf.path.0.last().filter(|_| early && from_root);
-        let posts: Vec<&Contact> = top.iter().flat_map(|top| top.posts()).collect();
-        let (whom, at) = if posts.is_empty() {
+        let contacts: Vec<&Contact> = top.iter().flat_map(|top| top.posts()).collect();
+        let (peer, at) = if contacts.is_empty() {
             (leaf.view.agent.clone(), 2)
         } else {
-            let one = ctx.rng.random_range(0..posts.len());
-            (posts[one].clone(), top.map_or(2, |top| top.level))
+            let one = ctx.rng.random_range(0..contacts.len());
+            (contacts[one].clone(), top.map_or(2, |top| top.level))
         };
-        self.ask_for_clusters(ctx, now, &whom, (1, at));
+        self.ask_for_clusters(ctx, now, &peer, (1, at));
     }
 
     /// Whether the cluster at `level` may join the parent that it asked.
@@ -226,30 +226,30 @@ impl Scout {
 
     /// Asks the parent for its siblings, which may be nearer to the cluster at `level`.
     fn query_parent(&mut self, ctx: &mut Ctx, now: Time, level: u8) {
-        let up = ctx.tree.posts.get(&level).and_then(|post| post.up.as_ref());
+        let up = ctx.tree.roles.get(&level).and_then(|role| role.up.as_ref());
         if let Some(parent) = up.map(|up| up.view.agent.clone()) {
             self.ask_for_clusters(ctx, now, &parent, (level + 1, level + 2));
         }
     }
 
     /// Selects a nearer parent. Clusters are compared by their centroids, without measurements.
-    fn move_cluster(&mut self, ctx: &mut Ctx, now: Time, target: u8, places: &Places) {
-        let post = ctx.tree.posts.get(&(target - 1));
-        let Some((post, up)) = post.and_then(|post| Some((post, post.up.as_ref()?))) else {
+    fn move_cluster(&mut self, ctx: &mut Ctx, now: Time, target: u8, redirect: &Redirect) {
+        let role = ctx.tree.roles.get(&(target - 1));
+        let Some((role, up)) = role.and_then(|role| Some((role, role.up.as_ref()?))) else {
             return;
         };
-        let here = decide::centre(post.view.roster.iter().map(|(_, seat)| seat.place));
-        let around = decide::centre(up.view.roster.iter().map(|(_, seat)| seat.place));
+        let here = decide::centre(role.view.roster.iter().map(|(_, entry)| entry.place));
+        let around = decide::centre(up.view.roster.iter().map(|(_, entry)| entry.place));
         let ours = up.view.agent.id;
-        let agents = places.agents.0.iter();
+        let agents = redirect.agents.0.iter();
         let others = agents.filter(|(contact, _)| contact.id != ours);
         let nearest = others.min_by_key(|(contact, place)| (here.estimate_us(*place), contact.id));
         let own_us = u64::from(here.estimate_us(around));
         let Some((nearest, place)) = nearest.cloned() else {
             return;
         };
-        let flees = self.forced == Some(target - 1);
-        if flees || here.is_known() && is_nearer(here.estimate_us(place), own_us) {
+        let is_forced = self.forced == Some(target - 1);
+        if is_forced || here.is_known() && is_nearer(here.estimate_us(place), own_us) {
             self.wanted = Some(nearest.id);
             self.ask_to_move(ctx, now, &nearest, (target, target));
         }
@@ -269,39 +269,39 @@ impl Scout {
         &mut self,
         ctx: &mut Ctx,
         now: Time,
-        whom: &Contact,
+        peer: &Contact,
         (target, at): (u8, u8),
     ) {
-        if whom.id != ctx.id() {
-            self.asked = Some((whom.id, target, at));
-            self.ask_to_move(ctx, now, whom, (target, at));
+        if peer.id != ctx.id() {
+            self.asked = Some((peer.id, target, at));
+            self.ask_to_move(ctx, now, peer, (target, at));
         }
     }
 
-    fn ask_to_move(&mut self, ctx: &mut Ctx, now: Time, whom: &Contact, (target, at): (u8, u8)) {
+    fn ask_to_move(&mut self, ctx: &mut Ctx, now: Time, peer: &Contact, (target, at): (u8, u8)) {
         // The previous agent may admit this node again.
-        self.vacated.take_if(|left| left.agent == whom.id);
-        let mut seat = match target {
+        self.previous.take_if(|left| left.agent == peer.id);
+        let mut entry = match target {
             1 => Some(ctx.own_entry(now, None, 1)),
             _ => ctx.entry_of_role(now, target - 1),
         };
         if target == 1 && at > 2 && has_poor_coordinate(ctx) {
             // Without a position, the reply lists widely spread clusters, which locate this node
             // best.
-            seat = seat.map(|seat| Seat {
+            entry = entry.map(|entry| MemberEntry {
                 place: Place::default(),
-                ..seat
+                ..entry
             });
         }
-        if let Some(seat) = seat {
+        if let Some(entry) = entry {
             let join = Join {
                 target,
                 at,
                 moves: true,
                 counted: true,
-                seat,
+                entry,
             };
-            ctx.send_to(now, whom, Message::Join(join));
+            ctx.send_to(now, peer, Message::Join(join));
         }
     }
 
@@ -312,15 +312,16 @@ impl Scout {
         requests: &mut Requests,
         now: Time,
         from: NodeId,
-        places: &Places,
+        redirect: &Redirect,
     ) -> bool {
         let Some((_, target, at)) = self.asked.filter(|(asked, ..)| *asked == from) else {
             return false;
         };
         self.asked = None;
         if target > 1 {
-            if !places.same && places.level == target && self.may_move_cluster(ctx, target - 1) {
-                self.move_cluster(ctx, now, target, places);
+            if !redirect.same && redirect.level == target && self.may_move_cluster(ctx, target - 1)
+            {
+                self.move_cluster(ctx, now, target, redirect);
             }
             return true;
         }
@@ -328,25 +329,25 @@ impl Scout {
             return true;
         };
         // Each redirect must lead downward, or a malicious peer could cause a loop.
-        if places.same || places.level >= at {
+        if redirect.same || redirect.level >= at {
             return true;
         }
         let (me, ours) = (ctx.id(), leaf.view.agent.clone());
         let here = ctx.me.place;
-        if places.level > 1 && here.is_known() && !has_poor_coordinate(ctx) {
+        if redirect.level > 1 && here.is_known() && !has_poor_coordinate(ctx) {
             // Centroids suffice to choose among large clusters, and need no dial.
-            let all = places.agents.0.iter();
+            let all = redirect.agents.0.iter();
             let nearest = all.min_by_key(|(contact, place)| (here.estimate_us(*place), contact.id));
             if let Some((contact, _)) = nearest.cloned() {
-                self.ask_for_clusters(ctx, now, &contact, (1, places.level));
+                self.ask_for_clusters(ctx, now, &contact, (1, redirect.level));
             }
             return true;
         }
-        let others = places.agents.0.iter();
+        let others = redirect.agents.0.iter();
         let others = others.filter(|(contact, _)| contact.id != me && contact.id != ours.id);
         let mut agents: Vec<(Contact, Place)> = others.cloned().collect();
         agents.truncate(MEASURED_MAX);
-        let own_us = leaf.link.rtt.as_micros();
+        let own_us = leaf.uplink.rtt.as_micros();
         let own_us = u64::try_from(own_us).unwrap_or(u64::MAX);
         if self.is_late {
             agents.truncate(1);
@@ -359,12 +360,17 @@ impl Scout {
         if agents.is_empty() {
             return true;
         }
-        if places.level == 1 {
+        if redirect.level == 1 {
             agents.push((ours, Place::default()));
         }
         let targets = agents.iter().map(|(contact, _)| contact.clone()).collect();
-        let level = places.level;
-        requests.measure(ctx, now, targets, Purpose::Scout { level, agents });
+        let level = redirect.level;
+        requests.measure(
+            ctx,
+            now,
+            targets,
+            MeasurementPurpose::Relocation { level, agents },
+        );
         true
     }
 
@@ -415,7 +421,7 @@ impl Scout {
     /// Tries the next candidate after `peer` refused. While a tree forms, about 40 % of the
     /// clusters are about to split.
     pub(crate) fn on_refused(&mut self, ctx: &mut Ctx, now: Time, peer: NodeId) {
-        let refused = self.wants_seat_of(peer);
+        let refused = self.awaits_welcome_from(peer);
         self.give_up(peer);
         if refused && may_move(ctx) {
             self.ask_nearest(ctx, now);
@@ -427,7 +433,7 @@ impl Scout {
 
     /// Retransmits the leave message to the previous agent.
     pub(crate) fn repeat_leave(&mut self, ctx: &mut Ctx, now: Time) {
-        let Some(left) = &mut self.vacated else {
+        let Some(left) = &mut self.previous else {
             return;
         };
         let (agent, leave) = (left.agent, left.leave);
@@ -440,33 +446,44 @@ impl Scout {
     }
 
     /// Handles the agent's instruction to join a larger group of this node's label.
-    pub(crate) fn on_colocate(&mut self, ctx: &mut Ctx, now: Time, from: NodeId, gather: &Gather) {
-        let ours = ctx.me.label == Some(gather.label);
-        let told = ctx.tree.level_of_tag(gather.tag, from) == Some(1);
+    pub(crate) fn on_colocate(
+        &mut self,
+        ctx: &mut Ctx,
+        now: Time,
+        from: NodeId,
+        colocate: &Colocate,
+    ) {
+        let ours = ctx.me.label == Some(colocate.label);
+        let from_agent = ctx.tree.level_of_tag(colocate.tag, from) == Some(1);
         // A pending move of a cluster that this node leads takes precedence.
-        let free = ctx.tree.posts.is_empty() || self.wanted.is_none();
-        if ours && told && free && gather.agent.id != from && may_follow(ctx) {
-            self.wanted = Some(gather.agent.id);
-            self.ask_to_move(ctx, now, &gather.agent, (1, 1));
+        let free = ctx.tree.roles.is_empty() || self.wanted.is_none();
+        if ours && from_agent && free && colocate.agent.id != from && may_follow(ctx) {
+            self.wanted = Some(colocate.agent.id);
+            self.ask_to_move(ctx, now, &colocate.agent, (1, 1));
         }
     }
 }
 
 /// Returns the highest level at which this node's cluster could move to another parent.
 fn movable_role(ctx: &Ctx) -> Option<u8> {
-    let alone = |post: &Post| post.up.as_ref().is_some_and(|up| !sits_with_kin(up));
-    let mut posts = ctx.tree.posts.iter().rev();
-    let movable = |level: u8, post: &Post| alone(post) && may_have_another_parent(ctx, level);
-    let (&level, _) = posts.find(|(level, post)| movable(**level, post))?;
+    let alone = |role: &AgentRole| {
+        role.up
+            .as_ref()
+            .is_some_and(|up| !has_sibling_of_same_label(up))
+    };
+    let mut roles = ctx.tree.roles.iter().rev();
+    let movable = |level: u8, role: &AgentRole| alone(role) && may_have_another_parent(ctx, level);
+    let (&level, _) = roles.find(|(level, role)| movable(**level, role))?;
     Some(level)
 }
 
 pub(crate) fn may_have_another_parent(ctx: &Ctx, level: u8) -> bool {
-    let stays = ctx.tree.leaving_since.is_none() && !ctx.tree.seeks.contains_key(&(level + 1));
-    let post = ctx.tree.posts.get(&level);
-    let up = post.and_then(|post| post.up.as_ref());
-    let beside = up.is_some_and(|up| !up.path.0.is_empty() && up.doubt == Doubt::None);
-    stays && beside && post.is_some_and(|post| matches!(post.phase, Phase::Acting))
+    let stays = ctx.tree.leaving_since.is_none() && !ctx.tree.searches.contains_key(&(level + 1));
+    let role = ctx.tree.roles.get(&level);
+    let up = role.and_then(|role| role.up.as_ref());
+    let has_grandparent =
+        up.is_some_and(|up| !up.path.0.is_empty() && up.suspicion == AgentSuspicion::None);
+    stays && has_grandparent && role.is_some_and(|role| matches!(role.phase, Phase::Acting))
 }
 
 /// Whether this node may relocate: it has no agent role, suspects no agent and is not leaving.
@@ -475,10 +492,10 @@ fn may_move(ctx: &Ctx) -> bool {
         .tree
         .leaf
         .as_ref()
-        .is_some_and(|leaf| leaf.doubt == Doubt::None && !leaf.path.0.is_empty());
+        .is_some_and(|leaf| leaf.suspicion == AgentSuspicion::None && !leaf.path.0.is_empty());
     settled
-        && ctx.tree.posts.is_empty()
-        && !ctx.tree.seeks.contains_key(&1)
+        && ctx.tree.roles.is_empty()
+        && !ctx.tree.searches.contains_key(&1)
         && ctx.tree.leaving_since.is_none()
 }
 
@@ -487,7 +504,7 @@ fn has_poor_coordinate(ctx: &Ctx) -> bool {
     ctx.me
         .place
         .position()
-        .is_none_or(|place| place.2 > LOST_ERROR)
+        .is_none_or(|place| place.2 > COORDINATE_ERROR_MAX)
 }
 
 /// Whether this node may move to its label's group. An agent above level 1 need not be a member
@@ -497,18 +514,18 @@ fn may_follow(ctx: &Ctx) -> bool {
         .tree
         .leaf
         .as_ref()
-        .is_some_and(|leaf| leaf.doubt == Doubt::None);
+        .is_some_and(|leaf| leaf.suspicion == AgentSuspicion::None);
     ctx.me.label.is_some()
         && settled
-        && !ctx.tree.posts.contains_key(&1)
-        && !ctx.tree.seeks.contains_key(&1)
+        && !ctx.tree.roles.contains_key(&1)
+        && !ctx.tree.searches.contains_key(&1)
         && ctx.tree.leaving_since.is_none()
 }
 
 /// Whether this cluster is dedicated to a label and has a sibling with the same label.
-fn sits_with_kin(up: &Membership) -> bool {
+fn has_sibling_of_same_label(up: &Membership) -> bool {
     let roster = &up.view.roster;
-    let label = roster.get(up.slot).and_then(|seat| seat.marks().label);
+    let label = roster.get(up.slot).and_then(|entry| entry.marks().label);
     label.is_some_and(|label| label::count(roster, label) > 1)
 }
 

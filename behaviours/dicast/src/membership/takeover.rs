@@ -13,56 +13,56 @@ use std::time::Duration;
 use opus_core::{ClusterRef, Contact, NodeId, Time, pack::Few};
 use rand::{RngExt, seq::SliceRandom};
 
-use super::{rejoin, relocation::Scout};
+use super::{rejoin, relocation::Relocation};
 use crate::{
     Message,
     agent::{fitness, role, transfer},
     audit::Audits,
     cluster::{Ancestor, DEPUTIES},
     ctx::Ctx,
-    requests::{Question, Requests, Why},
+    requests::{IndirectPingPurpose, PingPurpose, Requests},
     timer::Timer,
-    tree::membership::{Doubt, Membership},
-    wire::{Claim, Grant, Places, Welcome},
+    tree::membership::{AgentSuspicion, Membership},
+    wire::{Grant, Redirect, RoleClaim, Welcome},
 };
 
 /// Number of members asked in parallel to confirm the agent's silence.
 const WITNESSES: usize = 3;
 
 /// Number of claim intervals over which the claims of non-deputies are spread.
-const OTHERS: f64 = 5.0;
+const CLAIM_SPREAD: f64 = 5.0;
 
 /// Handles failed pings of the agent at `level`.
-pub(crate) fn on_agent_silent(ctx: &mut Ctx, relocation: &mut Scout, now: Time, level: u8) {
+pub(crate) fn on_agent_silent(ctx: &mut Ctx, relocation: &mut Relocation, now: Time, level: u8) {
     let apart = ctx.config.membership.claim_interval;
     let (succeeds, dissolves) = (
         fitness::may_succeed(ctx, level),
         fitness::dissolves(ctx, level),
     );
-    let expelled = ctx.config.liveness.member_silence;
+    let evicted = ctx.config.liveness.member_silence;
     // A leaf with frequent messages from the agent suspects it later than the deputies do. Live
     // deputies would have claimed by then.
     let late = ctx.tree.membership(level).is_some_and(|membership| {
-        let often = membership.is_heard_often(&ctx.config);
-        often && now.since(membership.heard) >= membership.patience(&ctx.config)
+        let often = membership.has_frequent_messages(&ctx.config);
+        often && now.since(membership.last_received) >= membership.timeout(&ctx.config)
     });
     let Some(membership) = ctx.tree.membership_mut(level) else {
         return;
     };
-    if membership.doubt != Doubt::Checking {
+    if membership.suspicion != AgentSuspicion::Pinging {
         return;
     }
-    if dissolves && now.since(membership.heard) >= expelled {
+    if dissolves && now.since(membership.last_received) >= evicted {
         // Even a live agent has evicted this node by now.
         rejoin::lose_membership(ctx, relocation, now, level);
         return;
     }
     if dissolves || !succeeds {
-        membership.doubt = Doubt::None;
+        membership.suspicion = AgentSuspicion::None;
         ask_deputies(ctx, now, level);
         return;
     }
-    membership.doubt = Doubt::Claiming { tries: 0 };
+    membership.suspicion = AgentSuspicion::Claiming { tries: 0 };
     let rank = membership.view.rank(membership.slot);
     let turn = if let Some(rank) = rank.and_then(|rank| u32::try_from(rank).ok()) {
         apart * rank
@@ -70,15 +70,15 @@ pub(crate) fn on_agent_silent(ctx: &mut Ctx, relocation: &mut Scout, now: Time, 
         // Non-deputies are many, and most higher-ranked members may have crashed too. The
         // parent grants only one claim.
         let before = if late { 1 } else { DEPUTIES };
-        apart.mul_f64(before as f64 + ctx.rng.random_range(0.0..OTHERS))
+        apart.mul_f64(before as f64 + ctx.rng.random_range(0.0..CLAIM_SPREAD))
     };
-    ctx.timers.set(Timer::Doubt(level), now + turn);
+    ctx.timers.set(Timer::Takeover(level), now + turn);
 }
 
 pub(crate) fn on_claim_due(
     ctx: &mut Ctx,
     requests: &mut Requests,
-    relocation: &mut Scout,
+    relocation: &mut Relocation,
     now: Time,
     level: u8,
 ) {
@@ -86,57 +86,63 @@ pub(crate) fn on_claim_due(
     let Some(membership) = ctx.tree.membership(level) else {
         return;
     };
-    let Doubt::Claiming { tries } = membership.doubt else {
+    let AgentSuspicion::Claiming { tries } = membership.suspicion else {
         return;
     };
-    let posts = membership.path.0.first().map(Ancestor::posts);
-    let posts: Vec<Contact> = posts.into_iter().flatten().cloned().collect();
+    let contacts = membership.path.0.first().map(Ancestor::posts);
+    let contacts: Vec<Contact> = contacts.into_iter().flatten().cloned().collect();
     // All contacts were asked, and some twice; those still unconnected have crashed.
-    let asked = tries as usize > posts.len() + 1;
-    let lost = asked && !posts.iter().any(|post| ctx.links.is_connected(post.id));
-    let gives_up = posts.is_empty() || tries >= claims_max || lost;
+    let asked = tries as usize > contacts.len() + 1;
+    let lost = asked
+        && !contacts
+            .iter()
+            .any(|contact| ctx.links.is_connected(contact.id));
+    let gives_up = contacts.is_empty() || tries >= claims_max || lost;
     let silent = (tries as usize).checked_sub(1);
-    let silent = silent.and_then(|tried| posts.get(tried % posts.len().max(1)));
-    ctx.report_all_unresponsive(now, silent.map(|post| post.id));
+    let silent = silent.and_then(|tried| contacts.get(tried % contacts.len().max(1)));
+    ctx.report_all_unresponsive(now, silent.map(|contact| contact.id));
     let Some(membership) = ctx.tree.membership_mut(level) else {
         return;
     };
     if gives_up {
-        membership.doubt = Doubt::Accusing;
+        membership.suspicion = AgentSuspicion::Confirming;
         request_confirmation(ctx, requests, relocation, now, level);
         return;
     }
-    membership.doubt = Doubt::Claiming { tries: tries + 1 };
-    let whom = &posts[tries as usize % posts.len()];
-    send_claim(ctx, now, level, whom);
+    membership.suspicion = AgentSuspicion::Claiming { tries: tries + 1 };
+    let peer = &contacts[tries as usize % contacts.len()];
+    send_claim(ctx, now, level, peer);
 }
 
 /// Claims the agent role at `level` from a contact in the parent cluster.
-fn send_claim(ctx: &mut Ctx, now: Time, level: u8, whom: &Contact) {
+fn send_claim(ctx: &mut Ctx, now: Time, level: u8, peer: &Contact) {
     let Some(cluster) = ctx.tree.membership(level).map(|m| m.view.cluster) else {
         return;
     };
-    let claim = Claim {
+    let claim = RoleClaim {
         cluster,
-        seat: ctx.own_entry(now, Some(cluster), 0),
-        yields: false,
+        entry: ctx.own_entry(now, Some(cluster), 0),
+        voluntary: false,
     };
     let wait = ctx.config.membership.claim_timeout;
-    ctx.timers.set(Timer::Doubt(level), now + wait);
-    ctx.send_to(now, whom, Message::Claim(claim));
+    ctx.timers.set(Timer::Takeover(level), now + wait);
+    ctx.send_to(now, peer, Message::RoleClaim(claim));
 }
 
 /// Repeats a claim to the newer parent agent that a redirect names.
-pub(crate) fn on_claim_redirected(ctx: &mut Ctx, now: Time, from: NodeId, places: &Places) {
+pub(crate) fn on_claim_redirected(ctx: &mut Ctx, now: Time, from: NodeId, redirect: &Redirect) {
     let claims = |level: &u8| {
         let membership = ctx.tree.membership(*level);
         membership.is_some_and(|membership| {
-            let claiming = matches!(membership.doubt, Doubt::Claiming { tries: 1.. });
-            claiming && membership.is_above(from) && places.level == level + 1
+            let claiming = matches!(
+                membership.suspicion,
+                AgentSuspicion::Claiming { tries: 1.. }
+            );
+            claiming && membership.is_above(from) && redirect.level == level + 1
         })
     };
     let level = ctx.tree.membership_levels().into_iter().find(claims);
-    let agent = places.agents.0.first().map(|(agent, _)| agent.clone());
+    let agent = redirect.agents.0.first().map(|(agent, _)| agent.clone());
     let (Some(level), Some(agent)) = (level, agent) else {
         return;
     };
@@ -151,21 +157,21 @@ pub(crate) fn on_claim_redirected(ctx: &mut Ctx, now: Time, from: NodeId, places
 pub(super) fn on_claim_unknown(
     ctx: &mut Ctx,
     requests: &mut Requests,
-    relocation: &mut Scout,
+    relocation: &mut Relocation,
     now: Time,
     from: NodeId,
     tag: u16,
 ) {
     let asked = |level: u8| {
         let membership = ctx.tree.membership(level)?;
-        let Doubt::Claiming { tries: tries @ 1.. } = membership.doubt else {
+        let AgentSuspicion::Claiming { tries: tries @ 1.. } = membership.suspicion else {
             return None;
         };
         let parent = membership.path.0.first()?;
-        let posts: Vec<_> = parent.posts().collect();
-        let asked = posts.get((tries as usize - 1) % posts.len().max(1))?;
+        let contacts: Vec<_> = parent.posts().collect();
+        let asked = contacts.get((tries as usize - 1) % contacts.len().max(1))?;
         let by_it = asked.id == from && membership.view.cluster.tag() == tag;
-        by_it.then_some((level, tries as usize >= posts.len()))
+        by_it.then_some((level, tries as usize >= contacts.len()))
     };
     let levels = ctx.tree.membership_levels();
     let Some((level, all)) = levels.into_iter().find_map(asked) else {
@@ -175,9 +181,9 @@ pub(super) fn on_claim_unknown(
         on_claim_due(ctx, requests, relocation, now, level);
         return;
     }
-    ctx.timers.clear(Timer::Doubt(level));
+    ctx.timers.clear(Timer::Takeover(level));
     if let Some(membership) = ctx.tree.membership_mut(level) {
-        membership.doubt = Doubt::Accusing;
+        membership.suspicion = AgentSuspicion::Confirming;
     }
     request_confirmation(ctx, requests, relocation, now, level);
 }
@@ -186,7 +192,7 @@ pub(super) fn on_claim_unknown(
 fn request_confirmation(
     ctx: &mut Ctx,
     requests: &mut Requests,
-    relocation: &mut Scout,
+    relocation: &mut Relocation,
     now: Time,
     level: u8,
 ) {
@@ -199,8 +205,8 @@ fn request_confirmation(
     let others = view
         .roster
         .iter()
-        .filter(|(other, seat)| *other != slot && seat.id() != agent.id && seat.id() != me);
-    let mut others: Vec<_> = others.map(|(_, seat)| seat.contact.clone()).collect();
+        .filter(|(other, entry)| *other != slot && entry.id() != agent.id && entry.id() != me);
+    let mut others: Vec<_> = others.map(|(_, entry)| entry.contact.clone()).collect();
     if others.is_empty() {
         // With no other member to ask, this node continues alone.
         take_over_without_grant(ctx, relocation, now, level);
@@ -208,8 +214,14 @@ fn request_confirmation(
     }
     // Some may have crashed too; the first reply counts.
     let (asked, _) = others.partial_shuffle(&mut ctx.rng, WITNESSES);
-    for whom in asked {
-        requests.ping_indirectly(ctx, now, whom, agent.clone(), Question::Agent(level));
+    for peer in asked {
+        requests.ping_indirectly(
+            ctx,
+            now,
+            peer,
+            agent.clone(),
+            IndirectPingPurpose::Agent(level),
+        );
     }
 }
 
@@ -217,7 +229,7 @@ fn request_confirmation(
 pub(crate) fn on_confirmation(
     ctx: &mut Ctx,
     requests: &mut Requests,
-    relocation: &mut Scout,
+    relocation: &mut Relocation,
     now: Time,
     level: u8,
     alive: Option<bool>,
@@ -225,7 +237,7 @@ pub(crate) fn on_confirmation(
     let Some(membership) = ctx.tree.membership_mut(level) else {
         return;
     };
-    if membership.doubt != Doubt::Accusing {
+    if membership.suspicion != AgentSuspicion::Confirming {
         return;
     }
     match alive {
@@ -235,14 +247,19 @@ pub(crate) fn on_confirmation(
             ctx.health.on_refuted();
             rejoin::lose_membership(ctx, relocation, now, level);
         }
-        None if requests.has_indirect_ping(Question::Agent(level)) => {}
+        None if requests.has_indirect_ping(IndirectPingPurpose::Agent(level)) => {}
         // Try other members until the orphan timeout expires.
         None => request_confirmation(ctx, requests, relocation, now, level),
     }
 }
 
 /// Takes the agent role without a grant, under a new cluster name.
-pub(crate) fn take_over_without_grant(ctx: &mut Ctx, relocation: &mut Scout, now: Time, level: u8) {
+pub(crate) fn take_over_without_grant(
+    ctx: &mut Ctx,
+    relocation: &mut Relocation,
+    now: Time,
+    level: u8,
+) {
     // The old agent may be alive beyond a partition.
     let agent = ctx.tree.membership(level).map(|it| it.view.agent.clone());
     if let Some(agent) = agent {
@@ -254,7 +271,7 @@ pub(crate) fn take_over_without_grant(ctx: &mut Ctx, relocation: &mut Scout, now
 
 pub(crate) fn on_grant(
     ctx: &mut Ctx,
-    relocation: &mut Scout,
+    relocation: &mut Relocation,
     audits: &Audits,
     now: Time,
     from: NodeId,
@@ -271,7 +288,11 @@ pub(crate) fn on_grant(
     };
     let accused = level == 1 && audits.awaits(grant.old);
     let awaited = ctx.tree.membership(level).is_some_and(|membership| {
-        let claims = accused || matches!(membership.doubt, Doubt::Claiming { tries: 1.. });
+        let claims = accused
+            || matches!(
+                membership.suspicion,
+                AgentSuspicion::Claiming { tries: 1.. }
+            );
         claims && membership.view.cluster == grant.old && membership.is_above(from)
     });
     if awaited && grant.up.view.level == level + 1 {
@@ -285,15 +306,18 @@ pub(crate) fn on_grant(
 pub(crate) fn as_grant(ctx: &Ctx, from: NodeId, welcome: &Welcome) -> Option<Grant> {
     let level = welcome.view.level.checked_sub(1)?;
     let membership = ctx.tree.membership(level)?;
-    let claims = matches!(membership.doubt, Doubt::Claiming { tries: 1.. });
-    let seat = welcome.view.roster.get(welcome.slot)?;
-    let asked = claims && membership.is_above(from) && !ctx.tree.posts.contains_key(&level);
+    let claims = matches!(
+        membership.suspicion,
+        AgentSuspicion::Claiming { tries: 1.. }
+    );
+    let entry = welcome.view.roster.get(welcome.slot)?;
+    let asked = claims && membership.is_above(from) && !ctx.tree.roles.contains_key(&level);
     let old = membership.view.cluster;
-    let cluster = seat.child().filter(|_| asked)?;
+    let cluster = entry.child().filter(|_| asked)?;
     let mut others = welcome.view.roster.iter().filter_map(|(_, it)| it.child());
     let held = ctx
         .tree
-        .formers
+        .forwardings
         .iter()
         .any(|it| it.old == cluster || it.cluster == cluster);
     let granted = if cluster.id == old.id {
@@ -311,17 +335,17 @@ pub(crate) fn as_grant(ctx: &Ctx, from: NodeId, welcome: &Welcome) -> Option<Gra
 /// Makes this node the agent of its cluster at `level`.
 fn succeed(
     ctx: &mut Ctx,
-    relocation: &mut Scout,
+    relocation: &mut Relocation,
     now: Time,
     level: u8,
     cluster: ClusterRef,
     up: Option<Membership>,
 ) {
-    ctx.timers.clear(Timer::Doubt(level));
+    ctx.timers.clear(Timer::Takeover(level));
     let Some(membership) = ctx.tree.membership_mut(level) else {
         return;
     };
-    membership.hear(now);
+    membership.on_agent_message(now);
     let was_root = membership.path.0.is_empty();
     let old = membership.view.cluster;
     let mut view = membership.view.clone();
@@ -340,7 +364,7 @@ fn succeed(
 pub(crate) fn check_agent(
     ctx: &mut Ctx,
     requests: &mut Requests,
-    relocation: &mut Scout,
+    relocation: &mut Relocation,
     now: Time,
     level: u8,
 ) {
@@ -348,23 +372,23 @@ pub(crate) fn check_agent(
     let Some(membership) = ctx.tree.membership(level) else {
         return;
     };
-    let silent = now.since(membership.heard);
+    let silent = now.since(membership.last_received);
     if silent >= config.liveness.orphan_silence {
         rejoin::lose_membership(ctx, relocation, now, level);
         return;
     }
     // Always ping the agent before the orphan timeout expires.
-    let patience = ctx.health.patience(membership.patience(config));
-    let patience = patience.min(config.liveness.orphan_silence * 3 / 4);
-    if membership.doubt != Doubt::None {
+    let timeout = ctx.health.stretch(membership.timeout(config));
+    let timeout = timeout.min(config.liveness.orphan_silence * 3 / 4);
+    if membership.suspicion != AgentSuspicion::None {
         return;
     }
-    if silent > patience {
+    if silent > timeout {
         suspect_agent(ctx, requests, now, level);
-    } else if silent + config.heartbeat > patience {
+    } else if silent + config.heartbeat > timeout {
         // The timeout expires before the next tick.
-        let due = membership.heard + patience + Duration::from_micros(1);
-        ctx.timers.set(Timer::Silence(level), due);
+        let due = membership.last_received + timeout + Duration::from_micros(1);
+        ctx.timers.set(Timer::AgentSilence(level), due);
     }
 }
 
@@ -375,11 +399,11 @@ pub(crate) fn suspect_agent(ctx: &mut Ctx, requests: &mut Requests, now: Time, l
         return;
     };
     let agent = membership.view.agent.clone();
-    if agent.id == me || membership.doubt != Doubt::None {
+    if agent.id == me || membership.suspicion != AgentSuspicion::None {
         return;
     }
-    membership.doubt = Doubt::Checking;
-    requests.ping(ctx, now, agent, Why::Agent(level));
+    membership.suspicion = AgentSuspicion::Pinging;
+    requests.ping(ctx, now, agent, PingPurpose::Agent(level));
 }
 
 /// Handles a ping reply from the agent at `level`.
@@ -390,14 +414,14 @@ pub(crate) fn on_agent_alive(ctx: &mut Ctx, now: Time, level: u8, from: NodeId) 
     };
     // If the agent was not overdue, the cause was a closed connection or a lower sending rate,
     // and local health is unaffected.
-    let late = now.since(membership.heard) > membership.promised(&ctx.config);
+    let late = now.since(membership.last_received) > membership.silence_max(&ctx.config);
     if late {
         ctx.health.on_refuted();
     }
     if let Some(membership) = ctx.tree.membership_mut(level) {
-        membership.hear(now);
+        membership.on_agent_message(now);
     }
-    ctx.timers.clear(Timer::Doubt(level));
+    ctx.timers.clear(Timer::Takeover(level));
 }
 
 /// Asks the deputies of the cluster at `level` whether one of them has replaced the agent.
@@ -408,12 +432,12 @@ fn ask_deputies(ctx: &mut Ctx, now: Time, level: u8) {
     let (view, me) = (&membership.view, ctx.id());
     let deputies = view.deputies.0.iter().take(DEPUTIES);
     let deputies = deputies.filter_map(|&slot| view.roster.get(slot));
-    let others = deputies.filter(|seat| seat.id() != me && seat.id() != view.agent.id);
-    let others: Vec<Contact> = others.map(|seat| seat.contact.clone()).collect();
+    let others = deputies.filter(|entry| entry.id() != me && entry.id() != view.agent.id);
+    let others: Vec<Contact> = others.map(|entry| entry.contact.clone()).collect();
     let tag = view.cluster.tag();
     for to in others {
         // If the agent is silent, all connections of this node may be dead.
         ctx.report_unresponsive(now, to.id);
-        ctx.send_to(now, &to, Message::Ask(tag));
+        ctx.send_to(now, &to, Message::GetView(tag));
     }
 }

@@ -2,21 +2,21 @@
 
 use opus_core::{NodeId, Time, pack::Few};
 
-use super::{events, offers::Offers, rejoin, relocation::Scout, search, takeover};
+use super::{events, offers::Offers, rejoin, relocation::Relocation, search, takeover};
 use crate::{
     Message,
     agent::{role, transfer},
-    cluster::{Path, Seat, View, path_digest},
+    cluster::{MemberEntry, Path, View, path_digest},
+    collector::Ages,
     ctx::Ctx,
     requests::Requests,
     timer::Timer,
-    track::Ages,
     tree::{
-        membership::Doubt,
-        role::{Phase, Post},
+        membership::AgentSuspicion,
+        role::{AgentRole, Phase},
     },
     values::report,
-    wire::{Compare, Fenced, Moved, Pulse, Renewed, Takeover, Welcome},
+    wire::{AgentHeartbeat, EntryUpdate, Fenced, Takeover, ViewDelta, ViewDigest, Welcome},
 };
 
 /// Number of times that the parent may vouch for an agent that this node cannot reach, before the
@@ -29,40 +29,42 @@ pub(crate) fn apply_agent_heartbeat(
     now: Time,
     from: NodeId,
     level: u8,
-    pulse: &Pulse,
+    heartbeat: &AgentHeartbeat,
 ) {
     let again = ctx.config.heartbeat;
     let digest = ctx.keys.digest();
     let Some(membership) = ctx.tree.membership_mut(level) else {
         return;
     };
-    membership.hear(now);
-    membership.link.sync(&membership.view);
-    let transit = membership.link.hear(now, pulse.number, pulse.echo);
+    membership.on_agent_message(now);
+    membership.uplink.sync(&membership.view);
+    let transit = membership
+        .uplink
+        .on_agent_message(now, heartbeat.number, heartbeat.echo);
     let ages = Ages {
-        own: pulse.own_age.saturating_add(transit),
-        above: pulse.above_age.saturating_add(transit),
-        beside: pulse.beside_age.saturating_add(transit),
+        own: heartbeat.own_age.saturating_add(transit),
+        above: heartbeat.above_age.saturating_add(transit),
+        siblings: heartbeat.sibling_age.saturating_add(transit),
     };
-    let whole = membership.view.digest() != pulse.view;
-    let link = &mut membership.link;
-    link.inbox.vouch(now, pulse.pushed, level, ages);
-    if let Some(roll) = pulse.roll.as_ref().filter(|_| level == 1) {
+    let view_differs = membership.view.digest() != heartbeat.view;
+    let uplink = &mut membership.uplink;
+    uplink.inbox.confirm(now, heartbeat.pushed, level, ages);
+    if let Some(snapshot) = heartbeat.snapshot.as_ref().filter(|_| level == 1) {
         // A snapshot needs the same roster and key table. Heartbeats report a missing base.
-        if whole || roll.keys != digest {
-            link.roll.miss();
+        if view_differs || snapshot.keys != digest {
+            uplink.snapshot.miss();
         } else {
-            link.roll.take(now, roll, transit);
+            uplink.snapshot.take(now, snapshot, transit);
         }
     }
-    let above = path_digest(&membership.path) != pulse.path;
+    let path_differs = path_digest(&membership.path) != heartbeat.path;
     let asked = membership.asked_at.is_some_and(|at| now.since(at) < again);
-    if (whole || above) && !asked {
+    if (view_differs || path_differs) && !asked {
         membership.asked_at = Some(now);
-        let question = if whole {
-            Message::Compare(Compare::of(&membership.view, &membership.path))
+        let question = if view_differs {
+            Message::ViewDigest(ViewDigest::of(&membership.view, &membership.path))
         } else {
-            Message::AskPath(pulse.tag)
+            Message::GetPath(heartbeat.tag)
         };
         ctx.send(now, from, question);
     }
@@ -81,7 +83,7 @@ pub(crate) fn on_path(ctx: &mut Ctx, now: Time, from: NodeId, tag: u16, path: Pa
     let Some(membership) = ctx.tree.membership_mut(level) else {
         return;
     };
-    membership.hear(now);
+    membership.on_agent_message(now);
     membership.asked_at = None;
     membership.path = path;
     if level > 1 {
@@ -92,22 +94,22 @@ pub(crate) fn on_path(ctx: &mut Ctx, now: Time, from: NodeId, tag: u16, path: Pa
 /// Applies a newer view of the cluster at `level` from its agent.
 pub(crate) fn apply_view(
     ctx: &mut Ctx,
-    relocation: &mut Scout,
+    relocation: &mut Relocation,
     now: Time,
     level: u8,
     welcome: Welcome,
 ) {
     ctx.note_root(&welcome.path);
     // The agent confirms a membership that this node may have considered lost.
-    ctx.tree.seeks.remove(&level);
-    ctx.timers.clear(Timer::Seek(level));
-    if level == 1 && ctx.timers.get(Timer::Scout).is_none() {
+    ctx.tree.searches.remove(&level);
+    ctx.timers.clear(Timer::JoinSearch(level));
+    if level == 1 && ctx.timers.get(Timer::Relocation).is_none() {
         relocation.schedule(ctx, now, false);
     }
     let Some(membership) = ctx.tree.membership_mut(level) else {
         return;
     };
-    membership.hear(now);
+    membership.on_agent_message(now);
     membership.asked_at = None;
     let before = membership.view.roster.clone();
     membership.view = welcome.view;
@@ -116,7 +118,7 @@ pub(crate) fn apply_view(
     if level == 1 {
         let after = membership.view.roster.clone();
         for slot in before.changed(&after) {
-            membership.link.roll.on_changed(slot);
+            membership.uplink.snapshot.on_changed(slot);
         }
         events::emit_roster_changes(ctx, &before, &after);
     } else {
@@ -147,7 +149,7 @@ pub(crate) fn on_takeover(
         return;
     }
     let view = &mut membership.view;
-    let lawful = from == takeover.agent.id || from == view.agent.id;
+    let valid = from == takeover.agent.id || from == view.agent.id;
     let (now_at, then) = (view.cluster, takeover.cluster);
     let newer = if now_at.id == then.id {
         then.epoch > now_at.epoch
@@ -155,7 +157,7 @@ pub(crate) fn on_takeover(
         // A rename ends the epoch that the sender knew, but not a later one.
         takeover.old.epoch >= now_at.epoch
     };
-    if !lawful || !newer {
+    if !valid || !newer {
         if now_at.id != then.id || then.epoch < now_at.epoch {
             let fenced = Fenced {
                 old: then,
@@ -171,13 +173,13 @@ pub(crate) fn on_takeover(
     view.cluster = then;
     view.agent = takeover.agent;
     membership.slot = takeover.slot;
-    membership.hear(now);
+    membership.on_agent_message(now);
     if merged {
         // The local roster belongs to the absorbed cluster, so its deputies are void.
         membership.view.deputies = Few(Vec::new());
         membership.asked_at = Some(now);
         let agent = membership.view.agent.id;
-        ctx.send(now, agent, Message::Ask(then.tag()));
+        ctx.send(now, agent, Message::GetView(then.tag()));
     }
     if level > 1 {
         role::on_path_changed(ctx, level - 1);
@@ -191,18 +193,18 @@ pub(crate) fn on_takeover(
 /// Handles the notice that this node acted on an outdated epoch.
 pub(crate) fn on_fenced(
     ctx: &mut Ctx,
-    relocation: &mut Scout,
+    relocation: &mut Relocation,
     now: Time,
     from: NodeId,
     fenced: &Fenced,
 ) {
     transfer::on_transfer_confirmed(ctx, relocation, now, from, fenced);
-    let mut posts = ctx.tree.posts.iter();
-    let fenced_by = |post: &Post| {
-        let above = post.up.as_ref().is_some_and(|up| up.knows(from));
-        post.view.cluster == fenced.old && (above || post.view.roster.find(from).is_some())
+    let mut roles = ctx.tree.roles.iter();
+    let fenced_by = |role: &AgentRole| {
+        let path_differs = role.up.as_ref().is_some_and(|up| up.knows(from));
+        role.view.cluster == fenced.old && (path_differs || role.view.roster.find(from).is_some())
     };
-    if let Some((&level, _)) = posts.find(|(_, post)| fenced_by(post))
+    if let Some((&level, _)) = roles.find(|(_, role)| fenced_by(role))
         && fenced.agent.id != ctx.id()
         && fenced.cluster != fenced.old
     {
@@ -222,13 +224,14 @@ pub(crate) fn on_fenced(
     if membership.view.cluster == fenced.old && later {
         membership.view.cluster = fenced.cluster;
         membership.view.agent = fenced.agent.clone();
-        membership.hear(now);
+        membership.on_agent_message(now);
         events::emit_agent_change(ctx, level);
         report::send_heartbeat(ctx, now, level);
-    } else if membership.doubt != Doubt::None && fenced.agent == membership.view.agent {
+    } else if membership.suspicion != AgentSuspicion::None && fenced.agent == membership.view.agent
+    {
         // The parent still receives heartbeats from the suspected agent.
         let vouched = membership.vouched + 1;
-        membership.hear(now);
+        membership.on_agent_message(now);
         membership.vouched = vouched;
         ctx.health.on_refuted();
         if vouched >= VOUCHED_MAX {
@@ -242,7 +245,7 @@ pub(crate) fn on_fenced(
 pub(crate) fn on_not_member(
     ctx: &mut Ctx,
     requests: &mut Requests,
-    relocation: &mut Scout,
+    relocation: &mut Relocation,
     now: Time,
     from: NodeId,
     tag: u16,
@@ -252,14 +255,14 @@ pub(crate) fn on_not_member(
         return;
     };
     // The parent removes a merging cluster shortly before that cluster learns of the merge.
-    let below = ctx.tree.posts.get(&(level - 1));
-    let merging = below.is_some_and(|post| matches!(post.phase, Phase::Merging { .. }));
+    let below = ctx.tree.roles.get(&(level - 1));
+    let merging = below.is_some_and(|role| matches!(role.phase, Phase::Merging { .. }));
     if !merging {
         let agent = ctx.tree.membership(level).map(|it| it.view.agent.clone());
         rejoin::lose_membership(ctx, relocation, now, level);
         if let Some(agent) = agent.filter(|_| level == 1) {
             // The agent evicted this node as silent, and may admit it again.
-            ctx.tree.freed_by = Some(agent.id);
+            ctx.tree.evicted_by = Some(agent.id);
             search::ask_first(ctx, now, 1, &[agent], 1);
         }
     }
@@ -268,13 +271,13 @@ pub(crate) fn on_not_member(
 /// Applies a view delta, or requests the full view if the delta does not fit.
 pub(crate) fn on_view_delta(
     ctx: &mut Ctx,
-    relocation: &mut Scout,
+    relocation: &mut Relocation,
     now: Time,
     from: NodeId,
-    renewed: Renewed,
+    delta: ViewDelta,
 ) {
     let me = ctx.id();
-    let Some(level) = ctx.tree.level_of_tag(renewed.tag, from) else {
+    let Some(level) = ctx.tree.level_of_tag(delta.tag, from) else {
         return;
     };
     let Some(membership) = ctx.tree.membership_mut(level) else {
@@ -283,65 +286,65 @@ pub(crate) fn on_view_delta(
     if membership.asked_at.is_none() {
         return;
     }
-    let view = renewed.renew(&membership.view);
-    let lowest = renewed.path.as_ref().and_then(|path| path.0.first());
+    let view = delta.renew(&membership.view);
+    let lowest = delta.path.as_ref().and_then(|path| path.0.first());
     let joins = lowest.is_none_or(|lowest| lowest.level == level + 1);
-    let lawful = |view: &View| {
-        let mine = view.roster.get(renewed.slot);
-        let fits = |seat: &Seat| seat.child().is_some() == (level > 1);
+    let valid = |view: &View| {
+        let own_entry = view.roster.get(delta.slot);
+        let fits = |entry: &MemberEntry| entry.child().is_some() == (level > 1);
         joins
-            && mine.is_some_and(|seat| seat.id() == me)
-            && view.roster.iter().all(|(_, seat)| fits(seat))
+            && own_entry.is_some_and(|entry| entry.id() == me)
+            && view.roster.iter().all(|(_, entry)| fits(entry))
     };
-    let Some(view) = view.filter(lawful) else {
+    let Some(view) = view.filter(valid) else {
         membership.asked_at = Some(now);
-        ctx.send(now, from, Message::Ask(renewed.tag));
+        ctx.send(now, from, Message::GetView(delta.tag));
         return;
     };
-    let path = renewed.path.unwrap_or_else(|| membership.path.clone());
-    let slot = renewed.slot;
+    let path = delta.path.unwrap_or_else(|| membership.path.clone());
+    let slot = delta.slot;
     apply_view(ctx, relocation, now, level, Welcome { view, slot, path });
 }
 
 /// Applies a change of one member entry.
 pub(crate) fn on_entry_update(
     ctx: &mut Ctx,
-    relocation: &mut Scout,
+    relocation: &mut Relocation,
     now: Time,
     from: NodeId,
-    moved: Moved,
+    update: EntryUpdate,
 ) {
-    let Some(level) = ctx.tree.level_of_tag(moved.tag, from) else {
+    let Some(level) = ctx.tree.level_of_tag(update.tag, from) else {
         return;
     };
     let me = ctx.id();
     let Some(membership) = ctx.tree.membership_mut(level) else {
         return;
     };
-    membership.hear(now);
+    membership.on_agent_message(now);
     // Trust the update only for this node's own slot. After a merge, the other slots in the
     // local copy belong to the old cluster until the agent sends the new view.
-    let ours = moved.slot == membership.slot;
-    let lost = ours && moved.seat.as_ref().is_none_or(|seat| seat.id() != me);
+    let ours = update.slot == membership.slot;
+    let lost = ours && update.entry.as_ref().is_none_or(|entry| entry.id() != me);
     let (slot, after) = (
-        moved.slot,
-        moved.seat.as_ref().map(|seat| seat.contact.clone()),
+        update.slot,
+        update.entry.as_ref().map(|entry| entry.contact.clone()),
     );
-    let before = membership.view.roster.get(slot).map(Seat::id);
-    match moved.seat {
-        Some(seat) => membership.view.roster.put(moved.slot, seat),
+    let before = membership.view.roster.get(slot).map(MemberEntry::id);
+    match update.entry {
+        Some(entry) => membership.view.roster.put(update.slot, entry),
         None => {
-            membership.view.roster.remove(moved.slot);
+            membership.view.roster.remove(update.slot);
         }
     }
-    let deputies = std::mem::replace(&mut membership.view.deputies, moved.deputies);
+    let deputies = std::mem::replace(&mut membership.view.deputies, update.deputies);
     let ranked = deputies != membership.view.deputies;
     if ranked && level > 1 {
         role::on_path_changed(ctx, level - 1);
     }
     if level == 1 && before != after.as_ref().map(|contact| contact.id) {
         if let Some(leaf) = &mut ctx.tree.leaf {
-            leaf.link.roll.on_changed(slot);
+            leaf.uplink.snapshot.on_changed(slot);
         }
         events::emit_slot_change(ctx, slot, before, after);
     }

@@ -6,8 +6,8 @@ use opus_core::{NodeId, Time};
 
 use crate::{
     Config,
-    cluster::{DEPUTIES, Path, Seat, View},
-    track::Uplink,
+    cluster::{DEPUTIES, MemberEntry, Path, View},
+    collector::Uplink,
     wire::Welcome,
 };
 
@@ -22,12 +22,12 @@ pub(crate) struct Membership {
     pub(crate) slot: u8,
     pub(crate) path: Path,
     /// When the last message from the agent arrived.
-    pub(crate) heard: Time,
+    pub(crate) last_received: Time,
     /// The last two gaps between the agent's messages, ignoring bursts.
     pub(crate) gaps: [Duration; 2],
     /// Aggregation state towards the agent.
-    pub(crate) link: Uplink,
-    pub(crate) doubt: Doubt,
+    pub(crate) uplink: Uplink,
+    pub(crate) suspicion: AgentSuspicion,
     /// How often the parent has vouched for the agent since the agent's last message.
     pub(crate) vouched: u8,
     /// When a view update was last requested.
@@ -41,19 +41,19 @@ impl Membership {
             view: welcome.view,
             slot: welcome.slot,
             path: welcome.path,
-            heard: now,
+            last_received: now,
             gaps: [Duration::MAX; 2],
-            link: Uplink::new(now, me),
-            doubt: Doubt::None,
+            uplink: Uplink::new(now, me),
+            suspicion: AgentSuspicion::None,
             vouched: 0,
             asked_at: None,
         }
     }
 
     /// Iterates over the other members.
-    pub(crate) fn siblings(&self) -> impl Iterator<Item = (u8, &Seat)> {
-        let seats = self.view.roster.iter();
-        seats.filter(|(slot, _)| *slot != self.slot)
+    pub(crate) fn siblings(&self) -> impl Iterator<Item = (u8, &MemberEntry)> {
+        let entries = self.view.roster.iter();
+        entries.filter(|(slot, _)| *slot != self.slot)
     }
 
     /// Whether `id` is a member or the agent, according to the local view.
@@ -64,57 +64,58 @@ impl Membership {
     /// Whether `id` is the agent or a deputy of the parent cluster.
     pub(crate) fn is_above(&self, id: NodeId) -> bool {
         let parent = self.path.0.first();
-        parent.is_some_and(|parent| parent.posts().any(|post| post.id == id))
+        parent.is_some_and(|parent| parent.posts().any(|role| role.id == id))
     }
 
     /// Silence after which the agent is suspected. It is shorter for a leaf that has recently
     /// received messages as often as a deputy, which happens while values change.
-    pub(crate) fn patience(&self, config: &Config) -> Duration {
-        if self.is_heard_often(config) {
-            self.promised(config).min(config.often() + config.heartbeat)
+    pub(crate) fn timeout(&self, config: &Config) -> Duration {
+        if self.has_frequent_messages(config) {
+            self.silence_max(config)
+                .min(config.gap_max() + config.heartbeat)
         } else {
-            self.promised(config)
+            self.silence_max(config)
         }
     }
 
     /// Maximum silence of a live agent whose messages arrive on time.
-    pub(crate) fn promised(&self, config: &Config) -> Duration {
+    pub(crate) fn silence_max(&self, config: &Config) -> Duration {
         let rank = self.view.rank(self.slot);
         if self.view.level > 1 || rank.is_some_and(|rank| rank < DEPUTIES) {
-            config.often()
+            config.gap_max()
         } else {
             config.liveness.agent_silence
         }
     }
 
     /// Whether the agent's last three messages arrived as often as a deputy's.
-    pub(crate) fn is_heard_often(&self, config: &Config) -> bool {
-        self.gaps.iter().all(|gap| *gap <= config.often())
+    pub(crate) fn has_frequent_messages(&self, config: &Config) -> bool {
+        self.gaps.iter().all(|gap| *gap <= config.gap_max())
     }
 
     /// Records a message from the agent.
-    pub(crate) fn hear(&mut self, now: Time) {
+    pub(crate) fn on_agent_message(&mut self, now: Time) {
         // Gaps within a burst do not reflect the agent's sending rate.
-        let gap = now.since(self.heard);
+        let gap = now.since(self.last_received);
         if gap >= BURST {
             self.gaps = [gap, self.gaps[0]];
         }
-        self.heard = now;
-        self.doubt = Doubt::None;
+        self.last_received = now;
+        self.suspicion = AgentSuspicion::None;
         self.vouched = 0;
     }
 }
 
 /// Progress of the suspicion against a silent agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Doubt {
+pub(crate) enum AgentSuspicion {
     None,
     /// Pings are in progress.
-    Checking,
+    Pinging,
     /// This node claims the role, and `tries` claims went unanswered.
     Claiming {
         tries: u32,
     },
     /// The parent does not reply, so other members are asked to confirm the silence.
-    Accusing,
+    Confirming,
 }

@@ -6,26 +6,26 @@ use opus_core::{ClusterRef, Contact, LEVELS_MAX, NodeId, Time, pack::Few};
 
 use super::membership::Membership;
 use crate::{
-    cluster::{Path, Seat, View},
+    cluster::{MemberEntry, Path, View},
+    collector::{Collector, Echo, SendTimes},
     keys::Keys,
-    track::{Echo, Track, Words},
     wire::Merge,
 };
 
 /// Evicted members remembered per cluster. Overflow: the oldest is dropped.
-const EXPELLED_MAX: usize = 64;
+const EVICTED_MAX: usize = 64;
 
 /// How long a partition remembers the size of the whole tree: as long as evicted nodes count as
 /// missing.
-pub(crate) const LOST: Duration = Duration::from_secs(600);
+pub(crate) const TREE_SIZE_LIFETIME: Duration = Duration::from_secs(600);
 
 /// The agent's state for one cluster.
 #[derive(Clone, Debug)]
-pub(crate) struct Post {
+pub(crate) struct AgentRole {
     /// The authoritative view.
     pub(crate) view: View,
     /// State per member, by slot.
-    pub(crate) children: BTreeMap<u8, Child>,
+    pub(crate) children: BTreeMap<u8, MemberState>,
     /// The cluster's membership in its parent. `None` at the root and during a search for a new
     /// parent.
     pub(crate) up: Option<Membership>,
@@ -37,44 +37,47 @@ pub(crate) struct Post {
     /// When the cluster lost its parent, if it has none.
     pub(crate) alone_since: Time,
     /// Earliest time for the next split, merge or role transfer.
-    pub(crate) calm_until: Time,
+    pub(crate) paused_until: Time,
     /// When members were last asked to ping the first deputy, and how many reached it.
-    pub(crate) meeting: Option<(Time, u8)>,
-    pub(crate) expelled: EvictedMembers,
+    pub(crate) reachability: Option<(Time, u8)>,
+    pub(crate) evicted: EvictedMembers,
     /// The sibling agent that refused the last merge as busy.
     pub(crate) busy: Option<NodeId>,
     pub(crate) heartbeats: HeartbeatState,
     /// Aggregation state.
-    pub(crate) track: Track,
+    pub(crate) collector: Collector,
     /// Size of the tree when the cluster lost its parent, or else when this node took the role.
     /// Until the given time, nodes of that tree that the cluster does not count are reported as
     /// missing.
     pub(crate) lost: Option<(u64, Time)>,
 }
 
-impl Post {
-    /// Creates the state of a role taken at `now`. Its first operation may start at `calm_until`.
+impl AgentRole {
+    /// Creates the state of a role taken at `now`. Its first operation may start at `paused_until`.
     pub(crate) fn new(
         now: Time,
         mut view: View,
         up: Option<Membership>,
         keys: &Keys,
-        calm_until: Time,
+        paused_until: Time,
     ) -> Self {
-        view.roster.free_twice();
-        let slots = view.roster.iter().map(|(slot, _)| (slot, Child::new(now)));
+        view.roster.remove_duplicates();
+        let slots = view
+            .roster
+            .iter()
+            .map(|(slot, _)| (slot, MemberState::new(now)));
         Self {
             children: slots.collect(),
-            track: Track::new(now, &view, keys),
+            collector: Collector::new(now, &view, keys),
             view,
             up,
             phase: Phase::Acting,
             since: now,
             given: false,
             alone_since: now,
-            calm_until,
-            meeting: None,
-            expelled: EvictedMembers::default(),
+            paused_until,
+            reachability: None,
+            evicted: EvictedMembers::default(),
             busy: None,
             heartbeats: HeartbeatState::default(),
             lost: None,
@@ -118,7 +121,7 @@ pub(crate) struct EvictedMembers(Vec<NodeId>);
 
 impl EvictedMembers {
     pub(crate) fn insert(&mut self, member: NodeId) {
-        if self.0.len() >= EXPELLED_MAX {
+        if self.0.len() >= EVICTED_MAX {
             self.0.remove(0);
         }
         self.0.push(member);
@@ -134,19 +137,19 @@ impl EvictedMembers {
 
 /// The agent's private state for one member.
 #[derive(Clone, Debug)]
-pub(crate) struct Child {
-    pub(crate) heard: Time,
+pub(crate) struct MemberState {
+    pub(crate) last_received: Time,
     /// Sequence number of its last heartbeat.
     pub(crate) seq: u32,
     /// When it last answered a direct or indirect ping after a missed heartbeat, and when the last
     /// such ping started.
     pub(crate) reached: Time,
     pub(crate) probed: Time,
-    pub(crate) trial: Option<Trial>,
+    pub(crate) suspicion: Option<MemberSuspicion>,
     /// Direct pings that it answered under suspicion since its last heartbeat.
-    pub(crate) acquitted: u8,
+    pub(crate) pongs_without_heartbeat: u8,
     /// Whether it was found alive since its last heartbeat, and has not failed a suspicion since.
-    pub(crate) spared: bool,
+    pub(crate) second_chance: bool,
     /// Whether this agent assigned the child cluster's name or epoch.
     pub(crate) native: bool,
     /// The child cluster's name and epoch before the last grant.
@@ -158,7 +161,7 @@ pub(crate) struct Child {
 #[derive(Clone, Debug)]
 pub(crate) struct DeliveryState {
     /// Send times of agent heartbeats and pushes to it.
-    pub(crate) words: Words,
+    pub(crate) send_times: SendTimes,
     /// The last round-trip time.
     pub(crate) rtt: Duration,
     /// Cumulative acknowledgement of pushed records.
@@ -166,32 +169,32 @@ pub(crate) struct DeliveryState {
     /// The last push: highest record number, time, and number of attempts.
     pub(crate) push: Option<(u32, Time, u8)>,
     /// Number of the last snapshot sent to it.
-    pub(crate) roll: u8,
+    pub(crate) snapshot: u8,
     /// Whether it reported that it has no base for a snapshot delta.
-    pub(crate) lacks_roll: bool,
+    pub(crate) lacks_snapshot: bool,
     /// When the key table was last sent to it.
     pub(crate) keys_at: Option<Time>,
 }
 
-impl Child {
+impl MemberState {
     pub(crate) fn new(now: Time) -> Self {
         Self {
-            heard: now,
+            last_received: now,
             seq: 0,
             reached: now,
             probed: now,
-            trial: None,
-            acquitted: 0,
-            spared: false,
+            suspicion: None,
+            pongs_without_heartbeat: 0,
+            second_chance: false,
             native: false,
             before: None,
             delivery: DeliveryState {
-                words: Words::new(now),
+                send_times: SendTimes::new(now),
                 rtt: Duration::ZERO,
                 acked: 0,
                 push: None,
-                roll: 0,
-                lacks_roll: true,
+                snapshot: 0,
+                lacks_snapshot: true,
                 keys_at: None,
             },
         }
@@ -201,24 +204,24 @@ impl Child {
     pub(crate) fn echo(&self, now: Time) -> Echo {
         Echo {
             number: self.seq,
-            dwell: now.since(self.heard),
+            dwell: now.since(self.last_received),
         }
     }
 
     /// When it was last known to be alive.
-    pub(crate) fn lived(&self) -> Time {
-        self.heard.max(self.reached)
+    pub(crate) fn last_alive(&self) -> Time {
+        self.last_received.max(self.reached)
     }
 
     /// Selects the eviction timeout, depending on whether it has sent a heartbeat yet.
-    pub(crate) const fn patience(&self, (heard, new): (Duration, Duration)) -> Duration {
-        if self.seq == 0 { new } else { heard }
+    pub(crate) const fn timeout(&self, (known, new): (Duration, Duration)) -> Duration {
+        if self.seq == 0 { new } else { known }
     }
 }
 
 /// The suspicion against a silent member, which ends in acquittal or eviction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Trial {
+pub(crate) struct MemberSuspicion {
     pub(crate) began: Time,
     /// Whether the direct pings failed.
     pub(crate) unanswered: bool,
@@ -236,7 +239,7 @@ pub(crate) enum Phase {
         sides: BTreeMap<u8, (u32, u32)>,
     },
     /// The agent has requested the next epoch from the parent.
-    Asking(Request),
+    Asking(EpochRequest),
     /// The agent has asked a sibling to absorb all members.
     Merging {
         into: Contact,
@@ -247,11 +250,11 @@ pub(crate) enum Phase {
 
 /// Purpose of an epoch request to the parent.
 #[derive(Clone, Debug)]
-pub(crate) enum Request {
+pub(crate) enum EpochRequest {
     /// These slots move to a new sibling with the given agent.
-    Split { away: Vec<u8>, sibling: Seat },
+    Split { away: Vec<u8>, sibling: MemberEntry },
     /// This cluster absorbs the members of a sibling.
     Absorb { other: Box<Merge>, from: NodeId },
     /// This member takes over the role.
-    Yield { to: Seat },
+    Transfer { to: MemberEntry },
 }

@@ -5,45 +5,45 @@ use std::time::Duration;
 use opus_core::{Contact, NodeId, Time};
 
 /// Capacity of each contact list of a search. Overflow: the oldest is dropped.
-pub(crate) const SEEK_MAX: usize = 64;
+pub(crate) const SEARCH_CONTACTS_MAX: usize = 64;
 
 /// How long a search skips a peer that timed out.
-const PASSED_OVER: Duration = Duration::from_secs(5);
+const SKIP_FOR: Duration = Duration::from_secs(5);
 
 /// A join search in progress.
 #[derive(Clone, Debug)]
-pub(crate) struct Seek {
+pub(crate) struct JoinSearch {
     /// When a member of a tree last replied.
     pub(crate) silent_since: Time,
     /// When the last redirect arrived.
-    pub(crate) led_at: Option<Time>,
+    pub(crate) redirected_at: Option<Time>,
     /// Stack of contacts to ask, each with the level of its cluster.
     pub(crate) next: Vec<(Contact, u8)>,
     /// The peer whose reply is pending.
     pub(crate) asked: Option<NodeId>,
     /// The last contact and level asked while this node had no coordinate.
-    pub(crate) blindly: Option<(Contact, u8)>,
+    pub(crate) asked_without_position: Option<(Contact, u8)>,
     pub(crate) hops: u8,
     /// How often external hints have extended the search.
     pub(crate) named: u8,
     /// Whether the search was already extended to wait for the directory.
     pub(crate) waited: bool,
     /// Contacts set aside by a redirect, as a fallback if it leads to silent peers. At most
-    /// [`SEEK_MAX`].
+    /// [`SEARCH_CONTACTS_MAX`].
     pub(crate) rest: Vec<(Contact, u8)>,
-    /// Peers that timed out, with the time. At most [`SEEK_MAX`].
+    /// Peers that timed out, with the time. At most [`SEARCH_CONTACTS_MAX`].
     pub(crate) silent: Vec<(NodeId, Time)>,
 }
 
-impl Seek {
+impl JoinSearch {
     /// Starts a search with a stack of contacts.
     pub(crate) const fn new(now: Time, next: Vec<(Contact, u8)>) -> Self {
         Self {
             silent_since: now,
-            led_at: None,
+            redirected_at: None,
             next,
             asked: None,
-            blindly: None,
+            asked_without_position: None,
             hops: 0,
             named: 0,
             waited: false,
@@ -56,7 +56,7 @@ impl Seek {
     pub(crate) fn give_up(&mut self, now: Time) -> Option<NodeId> {
         let asked = self.asked.take()?;
         self.silent.retain(|(peer, _)| *peer != asked);
-        if self.silent.len() >= SEEK_MAX {
+        if self.silent.len() >= SEARCH_CONTACTS_MAX {
             self.silent.remove(0);
         }
         self.silent.push((asked, now));
@@ -69,9 +69,9 @@ impl Seek {
     }
 
     /// Whether `peer` timed out recently.
-    pub(crate) fn passes_over(&self, now: Time, peer: NodeId) -> bool {
+    pub(crate) fn skips(&self, now: Time, peer: NodeId) -> bool {
         let mut silent = self.silent.iter();
-        silent.any(|(id, at)| *id == peer && now.since(*at) < PASSED_OVER)
+        silent.any(|(id, at)| *id == peer && now.since(*at) < SKIP_FOR)
     }
 
     /// Takes the next contact to ask. Each dead contact costs seconds, so connected peers come
@@ -82,12 +82,12 @@ impl Seek {
         failed: bool,
         is_connected: impl Fn(NodeId) -> bool,
     ) -> Option<(Contact, u8)> {
-        if failed && self.next.iter().all(|it| self.passes_over(now, it.0.id)) {
+        if failed && self.next.iter().all(|it| self.skips(now, it.0.id)) {
             self.next = std::mem::take(&mut self.rest);
             self.hops = 0;
         }
         let mut next = std::mem::take(&mut self.next);
-        next.retain(|(contact, _)| !self.passes_over(now, contact.id));
+        next.retain(|(contact, _)| !self.skips(now, contact.id));
         let by_chance = next.last().is_some_and(|(_, at)| *at == 0);
         let connected = next
             .iter()
@@ -98,9 +98,9 @@ impl Seek {
             self.next = next;
             return Some(taken);
         }
-        let passes_over = |peer| self.passes_over(now, peer);
+        let skips = |peer| self.skips(now, peer);
         let mut rest = self.rest.iter();
-        let known = rest.rposition(|(it, _)| is_connected(it.id) && !passes_over(it.id));
+        let known = rest.rposition(|(it, _)| is_connected(it.id) && !skips(it.id));
         let taken = match known.filter(|_| failed) {
             Some(at) => Some(self.rest.remove(at)),
             None => next.pop(),
@@ -109,11 +109,11 @@ impl Seek {
         taken
     }
 
-    /// Follows a redirect: `whom` becomes the stack of contacts.
-    pub(crate) fn follow(&mut self, whom: Vec<(Contact, u8)>) {
-        let left = std::mem::replace(&mut self.next, whom);
+    /// Follows a redirect: `peer` becomes the stack of contacts.
+    pub(crate) fn follow(&mut self, peer: Vec<(Contact, u8)>) {
+        let left = std::mem::replace(&mut self.next, peer);
         self.rest.extend(left);
-        let over = self.rest.len().saturating_sub(SEEK_MAX);
+        let over = self.rest.len().saturating_sub(SEARCH_CONTACTS_MAX);
         self.rest.drain(..over);
     }
 
@@ -123,7 +123,7 @@ impl Seek {
             self.rest.retain(|(known, _)| known.id != contact.id);
             self.rest.push((contact.clone(), 0));
         }
-        let over = self.rest.len().saturating_sub(SEEK_MAX);
+        let over = self.rest.len().saturating_sub(SEARCH_CONTACTS_MAX);
         self.rest.drain(..over);
     }
 }

@@ -7,25 +7,25 @@ use opus_core::{NodeId, Time, pack::Few};
 use crate::{
     Definition, Message, Refusal,
     aggregate::{KeyId, KeySpec, Sample, Summary, Urgency},
+    collector::first_8,
     ctx::Ctx,
     timer::Timer,
-    track::first_8,
     wire::Specs,
 };
 
 /// Keys below this number are well known and never expire.
-const KEPT: u16 = 64;
+const WELL_KNOWN_KEYS: u16 = 64;
 
 /// Schedules the flooding of the key table and the expiry of unused keys.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct KeyCare {
+pub(crate) struct KeySync {
     /// At the root: when each key was first seen without values.
     unused: BTreeMap<KeyId, Time>,
     /// When the table was last sent to all neighbours.
-    told: Option<Time>,
+    flooded_at: Option<Time>,
 }
 
-impl KeyCare {
+impl KeySync {
     pub(crate) fn on_spec(&mut self, ctx: &mut Ctx, now: Time, id: u64, key: KeyId, spec: KeySpec) {
         let me = ctx.id();
         let known = ctx.keys.get(key).copied();
@@ -33,7 +33,7 @@ impl KeyCare {
             _ if key == KeyId::MEMBERS => Refusal::BuiltIn,
             (Err(error), _) => Refusal::Spec(error),
             (Ok(_), Some(known)) if known.owner != me && !known.gone => Refusal::Owned(known.owner),
-            (Ok(_), known) if known.is_none_or(|it| it.gone) && !ctx.keys.has_room() => {
+            (Ok(_), known) if known.is_none_or(|it| it.gone) && !ctx.keys.has_capacity() => {
                 Refusal::KeysFull
             }
             (Ok(spec), known) => {
@@ -71,17 +71,17 @@ impl KeyCare {
             return;
         }
         ctx.values.on_keys_changed(now, &changed);
-        for post in ctx.tree.posts.values_mut() {
+        for role in ctx.tree.roles.values_mut() {
             for &key in &changed {
-                post.track.change_key(key, ctx.keys.spec(key).is_some());
+                role.collector.change_key(key, ctx.keys.spec(key).is_some());
             }
         }
         for level in ctx.tree.membership_levels() {
             if let Some(membership) = ctx.tree.membership_mut(level) {
-                membership.link.change_keys(&changed);
+                membership.uplink.change_keys(&changed);
             }
         }
-        let next = self.told.map(|at| at + ctx.config.heartbeat);
+        let next = self.flooded_at.map(|at| at + ctx.config.heartbeat);
         match next.filter(|next| *next > now) {
             Some(next) => ctx.timers.set_earliest(Timer::Keys, next),
             None => self.flood(ctx, now, from),
@@ -90,7 +90,7 @@ impl KeyCare {
 
     /// Sends the table to all neighbours except `from`. Callers limit this to once per heartbeat.
     pub(crate) fn flood(&mut self, ctx: &mut Ctx, now: Time, from: Option<NodeId>) {
-        self.told = Some(now);
+        self.flooded_at = Some(now);
         ctx.timers.clear(Timer::Keys);
         let (me, specs) = (ctx.id(), table_message(ctx));
         for to in ctx.tree.neighbours() {
@@ -116,17 +116,18 @@ impl KeyCare {
     /// Drops old tombstones. At the root, also expires keys that have had no value for too long.
     pub(crate) fn expire_keys(&mut self, ctx: &mut Ctx, now: Time) {
         ctx.keys.sweep(now);
-        let top = ctx.tree.posts.last_key_value();
+        let top = ctx.tree.roles.last_key_value();
         let top = top.filter(|(level, _)| ctx.tree.is_root(**level));
-        let Some((_, post)) = top else {
+        let Some((_, role)) = top else {
             self.unused.clear();
             return;
         };
-        let nobody = |(key, spec): &(KeyId, &KeySpec)| {
-            let record = post.record(now, true, *key, spec);
-            key.0 >= KEPT && record.is_none_or(|record| record.count + record.missing == 0)
+        let is_unused = |(key, spec): &(KeyId, &KeySpec)| {
+            let record = role.record(now, true, *key, spec);
+            key.0 >= WELL_KNOWN_KEYS
+                && record.is_none_or(|record| record.count + record.missing == 0)
         };
-        let unused: Vec<KeyId> = ctx.keys.iter().filter(nobody).map(|it| it.0).collect();
+        let unused: Vec<KeyId> = ctx.keys.iter().filter(is_unused).map(|it| it.0).collect();
         self.unused.retain(|key, _| unused.contains(key));
         for key in unused {
             let since = *self.unused.entry(key).or_insert(now);
@@ -145,12 +146,12 @@ impl KeyCare {
 }
 
 pub(crate) fn on_set(ctx: &mut Ctx, now: Time, id: u64, key: KeyId, sample: Sample) {
-    let room = ctx.values.has_capacity_for(key);
+    let has_capacity = ctx.values.has_capacity_for(key);
     let spec = ctx.keys.spec(key);
     let fits = spec.is_none_or(|spec| Summary::of(&sample, first_8(ctx.id()), spec).is_some());
     let refusal = match key {
         KeyId::MEMBERS => Some(Refusal::BuiltIn),
-        _ if !room => Some(Refusal::KeysFull),
+        _ if !has_capacity => Some(Refusal::KeysFull),
         _ if !fits => Some(Refusal::Sample),
         _ => None,
     };

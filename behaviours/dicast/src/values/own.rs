@@ -2,14 +2,14 @@
 
 use opus_core::{FlatMap, Time};
 
-use crate::aggregate::{KEYS_MAX, KeyId, Past, Sample};
+use crate::aggregate::{KEYS_MAX, KeyId, Sample, ValueHistory};
 
 /// This node's current values, and their recent history for audits.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct OwnValues {
     /// At most [`KEYS_MAX`]. Overflow: the command is refused.
     samples: FlatMap<KeyId, Sample>,
-    history: Past,
+    history: ValueHistory,
 }
 
 impl OwnValues {
@@ -48,7 +48,7 @@ impl OwnValues {
         self.samples.len() < KEYS_MAX || self.samples.contains_key(&key)
     }
 
-    pub(crate) const fn history(&self) -> &Past {
+    pub(crate) const fn history(&self) -> &ValueHistory {
         &self.history
     }
 }

@@ -7,9 +7,9 @@ use opus_core::Time;
 use super::pacing::down_width;
 use crate::{
     aggregate::{Answer, KeyId, KeySpec, NODES_MAX, Origin, Record, Summary},
+    collector::first_8,
     ctx::Ctx,
-    track::first_8,
-    tree::role::{LOST, Post},
+    tree::role::{AgentRole, TREE_SIZE_LIFETIME},
 };
 
 /// The part of the tree that a query covers.
@@ -34,7 +34,7 @@ pub enum Scope {
     Root,
 }
 
-impl Post {
+impl AgentRole {
     /// Returns the cluster's record of a key. If it is the `root` of a partition, the uncounted
     /// nodes of the former tree are reported as missing.
     pub(crate) fn record(
@@ -44,11 +44,13 @@ impl Post {
         key: KeyId,
         spec: &KeySpec,
     ) -> Option<Record> {
-        let mut record = self.track.record(now, key, spec)?;
-        if let Some((whole, _)) = self.lost.filter(|(_, until)| root && now < *until) {
-            let members = self.track.record(now, KeyId::MEMBERS, &KeySpec::MEMBERS)?;
+        let mut record = self.collector.record(now, key, spec)?;
+        if let Some((tree_size, _)) = self.lost.filter(|(_, until)| root && now < *until) {
+            let members = self
+                .collector
+                .record(now, KeyId::MEMBERS, &KeySpec::MEMBERS)?;
             let known = members.count + members.missing;
-            record.missing = (record.missing + whole.saturating_sub(known)).min(NODES_MAX);
+            record.missing = (record.missing + tree_size.saturating_sub(known)).min(NODES_MAX);
         }
         Some(record)
     }
@@ -65,22 +67,22 @@ pub(crate) fn answer(ctx: &Ctx, now: Time, key: KeyId, scope: Scope) -> Option<A
         Scope::Above(level) => Some(level),
         Scope::Root => None,
     };
-    let mut posts = ctx.tree.posts.iter();
-    let post = match level {
-        Some(level) => ctx.tree.posts.get(&level),
-        None => posts
+    let mut roles = ctx.tree.roles.iter();
+    let role = match level {
+        Some(level) => ctx.tree.roles.get(&level),
+        None => roles
             .next_back()
             .filter(|(level, _)| ctx.tree.is_root(**level))
             .map(|it| it.1),
     };
-    if let Some(post) = post {
-        let root = ctx.tree.is_root(post.view.level);
-        let record = post.record(now, root, key, spec)?;
+    if let Some(role) = role {
+        let root = ctx.tree.is_root(role.view.level);
+        let record = role.record(now, root, key, spec)?;
         return Answer::of(&record, 0.0, spec);
     }
-    let held = ctx.tree.leaf.as_ref()?.link.inbox.get(key, level)?;
-    let width = down_width(&held.down, spec);
-    held.down.answer(now.since(held.at), width, spec)
+    let received = ctx.tree.leaf.as_ref()?.uplink.inbox.get(key, level)?;
+    let width = down_width(&received.down, spec);
+    received.down.answer(now.since(received.at), width, spec)
 }
 
 /// Returns the value of a sibling, which is a fellow member or a cluster.
@@ -91,20 +93,20 @@ fn sibling_value(
     spec: &KeySpec,
     (level, slot): (u8, u8),
 ) -> Option<Answer> {
-    if let Some(post) = ctx.tree.posts.get(&level.checked_add(1)?) {
-        let record = post.record_of(now, slot, key, spec)?;
+    if let Some(role) = ctx.tree.roles.get(&level.checked_add(1)?) {
+        let record = role.record_of(now, slot, key, spec)?;
         return Answer::of(&record, 0.0, spec);
     }
-    let link = &ctx.tree.leaf.as_ref()?.link;
+    let uplink = &ctx.tree.leaf.as_ref()?.uplink;
     if level == 0 {
-        return link.roll.answer(now, key, slot, spec);
+        return uplink.snapshot.answer(now, key, slot, spec);
     }
     let origin = Origin {
         level,
         slot: slot.checked_add(1)?,
-        beside: true,
+        is_sibling: true,
     };
-    let down = link.inbox.beside.get(now, key, origin)?;
+    let down = uplink.inbox.siblings.get(now, key, origin)?;
     let width = down_width(&down, spec);
     down.answer(Duration::ZERO, width, spec)
 }
@@ -115,24 +117,24 @@ pub(crate) fn sibling_answers(ctx: &Ctx, now: Time, key: KeyId) -> Vec<((u8, u8)
         return Vec::new();
     };
     let mut named: BTreeSet<(u8, u8)> = BTreeSet::new();
-    for (level, post) in &ctx.tree.posts {
-        let slots = post.view.roster.iter();
+    for (level, role) in &ctx.tree.roles {
+        let slots = role.view.roster.iter();
         named.extend(slots.map(|(slot, _)| (level - 1, slot)));
     }
     if let Some(leaf) = &ctx.tree.leaf {
-        named.extend(leaf.link.roll.slots(key).map(|slot| (0, slot)));
-        let beside = leaf
-            .link
+        named.extend(leaf.uplink.snapshot.slots(key).map(|slot| (0, slot)));
+        let siblings = leaf
+            .uplink
             .inbox
-            .beside
+            .siblings
             .iter(now)
             .filter(|it| it.key() == key);
-        let origins = beside.map(|down| down.origin());
+        let origins = siblings.map(|down| down.origin());
         named.extend(origins.map(|origin| (origin.level, origin.slot - 1)));
     }
-    let answers = named.into_iter().filter_map(|whose| {
-        let answer = sibling_value(ctx, now, key, spec, whose)?;
-        Some((whose, answer))
+    let answers = named.into_iter().filter_map(|key_and_origin| {
+        let answer = sibling_value(ctx, now, key, spec, key_and_origin)?;
+        Some((key_and_origin, answer))
     });
     answers.collect()
 }
@@ -140,27 +142,29 @@ pub(crate) fn sibling_answers(ctx: &Ctx, now: Time, key: KeyId) -> Vec<((u8, u8)
 /// Remembers the size of the tree. A new agent may withdraw its predecessor's records and lose
 /// its parent before it has new ones.
 pub(crate) fn remember_tree_size(ctx: &mut Ctx, now: Time) {
-    ctx.tree.whole_known = tree_size(ctx, now);
+    ctx.tree.known_size = tree_size(ctx, now);
 }
 
 /// Returns the latest known size of the tree including missing nodes, and the expiry time of
 /// that knowledge.
 pub(crate) fn tree_size(ctx: &Ctx, now: Time) -> Option<(u64, Time)> {
-    let ours = ctx.tree.posts.last_key_value();
+    let ours = ctx.tree.roles.last_key_value();
     let root = ours.filter(|(level, _)| ctx.tree.is_root(**level));
-    let record = root.and_then(|(_, post)| {
-        let record = post.record(now, true, KeyId::MEMBERS, &KeySpec::MEMBERS)?;
+    let record = root.and_then(|(_, role)| {
+        let record = role.record(now, true, KeyId::MEMBERS, &KeySpec::MEMBERS)?;
         Some(record.count + record.missing)
     });
     let levels = ctx.tree.membership_levels().into_iter().rev();
-    let mut told = levels.filter_map(|level| {
-        let inbox = &ctx.tree.membership(level)?.link.inbox;
-        let held = inbox.get(KeyId::MEMBERS, None)?;
-        Some(held.down.count() + held.down.missing())
+    let mut received = levels.filter_map(|level| {
+        let inbox = &ctx.tree.membership(level)?.uplink.inbox;
+        let received = inbox.get(KeyId::MEMBERS, None)?;
+        Some(received.down.count() + received.down.missing())
     });
-    let nodes = record.or_else(|| told.next());
-    let known = ctx.tree.whole_known.filter(|(_, until)| now < *until);
-    nodes.map(|nodes| (nodes, now + LOST)).or(known)
+    let nodes = record.or_else(|| received.next());
+    let known = ctx.tree.known_size.filter(|(_, until)| now < *until);
+    nodes
+        .map(|nodes| (nodes, now + TREE_SIZE_LIFETIME))
+        .or(known)
 }
 
 fn own_value(ctx: &Ctx, key: KeyId, spec: &KeySpec) -> Option<Answer> {

@@ -8,27 +8,28 @@ use super::widths::senders;
 use crate::{
     Message,
     aggregate::{
-        Item, KeyId, KeySpec, Record, Report, Reporter, Sample, Source, Urgency, Verdict, budget,
+        Item, ItemSource, KeyId, KeySpec, Record, Report, ReportResult, Reporter, Sample, Urgency,
+        budget,
     },
     ctx::Ctx,
     decide,
-    label::Marks,
+    label::MemberFlags,
     timer::Timer,
-    wire::Beat,
+    wire::Heartbeat,
 };
 
 /// Time for which an agent batches changes of eager keys, and of other exact keys. Approximate keys
 /// wait for the next heartbeat, because immediate reports would dominate the traffic of upper
 /// agents.
-const GATHER_EAGER: Duration = Duration::from_millis(50);
+const BATCH_EAGER: Duration = Duration::from_millis(50);
 
-const GATHER_LAZY: Duration = Duration::from_millis(100);
+const BATCH_LAZY: Duration = Duration::from_millis(100);
 
 /// Transmissions of an urgent heartbeat.
 const TRIES: u8 = 3;
 
 /// Time for which a new agent waits for its members' reports before it reports for its cluster.
-const SPEAK_AFTER: Duration = Duration::from_secs(1);
+const FIRST_REPORT_DELAY: Duration = Duration::from_secs(1);
 
 /// The current value of a key, ready to report.
 struct Current {
@@ -49,8 +50,8 @@ impl Current {
             key: self.key,
             spec: &self.spec,
             source: match &self.value {
-                CurrentValue::Own(sample) => Source::Own(sample),
-                CurrentValue::Cluster(record) => Source::Cluster(record),
+                CurrentValue::Own(sample) => ItemSource::Own(sample),
+                CurrentValue::Cluster(record) => ItemSource::Cluster(record),
             },
             wait: self.wait,
         }
@@ -61,20 +62,20 @@ impl Current {
 /// awaits its members' reports, because the parent's records are better until then.
 fn current_values(ctx: &Ctx, now: Time, level: u8) -> Option<Vec<Current>> {
     let height = ctx.tree.height().unwrap_or(level);
-    let post = ctx.tree.posts.get(&(level - 1)).filter(|_| level > 1);
-    if post.is_some_and(|post| now.since(post.since) < SPEAK_AFTER) {
+    let role = ctx.tree.roles.get(&(level - 1)).filter(|_| level > 1);
+    if role.is_some_and(|role| now.since(role.since) < FIRST_REPORT_DELAY) {
         return None;
     }
     let senders = senders(height);
     let current = ctx.keys.iter().filter_map(|(key, spec)| {
-        let value = match post {
+        let value = match role {
             None => CurrentValue::Own(ctx.values.get(key)?.clone()),
-            Some(post) => {
-                let record = post.track.record(now, key, spec)?;
+            Some(role) => {
+                let record = role.collector.record(now, key, spec)?;
                 #[cfg(test)]
-                let record = ctx.lie.get().of_cluster(record);
-                let nobody = record.count == 0 && record.missing == 0;
-                (!nobody).then_some(CurrentValue::Cluster(record))?
+                let record = ctx.misreport.get().of_cluster(record);
+                let is_empty = record.count == 0 && record.missing == 0;
+                (!is_empty).then_some(CurrentValue::Cluster(record))?
             }
         };
         let age = spec.age_max.as_secs_f64();
@@ -97,59 +98,59 @@ pub(crate) fn send_heartbeat(ctx: &mut Ctx, now: Time, level: u8) {
 
 /// `tries` is the number of unacknowledged earlier transmissions.
 fn transmit_heartbeat(ctx: &mut Ctx, now: Time, level: u8, tries: u8) {
-    let below = ctx.tree.posts.get(&(level - 1)).map(|post| &post.view);
+    let below = ctx.tree.roles.get(&(level - 1)).map(|role| &role.view);
     let size = below.map_or(1, |view| view.roster.size());
     let child = below.map(|view| view.cluster);
-    let marks = match level {
-        1 => Marks::of(ctx.is_fit()),
+    let flags = match level {
+        1 => MemberFlags::of(ctx.is_fit()),
         _ => ctx.flags_of_role(level - 1),
     };
     let place = below.map_or(ctx.me.place, |view| {
-        decide::centre(view.roster.iter().map(|(_, seat)| seat.place))
+        decide::centre(view.roster.iter().map(|(_, entry)| entry.place))
     });
     let keys = ctx.keys.digest();
     let current = current_values(ctx, now, level);
     let Some(membership) = ctx.tree.membership_mut(level) else {
         return;
     };
-    let link = &mut membership.link;
-    link.sync(&membership.view);
+    let uplink = &mut membership.uplink;
+    uplink.sync(&membership.view);
     let current = current.as_deref().map(|current| {
         let items = current.iter().map(Current::item);
         items.collect::<Vec<_>>()
     });
     let due =
-        |item: &Item<'_>| item.spec.urgency == Urgency::Eager && link.reporter.is_due(now, item);
+        |item: &Item<'_>| item.spec.urgency == Urgency::Eager && uplink.reporter.is_due(now, item);
     let urgent = tries > 0 || current.iter().flatten().any(due);
-    let seq = link.words.say(now);
+    let seq = uplink.send_times.record_send(now);
     let report = current.map(|items| Report {
-        beat: seq,
-        ..link.reporter.compose(now, &items)
+        number: seq,
+        ..uplink.reporter.compose(now, &items)
     });
     if urgent {
-        link.unheard = Some((seq, tries + 1));
+        uplink.unacknowledged = Some((seq, tries + 1));
     }
-    let beat = Beat {
+    let heartbeat = Heartbeat {
         tag: membership.view.cluster.tag(),
         slot: membership.slot,
         seq,
         size,
-        marks,
-        place: link.place_to_tell(place),
+        flags,
+        place: uplink.place_to_report(place),
         child,
         keys,
-        echo: link.echo(now),
-        pushed: link.inbox.pushed,
+        echo: uplink.echo(now),
+        pushed: uplink.inbox.pushed,
         urgent,
-        lacks_roll: level == 1 && link.roll.number() == 0,
+        lacks_snapshot: level == 1 && uplink.snapshot.number() == 0,
         report,
     };
-    let rtt = link.patience();
+    let rtt = uplink.retransmission_timeout();
     let agent = membership.view.agent.clone();
     if urgent {
         ctx.timers.set_earliest(Timer::Report(level), now + rtt);
     }
-    ctx.send_to(now, &agent, Message::Beat(beat));
+    ctx.send_to(now, &agent, Message::Heartbeat(heartbeat));
 }
 
 /// Sends an early heartbeat to the agent at `level` if a value is due.
@@ -157,17 +158,17 @@ pub(crate) fn on_report_due(ctx: &mut Ctx, now: Time, level: u8) {
     let Some(membership) = ctx.tree.membership(level) else {
         return;
     };
-    match membership.link.unheard {
+    match membership.uplink.unacknowledged {
         Some((_, tries)) if tries < TRIES => return transmit_heartbeat(ctx, now, level, tries),
         Some(_) => {
             if let Some(membership) = ctx.tree.membership_mut(level) {
-                membership.link.unheard = None;
+                membership.uplink.unacknowledged = None;
             }
         }
         None => {}
     }
     let current = current_values(ctx, now, level).unwrap_or_default();
-    let reporter = ctx.tree.membership(level).map(|it| &it.link.reporter);
+    let reporter = ctx.tree.membership(level).map(|it| &it.uplink.reporter);
     let due =
         |current: &Current| reporter.is_some_and(|reporter| reporter.is_due(now, &current.item()));
     let withdrawn = |reporter: &Reporter| {
@@ -189,29 +190,31 @@ pub(crate) fn on_report(
     report: &Report,
     transit: Duration,
 ) {
-    let (posts, keys) = (&mut ctx.tree.posts, &ctx.keys);
-    let Some(post) = posts.get_mut(&level) else {
+    let (roles, keys) = (&mut ctx.tree.roles, &ctx.keys);
+    let Some(role) = roles.get_mut(&level) else {
         return;
     };
-    let Some(seat) = post.view.roster.get(slot) else {
+    let Some(entry) = role.view.roster.get(slot) else {
         return;
     };
-    let track = &mut post.track;
-    let term = track.term(seat);
+    let collector = &mut role.collector;
+    let term = collector.term(entry);
     let spec_of = |key| keys.spec(key);
-    let outcome = track.slots.apply(slot, now, term, report, transit, spec_of);
+    let outcome = collector
+        .slots
+        .apply(slot, now, term, report, transit, spec_of);
     if outcome.new_term {
-        track.grants.on_new_term(slot);
+        collector.grants.on_new_term(slot);
     }
-    if outcome.verdict == Verdict::Fresh {
-        track.grants.on_confirmed(slot, report.round);
-        track.on_reported(now, slot, from, term);
+    if outcome.result == ReportResult::Fresh {
+        collector.grants.on_confirmed(slot, report.round);
+        collector.on_reported(now, slot, from, term);
     }
-    let lacks = outcome.verdict == Verdict::Gap
-        || outcome.verdict != Verdict::Ignored && track.slots.is_awaited(slot);
-    let tag = post.view.cluster.tag();
+    let lacks = outcome.result == ReportResult::Gap
+        || outcome.result != ReportResult::Ignored && collector.slots.is_awaited(slot);
+    let tag = role.view.cluster.tag();
     if lacks {
-        ctx.send(now, from, Message::Full(tag));
+        ctx.send(now, from, Message::GetFullReport(tag));
     }
     on_changed(ctx, now, level, &outcome.changed);
 }
@@ -224,19 +227,19 @@ fn on_changed(ctx: &mut Ctx, now: Time, level: u8, changed: &[KeyId]) {
     let specs = || changed.iter().filter_map(|key| ctx.keys.spec(*key));
     let eager = specs().any(|spec| spec.urgency == Urgency::Eager);
     let exact = specs().any(|spec| !spec.is_approximate());
-    let gather = if eager { GATHER_EAGER } else { GATHER_LAZY };
+    let delay = if eager { BATCH_EAGER } else { BATCH_LAZY };
     let top = ctx
         .tree
-        .posts
+        .roles
         .get(&level)
-        .is_some_and(|post| post.up.is_none());
+        .is_some_and(|role| role.up.is_none());
     if !top && (eager || exact) {
         ctx.timers
-            .set_earliest(Timer::Report(level + 1), now + gather);
+            .set_earliest(Timer::Report(level + 1), now + delay);
     }
     // Lazy records of a non-root cluster go down with the next heartbeat.
     if top || eager {
-        ctx.timers.set_earliest(Timer::Push(level), now + gather);
+        ctx.timers.set_earliest(Timer::Push(level), now + delay);
     }
 }
 
@@ -246,7 +249,7 @@ pub(crate) fn on_get_full_report(ctx: &mut Ctx, now: Time, from: NodeId, tag: u1
         return;
     };
     if let Some(membership) = ctx.tree.membership_mut(level) {
-        membership.link.reporter.on_asked();
+        membership.uplink.reporter.on_asked();
         send_heartbeat(ctx, now, level);
     }
 }

@@ -7,26 +7,26 @@ use std::time::Duration;
 
 use opus_core::Time;
 
-use super::pacing::{ALONG, SELDOM, stands, stands_in_value};
+use super::pacing::{INTERVAL_ALONE, INTERVAL_PIGGYBACKED, is_current, is_value_current};
 use crate::{
     aggregate::{Down, KeyId, KeySpec, Origin, Record},
     ctx::Ctx,
-    tree::role::Post,
+    tree::role::AgentRole,
 };
 
 /// Sibling tolerance from which no sibling records are sent, because any value would satisfy it.
-const NO_SHARE: f32 = 1.0;
+const TOLERANCE_UNBOUNDED: f32 = 1.0;
 
 /// Maximum delay before members learn of a small change in a sibling's node count.
-const AFTER_ALL: Duration = Duration::from_secs(300);
+const MINOR_CHANGE_DELAY: Duration = Duration::from_secs(300);
 
-impl Post {
+impl AgentRole {
     /// Returns the origin under which a child's record is published.
     const fn origin_of(&self, slot: u8) -> Origin {
         Origin {
             level: self.view.level.saturating_sub(1),
             slot: slot.saturating_add(1),
-            beside: true,
+            is_sibling: true,
         }
     }
 
@@ -38,77 +38,83 @@ impl Post {
         key: KeyId,
         spec: &KeySpec,
     ) -> Option<Record> {
-        let mut widths = self.track.grants.all_assumed(key);
+        let mut widths = self.collector.grants.all_assumed(key);
         let width = widths.nth(usize::from(slot)).unwrap_or(0.0);
-        let slots = &self.track.slots;
+        let slots = &self.collector.slots;
         let record = slots.record_of(slot, key, now, spec, width)?;
         (record.count > 0).then_some(record)
     }
 
     /// Iterates over the sibling records received from the parent, except that of this cluster.
-    fn told_from_above(&self, now: Time) -> impl Iterator<Item = Down> {
+    fn received_siblings(&self, now: Time) -> impl Iterator<Item = Down> {
         let level = self.view.level;
         let ours = self.up.as_ref().map(|up| up.slot.saturating_add(1));
-        let beside = self
+        let siblings = self
             .up
             .iter()
-            .flat_map(move |up| up.link.inbox.beside.iter(now));
-        beside.filter(move |down| {
+            .flat_map(move |up| up.uplink.inbox.siblings.iter(now));
+        siblings.filter(move |down| {
             let origin = down.origin();
             origin.level > level || origin.level == level && Some(origin.slot) != ours
         })
     }
 }
 
-/// Updates the published sibling records if they are due. `along` is set if other records are
+/// Updates the published sibling records if they are due. `piggybacked` is set if other records are
 /// being pushed anyway.
-pub(super) fn refresh_siblings(ctx: &mut Ctx, now: Time, level: u8, along: bool) {
-    let (posts, keys) = (&mut ctx.tree.posts, &ctx.keys);
-    let Some(post) = posts.get_mut(&level) else {
+pub(super) fn refresh_siblings(ctx: &mut Ctx, now: Time, level: u8, piggybacked: bool) {
+    let (roles, keys) = (&mut ctx.tree.roles, &ctx.keys);
+    let Some(role) = roles.get_mut(&level) else {
         return;
     };
-    let pause = if along { ALONG } else { SELDOM };
-    if !post.track.published.start_sibling_refresh(now, pause) {
+    let pause = if piggybacked {
+        INTERVAL_PIGGYBACKED
+    } else {
+        INTERVAL_ALONE
+    };
+    if !role.collector.published.start_sibling_refresh(now, pause) {
         return;
     }
     let mut fresh: Vec<Down> = Vec::new();
     let mut known: Vec<(KeyId, Origin)> = Vec::new();
-    let told = |whose| post.track.published.told(whose);
-    let wanted = |spec: &KeySpec| spec.sibling < NO_SHARE;
+    let sent = |key_and_origin| role.collector.published.sent(key_and_origin);
+    let wanted = |spec: &KeySpec| spec.sibling < TOLERANCE_UNBOUNDED;
     for (key, spec) in keys.iter().filter(|(_, spec)| level > 1 && wanted(spec)) {
-        for (slot, _) in post.view.roster.iter() {
-            let origin = post.origin_of(slot);
-            let Some(record) = post.record_of(now, slot, key, spec) else {
+        for (slot, _) in role.view.roster.iter() {
+            let origin = role.origin_of(slot);
+            let Some(record) = role.record_of(now, slot, key, spec) else {
                 continue;
             };
             known.push((key, origin));
-            let told = told((key, origin));
-            if told.is_none_or(|(told, at)| is_due(now, (told, at), &record, spec)) {
+            let sent = sent((key, origin));
+            if sent.is_none_or(|(sent, at)| is_due(now, (sent, at), &record, spec)) {
                 fresh.extend(Down::of(key, origin, &record, spec));
             }
         }
     }
     let known_key = |down: &Down| keys.spec(down.key()).is_some();
-    for down in post.told_from_above(now).filter(known_key) {
-        let whose = (down.key(), down.origin());
-        known.push(whose);
-        if told(whose).is_none_or(|(told, _)| !told.agrees(&down)) {
+    for down in role.received_siblings(now).filter(known_key) {
+        let key_and_origin = (down.key(), down.origin());
+        known.push(key_and_origin);
+        if sent(key_and_origin).is_none_or(|(sent, _)| !sent.agrees(&down)) {
             fresh.push(down);
         }
     }
     known.sort_unstable();
-    let unknown = post.track.published.all_beside().filter_map(|told| {
-        let whose = (told.key(), told.origin());
-        (!told.is_gone() && known.binary_search(&whose).is_err()).then_some(whose)
+    let unknown = role.collector.published.all_siblings().filter_map(|sent| {
+        let key_and_origin = (sent.key(), sent.origin());
+        (!sent.is_gone() && known.binary_search(&key_and_origin).is_err()).then_some(key_and_origin)
     });
     let unknown: Vec<_> = unknown.collect();
     // The received records are briefly empty during a full replacement, so a sibling must be
     // absent twice.
-    let before = post.track.published.replace_absent(unknown.clone());
-    let gone = unknown.iter().filter(|whose| before.contains(whose));
+    let before = role.collector.published.replace_absent(unknown.clone());
+    let gone = unknown
+        .iter()
+        .filter(|key_and_origin| before.contains(key_and_origin));
     fresh.extend(gone.map(|(key, origin)| Down::gone(*key, *origin)));
     for down in fresh {
-        post.track.published.tell(now, down);
+        role.collector.published.publish(now, down);
     }
 }
 
@@ -117,22 +123,22 @@ pub(super) fn refresh_siblings(ctx: &mut Ctx, now: Time, level: u8, along: bool)
 pub(super) fn sibling_age(
     ctx: &Ctx,
     now: Time,
-    post: &Post,
-    told: &Down,
+    role: &AgentRole,
+    sent: &Down,
     age: Duration,
 ) -> Duration {
-    let origin = told.origin();
-    let newest = if origin.level < post.view.level {
-        let spec = ctx.keys.spec(told.key());
+    let origin = sent.origin();
+    let newest = if origin.level < role.view.level {
+        let spec = ctx.keys.spec(sent.key());
         spec.and_then(|spec| {
-            let record = post.record_of(now, origin.slot - 1, told.key(), spec)?;
-            stands(told, &record, spec).then_some(record.age)
+            let record = role.record_of(now, origin.slot - 1, sent.key(), spec)?;
+            is_current(sent, &record, spec).then_some(record.age)
         })
     } else {
-        let beside = post.up.as_ref().map(|up| &up.link.inbox.beside);
-        let newest = beside.and_then(|beside| beside.get(now, told.key(), origin));
+        let siblings = role.up.as_ref().map(|up| &up.uplink.inbox.siblings);
+        let newest = siblings.and_then(|siblings| siblings.get(now, sent.key(), origin));
         newest
-            .filter(|down| down.agrees(told))
+            .filter(|down| down.agrees(sent))
             .map(|down| down.age())
     };
     newest.unwrap_or(age)
@@ -140,14 +146,14 @@ pub(super) fn sibling_age(
 
 /// Whether a sibling's published record must be replaced. Small changes of the node count wait,
 /// because a large network always has some churn.
-fn is_due(now: Time, (told, at): (&Down, Time), record: &Record, spec: &KeySpec) -> bool {
-    if stands(told, record, spec) {
+fn is_due(now: Time, (sent, at): (&Down, Time), record: &Record, spec: &KeySpec) -> bool {
+    if is_current(sent, record, spec) {
         return false;
     }
-    let few = f64::from(spec.sibling) * told.count() as f64;
+    let few = f64::from(spec.sibling) * sent.count() as f64;
     let near = |a: u64, b: u64| a.abs_diff(b) as f64 <= few;
-    let counts = near(told.count(), record.count)
-        && near(told.missing(), record.missing)
-        && near(told.double(), record.double);
-    !counts || !stands_in_value(told, record, spec) || now.since(at) >= AFTER_ALL
+    let counts = near(sent.count(), record.count)
+        && near(sent.missing(), record.missing)
+        && near(sent.double(), record.double);
+    !counts || !is_value_current(sent, record, spec) || now.since(at) >= MINOR_CHANGE_DELAY
 }

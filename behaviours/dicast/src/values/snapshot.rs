@@ -5,59 +5,63 @@ use std::time::Duration;
 use opus_core::Time;
 
 #[cfg(test)]
-use crate::misreport::Lie;
+use crate::misreport::Misreport;
 use crate::{
-    aggregate::{Roll, Values, is_told},
+    aggregate::{Snapshot, Values, is_in_snapshots},
     ctx::Ctx,
 };
 
 /// Takes the snapshot for the next agent heartbeats. Members without a recent report are
 /// omitted, because one age applies to all values.
 pub(crate) fn take_snapshot(ctx: &mut Ctx, now: Time) {
-    let lately = ctx.config.often();
+    let lately = ctx.config.gap_max();
     #[cfg(test)]
-    let lie = ctx.lie.get();
-    let (posts, keys) = (&mut ctx.tree.posts, &ctx.keys);
-    let Some(post) = posts.get_mut(&1) else {
+    let misreport = ctx.misreport.get();
+    let (roles, keys) = (&mut ctx.tree.roles, &ctx.keys);
+    let Some(role) = roles.get_mut(&1) else {
         return;
     };
-    let slots = &post.track.slots;
+    let slots = &role.collector.slots;
     let mut values = Values::default();
     let mut oldest = Duration::ZERO;
-    for (slot, _) in post.view.roster.iter() {
+    for (slot, _) in role.view.roster.iter() {
         let Some(age) = slots.age(slot, now).filter(|age| *age <= lately) else {
             continue;
         };
-        for (key, spec) in keys.iter().filter(|(_, spec)| is_told(spec)) {
+        for (key, spec) in keys.iter().filter(|(_, spec)| is_in_snapshots(spec)) {
             let held = slots.held(slot, key);
             if let Some(x) = held.and_then(|record| record.summary.number()) {
                 #[cfg(test)]
-                let x = lie.of_member(slot, x);
+                let x = misreport.of_member(slot, x);
                 values.put(key, slot, x, spec);
                 oldest = oldest.max(age);
             }
         }
     }
-    post.track.rolls.take(now, values, keys.digest(), oldest);
+    role.collector
+        .snapshots
+        .take(now, values, keys.digest(), oldest);
 }
 
 /// Returns the snapshot for the member in `slot`, unless it is up to date.
-pub(crate) fn snapshot_for(ctx: &mut Ctx, now: Time, slot: u8) -> Option<Roll> {
-    let post = ctx.tree.posts.get_mut(&1)?;
-    let child = post.children.get_mut(&slot)?;
-    let rolls = &post.track.rolls;
-    if rolls.is_empty() || !child.delivery.lacks_roll && child.delivery.roll == rolls.number() {
+pub(crate) fn snapshot_for(ctx: &mut Ctx, now: Time, slot: u8) -> Option<Snapshot> {
+    let role = ctx.tree.roles.get_mut(&1)?;
+    let child = role.children.get_mut(&slot)?;
+    let snapshots = &role.collector.snapshots;
+    if snapshots.is_empty()
+        || !child.delivery.lacks_snapshot && child.delivery.snapshot == snapshots.number()
+    {
         return None;
     }
-    let has = if child.delivery.lacks_roll {
+    let has = if child.delivery.lacks_snapshot {
         0
     } else {
-        child.delivery.roll
+        child.delivery.snapshot
     };
-    child.delivery.roll = rolls.number();
+    child.delivery.snapshot = snapshots.number();
     #[cfg(test)]
-    if ctx.lie.get() == Lie::Others {
-        return Some(rolls.lying_but_of(now, slot));
+    if ctx.misreport.get() == Misreport::Others {
+        return Some(snapshots.inflated_except(now, slot));
     }
-    Some(rolls.since(now, has))
+    Some(snapshots.since(now, has))
 }

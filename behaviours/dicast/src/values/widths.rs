@@ -20,49 +20,49 @@ use crate::{
 const FAN: u64 = 24;
 
 /// Interval between two plans.
-const PLAN: Duration = Duration::from_secs(10);
+const PLAN_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Plans the members' widths at `level` if due, and sends the unconfirmed ones.
 pub(super) fn plan_widths(ctx: &mut Ctx, now: Time, level: u8) {
     let due = ctx
         .tree
-        .posts
+        .roles
         .get(&level)
-        .is_some_and(|post| post.track.plan_at <= now);
+        .is_some_and(|role| role.collector.plan_at <= now);
     if due {
         let keys: Vec<KeyId> = ctx.keys.iter().map(|(key, _)| key).collect();
         for key in keys {
             plan_key(ctx, now, level, key);
         }
-        if let Some(post) = ctx.tree.posts.get_mut(&level) {
-            post.track.plan_at = now + PLAN;
+        if let Some(role) = ctx.tree.roles.get_mut(&level) {
+            role.collector.plan_at = now + PLAN_INTERVAL;
         }
     }
     send_widths(ctx, now, level);
 }
 
 fn plan_key(ctx: &mut Ctx, now: Time, level: u8, key: KeyId) {
-    let Some(whole) = query::answer(ctx, now, key, Scope::Root) else {
+    let Some(tree_size) = query::answer(ctx, now, key, Scope::Root) else {
         return;
     };
     let Some(height) = ctx.tree.height() else {
         return;
     };
-    let beats = u32::try_from(PLAN.as_secs()).unwrap_or(u32::MAX);
-    let (posts, keys) = (&mut ctx.tree.posts, &ctx.keys);
-    let (Some(post), Some(spec)) = (posts.get_mut(&level), keys.spec(key)) else {
+    let heartbeats = u32::try_from(PLAN_INTERVAL.as_secs()).unwrap_or(u32::MAX);
+    let (roles, keys) = (&mut ctx.tree.roles, &ctx.keys);
+    let (Some(role), Some(spec)) = (roles.get_mut(&level), keys.spec(key)) else {
         return;
     };
-    let Some(record) = post.track.record(now, key, spec) else {
+    let Some(record) = role.collector.record(now, key, spec) else {
         return;
     };
-    let steps = post.track.slots.steps(key, beats);
+    let steps = role.collector.slots.steps(key, heartbeats);
     let child_level = usize::from(level - 1);
     let exact = level == 1 && spec.exact_in_cluster;
-    let nodes = whole.count.max(1) as f64;
+    let nodes = tree_size.count.max(1) as f64;
     // Scale the model tree to the real node count.
     let full = senders(height);
-    let count = whole.count.clamp(1, NODES_MAX);
+    let count = tree_size.count.clamp(1, NODES_MAX);
     let real = full.map(|n| (n * count).div_ceil(full[0].max(1)));
     // Lower agents do not know the total weight, so a weighted mean has no filter.
     let mass = if spec.function == Function::WeightedMean {
@@ -87,20 +87,20 @@ fn plan_key(ctx: &mut Ctx, now: Time, level: u8, key: KeyId) {
             (slots.zip(widths).collect(), budget)
         }
     };
-    post.track.grants.plan(key, &targets, budget);
+    role.collector.grants.plan(key, &targets, budget);
 }
 
 fn send_widths(ctx: &mut Ctx, now: Time, level: u8) {
-    let Some(post) = ctx.tree.posts.get(&level) else {
+    let Some(role) = ctx.tree.roles.get(&level) else {
         return;
     };
-    let tag = post.view.cluster.tag();
-    let told = post.view.roster.iter().filter_map(|(slot, seat)| {
-        let (round, widths) = post.track.grants.to_tell(slot)?;
+    let tag = role.view.cluster.tag();
+    let messages = role.view.roster.iter().filter_map(|(slot, entry)| {
+        let (round, widths) = role.collector.grants.unconfirmed(slot)?;
         let widths = Few(widths);
-        Some((seat.id(), Widths { tag, round, widths }))
+        Some((entry.id(), Widths { tag, round, widths }))
     });
-    for (to, widths) in told.collect::<Vec<_>>() {
+    for (to, widths) in messages.collect::<Vec<_>>() {
         ctx.send(now, to, Message::Widths(widths));
     }
 }
@@ -108,8 +108,8 @@ fn send_widths(ctx: &mut Ctx, now: Time, level: u8) {
 pub(crate) fn on_widths(ctx: &mut Ctx, from: NodeId, widths: &Widths) {
     let level = ctx.tree.level_of_tag(widths.tag, from);
     if let Some(membership) = level.and_then(|level| ctx.tree.membership_mut(level)) {
-        membership.link.sync(&membership.view);
-        let reporter = &mut membership.link.reporter;
+        membership.uplink.sync(&membership.view);
+        let reporter = &mut membership.uplink.reporter;
         reporter.on_granted(widths.round, &widths.widths.0);
     }
 }

@@ -3,8 +3,8 @@
 use opus_core::{ClusterRef, NodeId, pack::Few, packed};
 
 use crate::{
-    aggregate::{KeyId, Row},
-    cluster::Seat,
+    aggregate::{AuditRow, KeyId},
+    cluster::MemberEntry,
 };
 
 /// Maximum number of keys in one request.
@@ -14,7 +14,7 @@ pub(crate) const AUDIT_KEYS_MAX: usize = 8;
 pub(crate) const BARRED_MAX: usize = 8;
 
 /// Asks the parent's agent for its record of a cluster, or a member for its own recent values. The
-/// reply is [`Audited`]; invalid requests get none.
+/// reply is [`AuditReply`]; invalid requests get none.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Audit {
     /// A level-1 cluster. Knowing its name and epoch counts as proof of membership.
@@ -33,16 +33,16 @@ packed!(Audit {
 
 /// The reply to [`Audit`], a few times the size of the request.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Audited {
+pub struct AuditReply {
     /// Copied from the request.
     pub cluster: ClusterRef,
     /// Copied from the request.
     pub member: bool,
     /// One row for each requested key that is a sum.
-    pub rows: Few<Row, AUDIT_KEYS_MAX>,
+    pub rows: Few<AuditRow, AUDIT_KEYS_MAX>,
 }
 
-packed!(Audited {
+packed!(AuditReply {
     cluster,
     member,
     rows
@@ -51,7 +51,7 @@ packed!(Audited {
 /// A member's accusation of its agent, sent to the parent and the deputies. It also claims the
 /// role: the parent replies with `Grant` once enough members agree.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Liar {
+pub struct Accusation {
     /// The cluster.
     pub cluster: ClusterRef,
     /// Its agent.
@@ -65,15 +65,15 @@ pub struct Liar {
     /// Whether the finding is confirmed. Otherwise it only prompts the receiver to audit too.
     pub sure: bool,
     /// The sender's entry as the prospective agent.
-    pub seat: Seat,
+    pub entry: MemberEntry,
 }
 
-packed!(Liar {
+packed!(Accusation {
     cluster,
     agent,
     rank,
     own,
     others,
     sure,
-    seat
+    entry
 });

@@ -3,28 +3,28 @@
 use opus_core::{LEVELS_MAX, Malformed};
 
 use super::{Message, Welcome};
-use crate::cluster::{Path, SEATS_MAX, Seat, View};
+use crate::cluster::{MemberEntry, Path, SEATS_MAX, View};
 
 const LEVEL: Malformed = Malformed::Invalid("level out of range");
 const SLOT: Malformed = Malformed::Invalid("invalid slot");
-const SEAT: Malformed = Malformed::Invalid("member kind does not match the cluster's level");
+const MEMBER_KIND: Malformed = Malformed::Invalid("member kind does not match the cluster's level");
 const PATH: Malformed = Malformed::Invalid("path levels are not consecutive");
 
 /// Rejects messages that no honest machine sends.
-pub(super) fn lawful(message: &Message) -> Result<(), Malformed> {
+pub(super) fn validate(message: &Message) -> Result<(), Malformed> {
     match message {
         Message::Join(join) => {
             level(join.target)?;
             level(join.at.max(1))?;
-            seat(&join.seat, join.target)
+            entry(&join.entry, join.target)
         }
-        Message::Places(places) => level(places.level),
+        Message::Redirect(redirect) => level(redirect.level),
         Message::Welcome(it) => welcome(it, None),
         Message::Grant(grant) => welcome(&grant.up, None),
-        Message::Office(office) => {
-            view(&office.view)?;
-            let above = office.view.level.saturating_add(1);
-            let up = office.up.as_ref();
+        Message::RoleTransfer(transfer) => {
+            view(&transfer.view)?;
+            let above = transfer.view.level.saturating_add(1);
+            let up = transfer.up.as_ref();
             up.map_or(Ok(()), |up| welcome(up, Some(above)))
         }
         Message::Merge(merge) => view(&merge.view),
@@ -36,46 +36,46 @@ pub(super) fn lawful(message: &Message) -> Result<(), Malformed> {
             path(it, below.max(1))
         }
         Message::Busy((at, _)) => level(*at),
-        Message::Twin(twin) => twin.add.as_ref().map_or(Ok(()), |added| seat(added, 2)),
+        Message::Reshape(reshape) => reshape.add.as_ref().map_or(Ok(()), |added| entry(added, 2)),
         Message::Takeover(takeover) => slot(takeover.slot),
-        Message::Moved(moved) => slot(moved.slot),
-        Message::Liar(liar) => seat(&liar.seat, 2),
-        Message::Renewed(renewed) => {
-            let below = renewed.path.as_ref().and_then(|path| path.0.first());
+        Message::EntryUpdate(moved) => slot(moved.slot),
+        Message::Accusation(accusation) => entry(&accusation.entry, 2),
+        Message::ViewDelta(delta) => {
+            let below = delta.path.as_ref().and_then(|path| path.0.first());
             let below = below.map_or(1, |first| first.level.saturating_sub(1));
-            renewed.lawful()?;
-            renewed
+            delta.validate()?;
+            delta
                 .path
                 .as_ref()
                 .map_or(Ok(()), |it| path(it, below.max(1)))
         }
-        Message::Beat(_)
-        | Message::Pulse(_)
-        | Message::Check(_)
-        | Message::Alive(_)
-        | Message::Accuse(_)
-        | Message::Verdict(_)
-        | Message::Ask(_)
-        | Message::AskPath(_)
-        | Message::Stranger(_)
+        Message::Heartbeat(_)
+        | Message::AgentHeartbeat(_)
+        | Message::Ping(_)
+        | Message::Pong(_)
+        | Message::IndirectPing(_)
+        | Message::PingResult(_)
+        | Message::GetView(_)
+        | Message::GetPath(_)
+        | Message::NotMember(_)
         | Message::Leave(_)
-        | Message::Claim(_)
+        | Message::RoleClaim(_)
         | Message::Fenced(_)
-        | Message::Twinned(_)
-        | Message::Poles(_)
-        | Message::Sides(_)
+        | Message::Reshaped(_)
+        | Message::SplitProbe(_)
+        | Message::SplitDelays(_)
         | Message::Merged(_)
-        | Message::Crown(_)
+        | Message::BecomeRoot(_)
         | Message::Push(_)
-        | Message::Got(_)
+        | Message::PushAck(_)
         | Message::Widths(_)
-        | Message::Full(_)
+        | Message::GetFullReport(_)
         | Message::Specs(_)
-        | Message::Kin(_)
-        | Message::Gather(_)
+        | Message::LabelCount(_)
+        | Message::Colocate(_)
         | Message::Audit(_)
-        | Message::Audited(_)
-        | Message::Compare(_) => Ok(()),
+        | Message::AuditReply(_)
+        | Message::ViewDigest(_) => Ok(()),
     }
 }
 
@@ -88,17 +88,17 @@ fn slot(slot: u8) -> Result<(), Malformed> {
 }
 
 /// Validates a member entry for a cluster of this level.
-fn seat(seat: &Seat, level: u8) -> Result<(), Malformed> {
-    (seat.child().is_some() == (level > 1))
+fn entry(entry: &MemberEntry, level: u8) -> Result<(), Malformed> {
+    (entry.child().is_some() == (level > 1))
         .then_some(())
-        .ok_or(SEAT)
+        .ok_or(MEMBER_KIND)
 }
 
 fn view(view: &View) -> Result<(), Malformed> {
     level(view.level)?;
     view.roster
         .iter()
-        .try_for_each(|(_, it)| seat(it, view.level))
+        .try_for_each(|(_, it)| entry(it, view.level))
 }
 
 /// `at` is the required level, if any.

@@ -10,41 +10,41 @@ use proptest::prelude::*;
 use super::*;
 use crate::{
     aggregate::Report,
-    cluster::{Ancestor, Roster, SEATS_MAX, Standing},
-    label::{Label, Marks},
+    cluster::{Ancestor, EntryStatus, Roster, SEATS_MAX},
+    label::{Label, MemberFlags},
 };
 
-const MARKS: Marks = Marks {
+const FLAGS: MemberFlags = MemberFlags {
     label: Some(Label([7; 16])),
-    ..Marks::of(true)
+    ..MemberFlags::of(true)
 };
 
-fn seat(index: u32, hint: usize) -> Seat {
+fn entry(index: u32, hint: usize) -> MemberEntry {
     let mut contact = Contact::bare(NodeId([u8::try_from(index).unwrap(); 32]));
     contact.hint.0 = vec![7; hint].into();
     let child = ClusterRef {
         id: u64::MAX,
         epoch: u32::MAX,
     };
-    Seat {
+    MemberEntry {
         contact,
         incarnation: u64::MAX,
         place: Place::at(opus_model::Position([-20_000_000; 3], 20_000_000, 1_000)),
-        standing: Standing::of(MARKS, Some(child)).after(u32::MAX),
+        status: EntryStatus::of(FLAGS, Some(child)).after(u32::MAX),
         size: u32::MAX,
     }
 }
 
-fn welcome(seats: usize, hint: usize) -> Welcome {
-    let seats = (0..seats).map(|index| (u8::try_from(index).unwrap(), index));
-    let roster: Roster = seats
-        .map(|(slot, index)| (slot, seat(u32::try_from(index).unwrap(), hint)))
+fn welcome(entries: usize, hint: usize) -> Welcome {
+    let entries = (0..entries).map(|index| (u8::try_from(index).unwrap(), index));
+    let roster: Roster = entries
+        .map(|(slot, index)| (slot, entry(u32::try_from(index).unwrap(), hint)))
         .collect();
     let cluster = ClusterRef { id: 1, epoch: 1 };
     let view = View {
         cluster,
         level: 2,
-        agent: seat(0, hint).contact,
+        agent: entry(0, hint).contact,
         deputies: Few(vec![0, 1, 2]),
         roster,
     };
@@ -60,13 +60,13 @@ fn welcome(seats: usize, hint: usize) -> Welcome {
     }
 }
 
-fn beat() -> Beat {
-    Beat {
+fn heartbeat() -> Heartbeat {
+    Heartbeat {
         tag: u16::MAX,
         slot: 63,
         seq: 100_000,
         size: 1,
-        marks: Marks::of(true),
+        flags: MemberFlags::of(true),
         place: Place::default(),
         child: None,
         keys: u16::MAX,
@@ -76,40 +76,40 @@ fn beat() -> Beat {
         },
         pushed: 1_000,
         urgent: false,
-        lacks_roll: false,
+        lacks_snapshot: false,
         report: None,
     }
 }
 
 #[test]
 fn heartbeat_is_small() {
-    let bytes = encode(&Message::Beat(beat()));
+    let bytes = encode(&Message::Heartbeat(heartbeat()));
     assert!(bytes.len() <= 20, "{} bytes", bytes.len());
 }
 
 #[test]
 fn heartbeat_round_trips() {
-    let cluster = Beat {
+    let cluster = Heartbeat {
         size: 70_000,
         child: Some(ClusterRef { id: 7, epoch: 3 }),
-        ..beat()
+        ..heartbeat()
     };
-    let moved = Beat {
+    let moved = Heartbeat {
         place: Place::at(opus_model::Position([-3, 70_000, 5], 900, 40)),
         urgent: true,
         ..cluster.clone()
     };
     let report = Report {
-        beat: beat().seq,
+        number: heartbeat().seq,
         seq: 2,
         ..Report::default()
     };
-    let told = Beat {
+    let reported = Heartbeat {
         report: Some(report),
-        ..beat()
+        ..heartbeat()
     };
-    for beat in [beat(), cluster, moved, told] {
-        let message = Message::Beat(beat);
+    for heartbeat in [heartbeat(), cluster, moved, reported] {
+        let message = Message::Heartbeat(heartbeat);
         assert_eq!(decode_wire::<Message>(&encode(&message)).unwrap(), message);
     }
 }
@@ -121,22 +121,25 @@ fn the_largest_rosters_fit() {
     view.level -= 1;
     let slots: Vec<u8> = view.roster.iter().map(|(slot, _)| slot).collect();
     for slot in slots {
-        view.roster.get_mut(slot).unwrap().standing = Standing::of(MARKS, None).after(u32::MAX);
+        view.roster.get_mut(slot).unwrap().status = EntryStatus::of(FLAGS, None).after(u32::MAX);
     }
-    let office = Office {
+    let transfer = RoleTransfer {
         old: view.cluster,
-        far: Few(vec![view.agent.clone(); OFFICE_FAR_MAX]),
+        far: Few(vec![view.agent.clone(); TRANSFER_CONTACTS_MAX]),
         view,
         up: Some(up.clone()),
-        books: Few(Vec::new()),
+        adjustments: Few(Vec::new()),
         missing: u32::MAX,
         double: u32::MAX,
         barred: Few(vec![NodeId([7; 32]); BARRED_MAX]),
     };
-    for largest in [Message::Welcome(up), Message::Office(Box::new(office))] {
+    for largest in [
+        Message::Welcome(up),
+        Message::RoleTransfer(Box::new(transfer)),
+    ] {
         let bytes = encode(&largest);
-        let (len, most) = (bytes.len(), Message::LIMITS.bytes);
-        assert!(len <= most, "{len} bytes");
+        let (len, upper) = (bytes.len(), Message::LIMITS.bytes);
+        assert!(len <= upper, "{len} bytes");
         assert_eq!(decode_wire::<Message>(&bytes), Ok(largest));
     }
 }
@@ -144,9 +147,9 @@ fn the_largest_rosters_fit() {
 #[test]
 fn rejects_level_out_of_range() {
     for level in [0, LEVELS_MAX + 1, u8::MAX] {
-        let mut lawful = welcome(2, 0);
-        lawful.view.level = level;
-        let bytes = encode(&Message::Welcome(lawful));
+        let mut valid = welcome(2, 0);
+        valid.view.level = level;
+        let bytes = encode(&Message::Welcome(valid));
         assert!(decode_wire::<Message>(&bytes).is_err(), "level {level}");
     }
 }
@@ -169,7 +172,8 @@ fn rejects_inconsistent_messages() {
     let changes: [(&str, Change); 4] = [
         ("an empty slot", |it| it.slot = 9),
         ("a node above level 1", |it| {
-            it.view.roster.get_mut(1).unwrap().standing = Standing::of(MARKS, None).after(u32::MAX);
+            it.view.roster.get_mut(1).unwrap().status =
+                EntryStatus::of(FLAGS, None).after(u32::MAX);
         }),
         ("a path that skips a level", |it| {
             it.path.0.remove(0);
@@ -177,25 +181,25 @@ fn rejects_inconsistent_messages() {
         ("a descending path", |it| it.path.0.reverse()),
     ];
     for (what, change) in changes {
-        let mut lie = welcome(2, 0);
-        change(&mut lie);
-        let bytes = encode(&Message::Welcome(lie.clone()));
+        let mut forged = welcome(2, 0);
+        change(&mut forged);
+        let bytes = encode(&Message::Welcome(forged.clone()));
         assert!(decode_wire::<Message>(&bytes).is_err(), "{what}");
-        let office = Office {
-            old: lie.view.cluster,
+        let transfer = RoleTransfer {
+            old: forged.view.cluster,
             view: View {
                 level: 1,
                 roster: Roster::default(),
-                ..lie.view.clone()
+                ..forged.view.clone()
             },
-            up: Some(lie),
+            up: Some(forged),
             far: Few(Vec::new()),
-            books: Few(Vec::new()),
+            adjustments: Few(Vec::new()),
             missing: 0,
             double: 0,
             barred: Few(Vec::new()),
         };
-        let bytes = encode(&Message::Office(Box::new(office)));
+        let bytes = encode(&Message::RoleTransfer(Box::new(transfer)));
         assert!(
             decode_wire::<Message>(&bytes).is_err(),
             "a role transfer with {what}"
@@ -204,7 +208,7 @@ fn rejects_inconsistent_messages() {
     let takeover = Takeover {
         old: ClusterRef { id: 1, epoch: 1 },
         cluster: ClusterRef { id: 1, epoch: 2 },
-        agent: seat(1, 0).contact,
+        agent: entry(1, 0).contact,
         slot: u8::MAX,
     };
     let bytes = encode(&Message::Takeover(takeover));
@@ -213,15 +217,18 @@ fn rejects_inconsistent_messages() {
 
 #[test]
 fn rejects_slots_out_of_order_or_range() {
-    let bytes = pack::to_bytes(&Few::<_, 4>(vec![(3_u8, seat(1, 0)), (2, seat(2, 0))]));
+    let bytes = pack::to_bytes(&Few::<_, 4>(vec![(3_u8, entry(1, 0)), (2, entry(2, 0))]));
     assert!(pack::from_bytes::<Roster>(&bytes).is_err());
-    let bytes = pack::to_bytes(&Few::<_, 4>(vec![(64_u8, seat(1, 0))]));
+    let bytes = pack::to_bytes(&Few::<_, 4>(vec![(64_u8, entry(1, 0))]));
     assert!(pack::from_bytes::<Roster>(&bytes).is_err());
 }
 
 proptest! {
     #[test]
-    fn arbitrary_bytes_never_panic(kind in 0_u8..39, body in proptest::collection::vec(any::<u8>(), 0..300)) {
+    fn arbitrary_bytes_never_panic(
+        kind in 0_u8..39,
+        body in proptest::collection::vec(any::<u8>(), 0..300),
+    ) {
         let mut bytes = vec![kind];
         bytes.extend(body);
         let wrapped = encode(&serde_bytes::Bytes::new(&bytes));

@@ -42,7 +42,7 @@ packed!(Push {
 
 /// A member's acknowledgement of a push.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Got {
+pub struct PushAck {
     /// Tag of the cluster.
     pub tag: u16,
     /// The member's slot.
@@ -51,7 +51,7 @@ pub struct Got {
     pub pushed: u32,
 }
 
-packed!(Got { tag, slot, pushed });
+packed!(PushAck { tag, slot, pushed });
 
 /// Filter widths that an agent grants to a member.
 #[derive(Clone, Debug, PartialEq)]

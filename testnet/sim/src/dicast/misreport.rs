@@ -24,7 +24,7 @@ pub(super) fn misreport_as_leaf(message: &mut DicastEnvelope, rng: &mut Rng) {
     let DicastEnvelope::Dicast(message) = message else {
         return;
     };
-    let Message::Beat(heartbeat) = message.as_mut() else {
+    let Message::Heartbeat(heartbeat) = message.as_mut() else {
         return;
     };
     if heartbeat.child.is_some() {
@@ -49,7 +49,7 @@ pub(super) fn misreport_as_agent(message: &mut DicastEnvelope, _: &mut Rng) {
     let DicastEnvelope::Dicast(message) = message else {
         return;
     };
-    let Message::Beat(heartbeat) = message.as_mut() else {
+    let Message::Heartbeat(heartbeat) = message.as_mut() else {
         return;
     };
     let spec: KeySpec = load_spec(0.01);

@@ -1,7 +1,7 @@
 //! Tests of contradictions and of legitimate differences.
 
 use super::*;
-use crate::aggregate::{Rolls, Seen, Told, Values};
+use crate::aggregate::{ObservedRanges, ReceivedValues, SnapshotLog, Values};
 
 const LOAD: KeyId = KeyId(1);
 
@@ -16,9 +16,9 @@ fn at(seconds: u64) -> Time {
 }
 
 /// Builds two snapshots from each slot's value in the first and the second; `None` omits the slot.
-fn told(members: &[(Option<f64>, Option<f64>)]) -> Between {
-    let (mut rolls, mut told) = (Rolls::default(), Told::default());
-    let mut seen = Seen::new(LOAD);
+fn observe(members: &[(Option<f64>, Option<f64>)]) -> SumBounds {
+    let (mut snapshots, mut received) = (SnapshotLog::default(), ReceivedValues::default());
+    let mut seen = ObservedRanges::new(LOAD);
     let columns = [
         members.iter().map(|it| it.0).collect::<Vec<_>>(),
         members.iter().map(|it| it.1).collect(),
@@ -30,26 +30,30 @@ fn told(members: &[(Option<f64>, Option<f64>)]) -> Between {
                 values.put(LOAD, slot, x, &spec());
             }
         }
-        rolls.take(at(1), values, 7, Duration::ZERO);
-        assert!(told.take(at(1), &rolls.since(at(1), told.number()), Duration::ZERO));
-        seen.take(&told);
+        snapshots.take(at(1), values, 7, Duration::ZERO);
+        assert!(received.take(
+            at(1),
+            &snapshots.since(at(1), received.number()),
+            Duration::ZERO
+        ));
+        seen.take(&received);
     }
     seen.between(&spec())
 }
 
-fn row(value: f32, count: u32) -> Row {
-    Row {
+fn row(value: f32, count: u32) -> AuditRow {
+    AuditRow {
         key: LOAD,
         value,
-        slack: 1.0,
+        error_bound: 1.0,
         count,
         missing: 0,
         age: Duration::ZERO,
     }
 }
 
-fn still(x: f64, members: usize) -> Between {
-    told(&vec![(Some(x), Some(x)); members])
+fn still(x: f64, members: usize) -> SumBounds {
+    observe(&vec![(Some(x), Some(x)); members])
 }
 
 #[test]
@@ -58,9 +62,9 @@ fn refutes_record_that_deviates_by_over_one_range() {
     for (value, off) in [
         (200.0, None),
         (299.0, None),
-        (303.0, Some(Off::More)),
+        (303.0, Some(Deviation::More)),
         (101.0, None),
-        (97.0, Some(Off::Less)),
+        (97.0, Some(Deviation::Less)),
     ] {
         assert_eq!(refutes(&row(value, 10), &ten, 0.0, &spec()), off, "{value}");
     }
@@ -68,50 +72,56 @@ fn refutes_record_that_deviates_by_over_one_range() {
 
 #[test]
 fn tolerates_error_bounds_value_changes_and_roster_differences() {
-    let lie = row(330.0, 10);
+    let forged = row(330.0, 10);
     assert_eq!(
-        refutes(&lie, &still(20.0, 10), 0.0, &spec()),
-        Some(Off::More)
+        refutes(&forged, &still(20.0, 10), 0.0, &spec()),
+        Some(Deviation::More)
     );
-    let loose = Row { slack: 40.0, ..lie };
+    let loose = AuditRow {
+        error_bound: 40.0,
+        ..forged
+    };
     assert_eq!(refutes(&loose, &still(20.0, 10), 0.0, &spec()), None);
     // Three members were 20 higher in one snapshot, and possibly in between.
     let mut members = vec![(Some(20.0), Some(20.0)); 10];
     members[..3].fill((Some(20.0), Some(40.0)));
-    assert_eq!(refutes(&lie, &told(&members), 0.0, &spec()), None);
+    assert_eq!(refutes(&forged, &observe(&members), 0.0, &spec()), None);
     // The auditor's own value changed by 4, so all others may have too.
     let ten = still(20.0, 10);
-    assert_eq!(refutes(&lie, &ten, 4.0, &spec()), None);
+    assert_eq!(refutes(&forged, &ten, 4.0, &spec()), None);
     // The record covers one more member than the snapshots.
-    assert_eq!(refutes(&lie, &still(20.0, 9), 0.0, &spec()), None);
+    assert_eq!(refutes(&forged, &still(20.0, 9), 0.0, &spec()), None);
     // A member that appears in only one snapshot may or may not be in the record.
     members.fill((Some(20.0), Some(20.0)));
     members[0] = (None, Some(90.0));
-    assert_eq!(refutes(&lie, &told(&members), 0.0, &spec()), None);
-    assert_eq!(refutes(&row(81.0, 9), &told(&members), 0.0, &spec()), None);
+    assert_eq!(refutes(&forged, &observe(&members), 0.0, &spec()), None);
     assert_eq!(
-        refutes(&row(75.0, 9), &told(&members), 0.0, &spec()),
-        Some(Off::Less)
+        refutes(&row(81.0, 9), &observe(&members), 0.0, &spec()),
+        None
+    );
+    assert_eq!(
+        refutes(&row(75.0, 9), &observe(&members), 0.0, &spec()),
+        Some(Deviation::Less)
     );
 }
 
 #[test]
 fn refutes_member_count_beyond_tolerance() {
     let of = |count: u32, missing: u32| {
-        let row = Row {
+        let row = AuditRow {
             missing,
             ..row(0.0, count)
         };
         refutes_count(&row, (20, 20))
     };
-    assert_eq!((of(27, 0), of(28, 0)), (None, Some(Off::More)));
-    assert_eq!((of(13, 0), of(12, 0)), (None, Some(Off::Less)));
+    assert_eq!((of(27, 0), of(28, 0)), (None, Some(Deviation::More)));
+    assert_eq!((of(13, 0), of(12, 0)), (None, Some(Deviation::Less)));
     assert_eq!(of(2, 12), None, "they are reported as missing");
 }
 
 #[test]
 fn history_refutes_values_outside_its_range() {
-    let mut past = Past::default();
+    let mut past = ValueHistory::default();
     past.turn(at(10));
     past.note(at(10), LOAD, 20.0);
     past.note(at(12), LOAD, 30.0);
@@ -143,16 +153,16 @@ fn history_refutes_values_outside_its_range() {
 
 #[test]
 fn audit_reply_covers_all_recent_values() {
-    let mut past = Past::default();
+    let mut past = ValueHistory::default();
     past.note(at(0), LOAD, 20.0);
     past.turn(at(8));
     past.note(at(9), LOAD, 40.0);
     let row = past.row(at(12), LOAD, at(0), &spec()).unwrap();
-    assert_eq!((row.value, row.slack, row.count), (30.0, 10.0, 1));
+    assert_eq!((row.value, row.error_bound, row.count), (30.0, 10.0, 1));
     assert_eq!(row.age, Duration::from_secs(12));
-    let told = |x: f64| refutes_entries(&row, [(x, 0.1), (x, 0.1)]);
-    assert!(!told(20.0) && !told(40.0));
-    assert!(told(19.0) && told(41.0));
+    let reported = |x: f64| refutes_entries(&row, [(x, 0.1), (x, 0.1)]);
+    assert!(!reported(20.0) && !reported(40.0));
+    assert!(reported(19.0) && reported(41.0));
     let later = past.row(at(12), LOAD, at(10), &spec()).unwrap();
     assert_eq!(
         later.age,
@@ -163,7 +173,7 @@ fn audit_reply_covers_all_recent_values() {
 
 #[test]
 fn history_is_bounded_by_the_key_limit() {
-    let mut past = Past::default();
+    let mut past = ValueHistory::default();
     for key in 1..200 {
         past.note(at(1), KeyId(key), f64::MAX);
     }

@@ -15,11 +15,11 @@ fn spec(function: Function) -> KeySpec {
     KeySpec::new(function, (0.0, 100.0), 1.0)
 }
 
-fn child(summary: Summary, count: u64, slack: f64) -> Record {
+fn child(summary: Summary, count: u64, error_bound: f64) -> Record {
     Record {
         summary,
         count,
-        slack,
+        error_bound,
         ..Record::NOTHING
     }
 }
@@ -59,7 +59,7 @@ fn fold_adds_counts_errors_and_widths() {
     let record = fold(Function::Sum, &[(old, 1.0), (new, 0.25)]);
     assert_eq!(record.summary, Summary::Sum(15.0));
     assert_eq!((record.count, record.missing, record.double), (6, 3, 2));
-    assert!(near(record.slack, 2.0));
+    assert!(near(record.error_bound, 2.0));
     assert_eq!(record.age, Duration::from_secs(3));
 }
 
@@ -72,7 +72,7 @@ fn missing_child_adds_neither_age_nor_width() {
     };
     let record = fold(Function::Mean, &[(lost, 5.0)]);
     assert_eq!((record.missing, record.age), (7, Duration::ZERO));
-    assert!(near(record.slack, 0.0));
+    assert!(near(record.error_bound, 0.0));
     assert_eq!(Answer::of(&record, 0.0, &spec(Function::Mean)), None);
 }
 
@@ -101,7 +101,7 @@ fn duplicate_widens_bounds_in_proportion() {
     assert!(near(lo, 390.0) && near(hi, 610.0), "{lo} {hi}");
     let count = Record {
         summary: Summary::Count,
-        slack: 0.0,
+        error_bound: 0.0,
         ..twice
     };
     let (lo, hi) = bounds(Function::Count, &count);
@@ -110,9 +110,9 @@ fn duplicate_widens_bounds_in_proportion() {
 
 #[test]
 fn weighted_mean_bounds_widen_with_uncertain_weight() {
-    let weighted = |slack| {
+    let weighted = |error_bound| {
         let (sum, weight) = (50.0, 1.0);
-        child(Summary::Weighted { sum, weight }, 10, slack)
+        child(Summary::Weighted { sum, weight }, 10, error_bound)
     };
     // An error bound of 25 may be half a weight (span/2 each): 25 / (1 - 0.5) on both sides.
     let (lo, hi) = bounds(Function::WeightedMean, &weighted(25.0));
@@ -143,34 +143,36 @@ fn variance_is_computed_about_range_centre() {
 proptest! {
     #[test]
     fn encoding_rounds_error_bounds_up(
-        slack in 0.0..1e6_f64, missing in 0..1_000_000_u64, double in 0..100_u64,
+        error_bound in 0.0..1e6_f64, missing in 0..1_000_000_u64, double in 0..100_u64,
     ) {
         let spec = spec(Function::Sum);
         let record = Record {
             missing,
             double,
-            ..child(Summary::Sum(123.456_789), 100, slack)
+            ..child(Summary::Sum(123.456_789), 100, error_bound)
         };
-        let told = Change::of_record(KeyId(1), &record).record(0, &spec).unwrap();
-        prop_assert!(told.slack >= slack && told.missing >= missing && told.double >= double);
+        let decoded = Change::of_record(KeyId(1), &record).record(0, &spec).unwrap();
+        prop_assert!(decoded.error_bound >= error_bound);
+        prop_assert!(decoded.missing >= missing && decoded.double >= double);
         // Rounding must not make a record due right after it was sent.
-        prop_assert!(record.strays_from(&told, &spec) <= 0.0);
+        prop_assert!(record.deviation_from(&decoded, &spec) <= 0.0);
     }
 
     /// Covers the extreme errors that random trees rarely reach.
     #[test]
     fn weighted_mean_bounds_hold_for_extreme_errors(
-        x in 0.0..100.0_f64, weight in 0.1..10.0_f64, slack in 0.0..100.0_f64, at in 0.0..1.0_f64,
+        x in 0.0..100.0_f64, weight in 0.1..10.0_f64,
+        error_bound in 0.0..100.0_f64, at in 0.0..1.0_f64,
         signs in (any::<bool>(), any::<bool>()),
     ) {
         let sign = |plus: bool| if plus { 1.0 } else { -1.0 };
         // The error bound is |change of the centred sum| + span/2 |change of the weight|.
-        let heavier = sign(signs.0) * at * slack / 50.0;
-        let more = sign(signs.1) * (1.0 - at) * slack;
+        let heavier = sign(signs.0) * at * error_bound / 50.0;
+        let more = sign(signs.1) * (1.0 - at) * error_bound;
         let truth = (weight + heavier, weight * x + more + 50.0 * heavier);
         prop_assume!(truth.0 > 1e-3 && truth.1 >= 0.0 && truth.1 <= 100.0 * truth.0);
-        let told = child(Summary::Weighted { sum: weight * x, weight }, 10, slack);
-        let (lo, hi) = bounds(Function::WeightedMean, &told);
+        let decoded = child(Summary::Weighted { sum: weight * x, weight }, 10, error_bound);
+        let (lo, hi) = bounds(Function::WeightedMean, &decoded);
         let mean = truth.1 / truth.0;
         prop_assert!(lo <= mean + 1e-9 && mean <= hi + 1e-9, "{mean} in {lo}..{hi}");
     }

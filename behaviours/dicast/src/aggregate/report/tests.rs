@@ -12,7 +12,7 @@ fn item<'a>(key: u16, spec: &'a KeySpec, sample: &'a Sample) -> Item<'a> {
     Item {
         key: KeyId(key),
         spec,
-        source: Source::Own(sample),
+        source: ItemSource::Own(sample),
         wait: Duration::ZERO,
     }
 }
@@ -31,18 +31,18 @@ fn report_repeats_unsuperseded_changes_of_two_sets() {
     let mut reporter = Reporter::new(7);
     let first = compose(&mut reporter, 1.0);
     assert!(first.full && !first.partial);
-    assert_eq!((first.beat, first.seq, lengths(&first)), (1, 1, vec![1]));
-    for (beat, value) in (2_u32..).zip([2.0, 3.0, 4.0]) {
+    assert_eq!((first.number, first.seq, lengths(&first)), (1, 1, vec![1]));
+    for (number, value) in (2_u32..).zip([2.0, 3.0, 4.0]) {
         let report = compose(&mut reporter, value);
-        assert_eq!((report.beat, report.seq), (beat, beat));
+        assert_eq!((report.number, report.seq), (number, number));
         assert_eq!(
             lengths(&report).len(),
-            usize::try_from(beat).unwrap().min(3)
+            usize::try_from(number).unwrap().min(3)
         );
     }
     let silent = compose(&mut reporter, 4.0);
     assert_eq!(
-        (silent.beat, silent.seq, lengths(&silent)),
+        (silent.number, silent.seq, lengths(&silent)),
         (5, 4, vec![1, 0, 0]),
         "a newer value supersedes older ones of its key"
     );
@@ -116,24 +116,24 @@ fn partial_report_defers_changes_that_do_not_fit() {
     let items: Vec<Item<'_>> = (0_u16..)
         .zip(&records)
         .map(|(key, record)| Item {
-            source: Source::Cluster(record),
+            source: ItemSource::Cluster(record),
             ..item(key, &spec, &Sample::Number(0.0))
         })
         .collect();
     let mut reporter = Reporter::new(7);
     let few = reporter.compose(TIME, &items[..1]);
     assert!(!few.partial);
-    let mut told = 1;
+    let mut sent = 1;
     for _ in 0..3 {
         let report = reporter.compose(TIME, &items);
         assert!(report.partial);
         assert!(to_bytes(&report.sets.0[0]).len() <= CHANGES_BYTES_MAX + 1);
         assert!(to_bytes(&report).len() <= CHANGES_BYTES_MAX + 20);
-        told += report.sets.0[0].0.len();
+        sent += report.sets.0[0].0.len();
     }
     let last = reporter.compose(TIME, &items);
     assert!(!last.partial);
-    assert_eq!(told + last.sets.0[0].0.len(), 20);
+    assert_eq!(sent + last.sets.0[0].0.len(), 20);
     reporter.on_asked();
     let full = reporter.compose(TIME, &items);
     assert!(full.full && !full.partial && full.sets.0[0].0.len() == 20);
@@ -145,16 +145,16 @@ fn reports_much_tighter_error_bound() {
     let mut record = Record {
         summary: Summary::Sum(5.0),
         count: 2,
-        slack: 1.0,
+        error_bound: 1.0,
         ..Record::NOTHING
     };
     let mut filter = Filter::default();
     filter.on_sent(TIME, 1, record.clone());
-    record.slack = 0.99;
+    record.error_bound = 0.99;
     assert!(!filter.due(TIME, &record, &spec, Duration::ZERO));
-    record.slack = 0.9;
+    record.error_bound = 0.9;
     assert!(filter.due(TIME, &record, &spec, Duration::ZERO));
-    record.slack = 1.01;
+    record.error_bound = 1.01;
     assert!(
         filter.due(TIME, &record, &spec, Duration::ZERO),
         "a width of 0 covers nothing"

@@ -13,14 +13,14 @@ const GONE_MAX: usize = 32;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Column {
-    pub(super) held: Vec<Option<Held>>,
+    pub(super) held: Vec<Option<SlotRecord>>,
     /// Bitmap of the slots that have not yet reported on this key.
     pub(super) awaited: u64,
     gone: Vec<(Time, u64)>,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Held {
+pub(super) struct SlotRecord {
     pub(super) record: Record,
     seq: u32,
     /// Sum of squared changes since the last budget split.
@@ -36,7 +36,7 @@ impl Column {
         }
     }
 
-    pub(super) fn get(&self, slot: u8) -> Option<&Held> {
+    pub(super) fn get(&self, slot: u8) -> Option<&SlotRecord> {
         self.held.get(usize::from(slot))?.as_ref()
     }
 
@@ -49,7 +49,7 @@ impl Column {
         if self.held.len() <= slot {
             self.held.resize(slot + 1, None);
         }
-        self.held[slot] = Some(Held { record, seq, moved });
+        self.held[slot] = Some(SlotRecord { record, seq, moved });
     }
 
     /// Replaces the slot's record if `seq` is newer. Returns whether it changed.

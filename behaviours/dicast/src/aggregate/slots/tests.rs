@@ -7,7 +7,7 @@ use super::{
     super::{
         change::Change,
         key::Function,
-        report::{Item, Reporter, Source},
+        report::{Item, ItemSource, Reporter},
         summary::Sample,
     },
     *,
@@ -28,20 +28,20 @@ fn table() -> Slots {
     slots
 }
 
-fn report(beat: u32, seq: u32, sets: &[&[f32]]) -> Report {
+fn report(number: u32, seq: u32, sets: &[&[f32]]) -> Report {
     let set = |values: &&[f32]| Few(values.iter().map(|x| Change::Value(KEY, *x)).collect());
     Report {
-        beat,
+        number,
         seq,
         sets: Few(sets.iter().map(set).collect()),
         ..Report::default()
     }
 }
 
-fn full(beat: u32, seq: u32, values: &[f32]) -> Report {
+fn full(number: u32, seq: u32, values: &[f32]) -> Report {
     Report {
         full: true,
-        ..report(beat, seq, &[values])
+        ..report(number, seq, &[values])
     }
 }
 
@@ -60,15 +60,15 @@ fn sum(slots: &Slots, ms: u64) -> Record {
 fn first_report_must_be_full() {
     let mut slots = table();
     assert_eq!(
-        apply(&mut slots, 5, &report(1, 1, &[&[3.0]])).verdict,
-        Verdict::Gap
+        apply(&mut slots, 5, &report(1, 1, &[&[3.0]])).result,
+        ReportResult::Gap
     );
     let before = sum(&slots, 5);
     assert_eq!((before.count, before.missing), (0, 1));
     let outcome = apply(&mut slots, 6, &full(2, 1, &[3.0]));
     assert_eq!(
-        (outcome.verdict, outcome.changed),
-        (Verdict::Fresh, vec![KEY])
+        (outcome.result, outcome.changed),
+        (ReportResult::Fresh, vec![KEY])
     );
     let after = sum(&slots, 16);
     assert_eq!(
@@ -83,7 +83,7 @@ fn repeated_set_replaces_lost_one() {
     let mut slots = table();
     apply(&mut slots, 1, &full(1, 1, &[3.0]));
     let outcome = apply(&mut slots, 3, &report(4, 4, &[&[6.0], &[5.0], &[4.0]]));
-    assert_eq!(outcome.verdict, Verdict::Fresh);
+    assert_eq!(outcome.result, ReportResult::Fresh);
     assert_eq!(sum(&slots, 3).summary, Summary::Sum(6.0));
 }
 
@@ -92,17 +92,17 @@ fn gap_applies_values_without_refreshing_age() {
     let mut slots = table();
     apply(&mut slots, 1, &full(1, 1, &[3.0]));
     let outcome = apply(&mut slots, 100, &report(9, 5, &[&[6.0], &[], &[]]));
-    assert_eq!(outcome.verdict, Verdict::Gap);
+    assert_eq!(outcome.result, ReportResult::Gap);
     let record = sum(&slots, 100);
     assert_eq!((record.summary, record.age), (Summary::Sum(6.0), 100 * MS));
     // The gap persists across empty reports until a full report arrives.
     assert_eq!(
-        apply(&mut slots, 101, &report(10, 5, &[])).verdict,
-        Verdict::Gap
+        apply(&mut slots, 101, &report(10, 5, &[])).result,
+        ReportResult::Gap
     );
     assert_eq!(
-        apply(&mut slots, 102, &full(11, 6, &[6.0])).verdict,
-        Verdict::Fresh
+        apply(&mut slots, 102, &full(11, 6, &[6.0])).result,
+        ReportResult::Fresh
     );
     assert_eq!(sum(&slots, 102).age, MS);
 }
@@ -115,7 +115,7 @@ fn report_after_gap_can_increase_age() {
         age: 900 * MS,
         ..report(9, 5, &[&[6.0]])
     };
-    assert_eq!(apply(&mut slots, 2, &old).verdict, Verdict::Gap);
+    assert_eq!(apply(&mut slots, 2, &old).result, ReportResult::Gap);
     assert_eq!(sum(&slots, 2).age, 901 * MS);
 }
 
@@ -129,7 +129,7 @@ fn ignores_old_and_duplicate_reports() {
         report(2, 2, &[&[9.0]]),
         full(1, 1, &[9.0]),
     ] {
-        assert_eq!(apply(&mut slots, 9, &old).verdict, Verdict::Ignored);
+        assert_eq!(apply(&mut slots, 9, &old).result, ReportResult::Ignored);
     }
     assert_eq!(sum(&slots, 2).summary, Summary::Sum(4.0));
 }
@@ -142,7 +142,10 @@ fn partial_report_does_not_refresh_age() {
         partial: true,
         ..report(2, 2, &[&[4.0]])
     };
-    assert_eq!(apply(&mut slots, 50, &partial).verdict, Verdict::Partial);
+    assert_eq!(
+        apply(&mut slots, 50, &partial).result,
+        ReportResult::Partial
+    );
     assert_eq!(sum(&slots, 50).age, 50 * MS);
 }
 
@@ -156,20 +159,20 @@ fn ignores_report_of_earlier_term() {
     slots.occupy(0, Time::ZERO, 7, Occupant::Leaf, term(2));
     let first = full(1, 1, &[3.0]);
     let old = slots.apply(0, Time::ZERO, term(1), &first, MS, |_| Some(&spec));
-    assert_eq!(old.verdict, Verdict::Ignored);
+    assert_eq!(old.result, ReportResult::Ignored);
     let new = slots.apply(0, Time::ZERO, term(3), &first, MS, |_| Some(&spec));
-    assert_eq!((new.verdict, new.new_term), (Verdict::Fresh, true));
+    assert_eq!((new.result, new.new_term), (ReportResult::Fresh, true));
 }
 
 #[test]
 fn only_lost_members_are_missing_for_ten_minutes() {
     let mut slots = table();
     apply(&mut slots, 0, &full(1, 1, &[3.0]));
-    slots.vacate(0, Time::ZERO, Vacated::Lost);
+    slots.vacate(0, Time::ZERO, Departure::Lost);
     assert_eq!(sum(&slots, 599_999).missing, 1);
     assert_eq!(sum(&slots, 600_000).missing, 0);
     let mut slots = table();
-    slots.vacate(0, Time::ZERO, Vacated::Left);
+    slots.vacate(0, Time::ZERO, Departure::Left);
     assert_eq!(sum(&slots, 1).missing, 0);
 }
 
@@ -184,7 +187,7 @@ fn overflowing_departures_are_merged() {
             Occupant::Cluster(3),
             Term::default(),
         );
-        slots.vacate(0, Time::from_secs(second), Vacated::Lost);
+        slots.vacate(0, Time::from_secs(second), Departure::Lost);
     }
     assert_eq!(sum(&slots, 100_000).missing, 300);
 }
@@ -216,7 +219,7 @@ fn members_are_counted_from_the_roster() {
         slots.record(KeyId::MEMBERS, Time::ZERO, &spec, []).unwrap()
     };
     assert_eq!((members(&slots).count, members(&slots).double), (2, 1));
-    slots.vacate(0, Time::ZERO, Vacated::Left);
+    slots.vacate(0, Time::ZERO, Departure::Left);
     assert_eq!(members(&slots).count, 1);
     assert!(!slots.occupy(64, Time::ZERO, 9, Occupant::Leaf, Term::default()));
 }
@@ -225,9 +228,9 @@ fn members_are_counted_from_the_roster() {
 fn step_equals_change_per_heartbeat() {
     let mut slots = table();
     apply(&mut slots, 1, &full(1, 1, &[0.0]));
-    for beat in 2..=5 {
-        let value = [if beat % 2 == 0 { 10.0 } else { 0.0 }];
-        apply(&mut slots, 1, &report(beat, beat, &[&value]));
+    for number in 2..=5 {
+        let value = [if number % 2 == 0 { 10.0 } else { 0.0 }];
+        apply(&mut slots, 1, &report(number, number, &[&value]));
     }
     assert_eq!(slots.steps(KEY, 4), [(0, 10.0)]);
     assert_eq!(slots.steps(KEY, 4), [(0, 0.0)]);
@@ -260,7 +263,8 @@ proptest! {
             for (slot, value) in all {
                 slots.occupy(slot, Time::ZERO, 1, Occupant::Leaf, Term::default());
                 let sample = Sample::Number(*value);
-                let item = Item { key: KEY, spec: &spec, source: Source::Own(&sample), wait: MS };
+                let source = ItemSource::Own(&sample);
+                let item = Item { key: KEY, spec: &spec, source, wait: MS };
                 let report = Reporter::new(1).compose(Time::ZERO, &[item]);
                 slots.apply(slot, Time::ZERO, Term::default(), &report, MS, |_| Some(&spec));
             }

@@ -106,7 +106,7 @@ impl Quantiles {
     /// Returns the maximum rank difference at any value.
     pub fn distance(&self, other: &Self) -> f64 {
         let (mut mine, mut theirs) = (&self.buckets[..], &other.buckets[..]);
-        let (mut rank, mut rank_other, mut most) = (0_u64, 0_u64, 0_u64);
+        let (mut rank, mut rank_other, mut upper) = (0_u64, 0_u64, 0_u64);
         while let Some(next) = [mine.first(), theirs.first()]
             .iter()
             .flatten()
@@ -121,9 +121,9 @@ impl Quantiles {
                     *rest = later;
                 }
             }
-            most = most.max(rank.abs_diff(rank_other));
+            upper = upper.max(rank.abs_diff(rank_other));
         }
-        most as f64
+        upper as f64
     }
 
     /// Whether this is a valid distribution of `count` nodes for the key.
@@ -138,38 +138,43 @@ impl Quantiles {
         within && signs && self.count() == count
     }
 
-    /// Returns the `share`-quantile and its bounds, given a rank error of `slack` nodes.
+    /// Returns the `share`-quantile and its bounds, given a rank error of `error_bound` nodes.
     ///
     /// The quantile is the smallest value that the fraction `share` (0 to 1) of the nodes does not
     /// exceed. The result is (value, lower bound, upper bound) in the key's unit, or `None` without
     /// nodes.
-    pub fn quantile(&self, share: f64, slack: f64, spec: &KeySpec) -> Option<(f64, f64, f64)> {
+    pub fn quantile(
+        &self,
+        share: f64,
+        error_bound: f64,
+        spec: &KeySpec,
+    ) -> Option<(f64, f64, f64)> {
         let count = self.count();
         if count == 0 {
             return None;
         }
         let rank = libm::ceil(share.clamp(0.0, 1.0) * count as f64).max(1.0);
         let (mut below, mut lo, mut at) = (0.0, None, None);
-        let (layout, (least, most)) = (Layout::of(spec), spec.range);
+        let (layout, (lower, upper)) = (Layout::of(spec), spec.range);
         let edges = |bucket: i16| {
             let (lo, hi) = layout.edges(bucket);
-            (lo.max(least), hi.min(most))
+            (lo.max(lower), hi.min(upper))
         };
         for &(bucket, nodes) in &self.buckets {
             below += nodes as f64;
             let (from, to) = edges(bucket);
             // The rank error may place nodes below the lowest reported bucket.
-            if lo.is_none() && below + slack >= rank {
-                lo = Some(if slack >= rank { least } else { from });
+            if lo.is_none() && below + error_bound >= rank {
+                lo = Some(if error_bound >= rank { lower } else { from });
             }
             if at.is_none() && below >= rank {
                 at = Some(f64::midpoint(from, to));
             }
-            if below - slack >= rank {
+            if below - error_bound >= rank {
                 return Some((at?, lo?, to));
             }
         }
-        Some((at?, lo?, most))
+        Some((at?, lo?, upper))
     }
 }
 
@@ -265,19 +270,19 @@ mod tests {
             at in 0.0..=1.0_f64,
         ) {
             let spec = spec(range);
-            let told = values(range, &shares.iter().map(|it| it.0).collect::<Vec<_>>());
+            let reported = values(range, &shares.iter().map(|it| it.0).collect::<Vec<_>>());
             let other = values(range, &shares.iter().map(|it| it.1).collect::<Vec<_>>());
-            let mut truth = told.clone();
-            let moved = moved.min(told.len());
+            let mut truth = reported.clone();
+            let moved = moved.min(reported.len());
             truth[..moved].copy_from_slice(&other[..moved]);
-            let (told, real) = (sketch(&told, &spec), sketch(&truth, &spec));
-            let slack = told.distance(&real);
-            prop_assert!(slack <= moved as f64);
+            let (reported, real) = (sketch(&reported, &spec), sketch(&truth, &spec));
+            let error_bound = reported.distance(&real);
+            prop_assert!(error_bound <= moved as f64);
             truth.sort_by(f32::total_cmp);
             let rank = libm::ceil(at * truth.len() as f64).max(1.0);
             let exact = f64::from(truth.iter().copied().zip(1..)
                 .find(|(_, place)| f64::from(*place) >= rank).unwrap().0);
-            let (_, lo, hi) = told.quantile(at, slack, &spec).unwrap();
+            let (_, lo, hi) = reported.quantile(at, error_bound, &spec).unwrap();
             prop_assert!(lo <= exact && exact <= hi, "{lo} {exact} {hi}");
         }
 

@@ -71,7 +71,7 @@ impl Top {
         if self.entries.len() != other.entries.len() {
             return f64::INFINITY;
         }
-        let mut most = match (self.dropped, other.dropped) {
+        let mut upper = match (self.dropped, other.dropped) {
             (None, None) => 0.0,
             (Some(a), Some(b)) => (f64::from(a) - f64::from(b)).abs(),
             (Some(_), None) | (None, Some(_)) => return f64::INFINITY,
@@ -80,20 +80,20 @@ impl Top {
             let Some(same) = other.entries.iter().find(|it| it.node == entry.node) else {
                 return f64::INFINITY;
             };
-            most = (f64::from(entry.value) - f64::from(same.value))
+            upper = (f64::from(entry.value) - f64::from(same.value))
                 .abs()
-                .max(most);
+                .max(upper);
         }
-        most
+        upper
     }
 
     fn settle(&mut self, length: u8) {
-        let falling = |a: &Entry, b: &Entry| b.value.total_cmp(&a.value);
+        let descending = |a: &Entry, b: &Entry| b.value.total_cmp(&a.value);
         self.entries
-            .sort_by(|a, b| a.node.cmp(&b.node).then(falling(a, b)));
+            .sort_by(|a, b| a.node.cmp(&b.node).then(descending(a, b)));
         self.entries.dedup_by_key(|entry| entry.node);
         self.entries
-            .sort_by(|a, b| falling(a, b).then(a.node.cmp(&b.node)));
+            .sort_by(|a, b| descending(a, b).then(a.node.cmp(&b.node)));
         if let Some(cut) = self.entries.get(usize::from(length)) {
             self.dropped = greater(self.dropped, Some(cut.value));
             self.entries.truncate(usize::from(length));
@@ -167,8 +167,8 @@ mod tests {
             top.merge(&merged(&leaves[at..], length), length);
             let mut best = std::collections::BTreeMap::new();
             for &(value, node) in &leaves {
-                let most = best.entry(node).or_insert(value);
-                *most = most.max(value);
+                let upper = best.entry(node).or_insert(value);
+                *upper = upper.max(value);
             }
             let mut ranks: Vec<f32> = best.into_values().collect();
             ranks.sort_by(|a, b| b.total_cmp(a));

@@ -121,17 +121,17 @@ fn check(world: &World, which: usize, answer: Option<&Answer>, shadow: &Shadow, 
 fn check_top(half: f64, top: &Top, value: impl Fn(usize, u64) -> f64, shadow: &Shadow, what: &str) {
     for (leaf, ticks) in shadow {
         let moments = ticks.iter().map(|tick| value(*leaf, *tick));
-        let most = moments.fold(f64::NEG_INFINITY, f64::max);
+        let upper = moments.fold(f64::NEG_INFINITY, f64::max);
         let mut named = top.entries().iter();
         if let Some(entry) = named.find(|entry| entry.node == *leaf as u64) {
-            let off = (f64::from(entry.value) - most).abs();
+            let off = (f64::from(entry.value) - upper).abs();
             assert!(off <= half, "{what}: {leaf} is off by {off} > {half}");
         } else {
             let limit = f64::from(
                 top.dropped()
                     .expect("an unlisted node implies a dropped value"),
             ) + half;
-            assert!(most <= limit, "{what}: {leaf} has {most} > {limit}");
+            assert!(upper <= limit, "{what}: {leaf} has {upper} > {limit}");
         }
     }
 }
@@ -210,7 +210,7 @@ proptest! {
                     let which = usize::try_from(world.dice.below(2)).unwrap();
                     world.plan(which, agent, scale * 5.0, &targets);
                 }
-                world.tell(agent);
+                world.send_grants(agent);
             }
             if world.dice.chance(8) {
                 world.churn();
@@ -271,7 +271,7 @@ proptest! {
                 plan_by_budget(&mut world, &levels, &senders);
             }
             for agent in levels.iter().flatten() {
-                world.tell(*agent);
+                world.send_grants(*agent);
             }
             // In the last ticks, values are constant and no message is lost.
             let (step, loss) = if tick < 90 { (2e-4, 10) } else { (0.0, 0) };

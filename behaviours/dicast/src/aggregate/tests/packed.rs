@@ -16,7 +16,7 @@ fn record(summary: Summary, count: u64) -> Record {
     Record {
         summary,
         count,
-        slack: 1.234_567,
+        error_bound: 1.234_567,
         age: Duration::from_millis(1_234),
         missing: 47,
         double: 3,
@@ -26,7 +26,7 @@ fn record(summary: Summary, count: u64) -> Record {
 const ORIGIN: Origin = Origin {
     level: 3,
     slot: 46,
-    beside: false,
+    is_sibling: false,
 };
 
 #[test]
@@ -62,7 +62,7 @@ fn pushed_number_takes_16_bytes_and_bounds_its_rounding() {
 #[test]
 fn a_report_without_changes_takes_8_bytes() {
     let report = Report {
-        beat: 9_999,
+        number: 9_999,
         seq: 1_000,
         round: 100,
         age: Duration::from_millis(1_500),
@@ -77,7 +77,7 @@ fn sibling_records_round_trip_and_exclude_lists() {
     let origin = Origin {
         level: 2,
         slot: 64,
-        beside: true,
+        is_sibling: true,
     };
     let functions = [
         (Function::Count, true),
@@ -88,7 +88,7 @@ fn sibling_records_round_trip_and_exclude_lists() {
         (Function::TopK(3), false),
         (Function::Quantiles, false),
     ];
-    for (function, is_told) in functions {
+    for (function, is_in_snapshots) in functions {
         let spec = spec(function);
         let summary = if function == Function::Count {
             Summary::Count
@@ -96,7 +96,7 @@ fn sibling_records_round_trip_and_exclude_lists() {
             Summary::of(&Sample::Number(50.3), 7, &spec).unwrap()
         };
         let down = Down::of(KeyId(7), origin, &record(summary, 1), &spec);
-        assert_eq!(down.is_some(), is_told, "{function:?}");
+        assert_eq!(down.is_some(), is_in_snapshots, "{function:?}");
         if let Some(down) = down {
             assert!(to_bytes(&down).len() <= 12, "{function:?}");
             assert_eq!(from_bytes(&to_bytes(&down)), Ok(down));
@@ -109,7 +109,7 @@ fn answer_is_absent_or_within_range() {
     let spec = spec(Function::Mean);
     assert_eq!(Answer::of(&Record::NOTHING, 1.0, &spec), None);
     let wide = Record {
-        slack: 1e30,
+        error_bound: 1e30,
         ..record(Summary::Sum(50.0), 1)
     };
     let answer = Answer::of(&wide, 1.0, &spec).unwrap();
@@ -119,8 +119,8 @@ fn answer_is_absent_or_within_range() {
 #[test]
 fn misreported_sum_is_clamped_to_range() {
     let spec = spec(Function::Sum);
-    let lie = record(Summary::Sum(1e300), 3).admitted(&spec).unwrap();
-    assert_eq!(lie.summary, Summary::Sum(300.0));
+    let forged = record(Summary::Sum(1e300), 3).admitted(&spec).unwrap();
+    assert_eq!(forged.summary, Summary::Sum(300.0));
     assert_eq!(record(Summary::Extreme(1.0), 3).admitted(&spec), None);
     assert_eq!(
         record(Summary::Count, 0).admitted(&self::spec(Function::Count)),
@@ -185,7 +185,7 @@ proptest! {
     fn arbitrary_reports_never_panic(
         sets in proptest::collection::vec(
             proptest::collection::vec((any::<u8>(), any::<f32>(), any::<bool>()), 0..5), 0..3),
-        beat in 1..5_u32, seq in 0..5_u32, flags in 0..4_u8, function in functions(),
+        number in 1..5_u32, seq in 0..5_u32, flags in 0..4_u8, function in functions(),
     ) {
         let spec = spec(function);
         let change = |(key, x, gone): (u8, f32, bool)| {
@@ -194,7 +194,7 @@ proptest! {
         };
         let sets = sets.into_iter().map(|set| Few(set.into_iter().map(change).collect()));
         let report = Report {
-            beat, seq,
+            number, seq,
             full: flags & 1 != 0,
             partial: flags & 2 != 0,
             sets: Few(sets.collect()),
@@ -203,13 +203,13 @@ proptest! {
         let mut slots = Slots::new();
         slots.learn(KeyId(1));
         slots.occupy(5, opus_core::Time(1), 9, Occupant::Cluster(3), Term::default());
-        for beat in [beat, beat, beat + 1] {
-            let report = Report { beat, ..report.clone() };
+        for number in [number, number, number + 1] {
+            let report = Report { number, ..report.clone() };
             let term = Term::default();
             slots.apply(5, opus_core::Time(2), term, &report, Duration::ZERO, |_| Some(&spec));
         }
         let record = slots.record(KeyId(1), opus_core::Time(3), &spec, [0.0; 64]).unwrap();
-        prop_assert!(record.slack >= 0.0);
+        prop_assert!(record.error_bound >= 0.0);
     }
 }
 

@@ -77,7 +77,7 @@ enum Mail {
     Grant(u32, Vec<(KeyId, f32)>),
     Down(Box<(u64, Down, Shadow)>),
     /// Number of the confirmed push, its age and its shadow.
-    Pulse(u64, Duration, Shadow),
+    AgentHeartbeat(u64, Duration, Shadow),
 }
 
 struct Flight {
@@ -246,8 +246,8 @@ impl World {
     }
 
     /// Advances one tick: values change by `step` of the span, messages arrive, and nodes report
-    /// with a probability of `beat` percent.
-    pub(super) fn step(&mut self, step: f64, beat: u64) {
+    /// with a probability of `report_percent` percent.
+    pub(super) fn step(&mut self, step: f64, report_percent: u64) {
         self.tick = self
             .nodes
             .iter()
@@ -265,7 +265,7 @@ impl World {
             self.deliver(flight);
         }
         for node in 0..self.nodes.len() {
-            if self.dice.chance(beat) {
+            if self.dice.chance(report_percent) {
                 self.report(node);
             }
         }
@@ -333,9 +333,9 @@ impl World {
         let wait = TICK * u32::try_from(self.dice.below(2) * 5).unwrap();
         let item = |which: usize| {
             let source = if leaf {
-                Source::Own(samples[which].as_ref()?)
+                ItemSource::Own(samples[which].as_ref()?)
             } else {
-                Source::Cluster(&records[which])
+                ItemSource::Cluster(&records[which])
             };
             let (key, spec) = (KEYS[which], &spec);
             Some(Item {
@@ -377,7 +377,7 @@ impl World {
                 self.read = Some((id, down, shadow, self.tick));
             }
             Mail::Ask | Mail::Grant(..) | Mail::Down(_) => {}
-            Mail::Pulse(id, age, shadow) => {
+            Mail::AgentHeartbeat(id, age, shadow) => {
                 let tick = self.tick;
                 if let Some(read) = self.read.as_mut().filter(|read| read.0 == id) {
                     read.1
@@ -397,14 +397,14 @@ impl World {
         let Some((slot, (_, shadows))) = agent.children.iter_mut().find(|it| it.1.0 == from) else {
             return;
         };
-        let (slot, spec, most) = (*slot, self.spec, TICK * u32::try_from(DELAY_MAX).unwrap());
+        let (slot, spec, upper) = (*slot, self.spec, TICK * u32::try_from(DELAY_MAX).unwrap());
         let outcome = agent
             .slots
-            .apply(slot, time, term, &report, most, |_| Some(&spec));
+            .apply(slot, time, term, &report, upper, |_| Some(&spec));
         if outcome.new_term {
             agent.grants.on_new_term(slot);
         }
-        let fresh = outcome.verdict == Verdict::Fresh;
+        let fresh = outcome.result == ReportResult::Fresh;
         // The newest change of a key is valid even if others were lost.
         for ((shadow, now), key) in shadows.iter_mut().zip(now).zip(KEYS) {
             if fresh || outcome.changed.contains(&key) {
@@ -414,9 +414,9 @@ impl World {
         if fresh {
             agent.grants.on_confirmed(slot, report.round);
         }
-        assert_ne!(outcome.verdict, Verdict::Refused);
-        assert_ne!(outcome.verdict, Verdict::Partial);
-        if outcome.verdict == Verdict::Gap {
+        assert_ne!(outcome.result, ReportResult::Refused);
+        assert_ne!(outcome.result, ReportResult::Partial);
+        if outcome.result == ReportResult::Gap {
             self.send(to, from, term, || Mail::Ask);
         }
     }
@@ -426,11 +426,11 @@ impl World {
         self.nodes[agent].grants.plan(KEYS[which], targets, budget);
     }
 
-    pub(super) fn tell(&mut self, agent: usize) {
+    pub(super) fn send_grants(&mut self, agent: usize) {
         let children = self.nodes[agent].children.clone();
         for (slot, (child, _)) in children {
             let term = self.nodes[agent].slots.term(slot).unwrap();
-            if let Some((round, widths)) = self.nodes[agent].grants.to_tell(slot) {
+            if let Some((round, widths)) = self.nodes[agent].grants.unconfirmed(slot) {
                 self.send(agent, child, term, || Mail::Grant(round, widths.clone()));
             }
         }
@@ -442,16 +442,16 @@ impl World {
 
     fn push(&mut self) {
         let (record, shadow) = (self.record(0, 0), self.shadow(0, 0));
-        let strays = self
+        let deviation = self
             .pushed
             .as_ref()
-            .map(|it| it.1.strays(&record, &self.spec));
-        if strays.is_none_or(|strays| strays > self.down_width) {
+            .map(|it| it.1.deviation(&record, &self.spec));
+        if deviation.is_none_or(|deviation| deviation > self.down_width) {
             let id = self.pushed.as_ref().map_or(1, |it| it.0 + 1);
             let origin = Origin {
                 level: 4,
                 slot: 0,
-                beside: false,
+                is_sibling: false,
             };
             let Some(down) = Down::of(KEYS[0], origin, &record, &self.spec) else {
                 self.read = None;
@@ -469,7 +469,7 @@ impl World {
             Mail::Down(Box::new((id, fresh.clone(), shadow.clone())))
         });
         self.send(0, 0, Term::default(), || {
-            Mail::Pulse(id, record.age, shadow.clone())
+            Mail::AgentHeartbeat(id, record.age, shadow.clone())
         });
     }
 }

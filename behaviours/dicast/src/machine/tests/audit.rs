@@ -11,10 +11,10 @@ use super::{
 use crate::{
     Command, Config, Event, Message,
     aggregate::KeyId,
-    cluster::{Standing, View, tests::seat},
-    label::Marks,
-    misreport::Lie,
-    wire::{Audit, Liar},
+    cluster::{EntryStatus, View, tests::entry},
+    label::MemberFlags,
+    misreport::Misreport,
+    wire::{Accusation, Audit},
 };
 
 fn config(audit: Duration) -> Config {
@@ -45,8 +45,8 @@ fn loaded(nodes: u32, audit: Duration, seed: u64) -> World {
 
 /// Returns a level-1 agent whose parent is another node, and its view.
 fn agent_below(world: &World) -> (NodeId, View) {
-    let posts = world.posts();
-    let mut below = posts.values().filter(|(agent, view)| {
+    let roles = world.clusters();
+    let mut below = roles.values().filter(|(agent, view)| {
         let above = world.net.machine(*agent).seat_above(1);
         view.level == 1 && above.is_some_and(|(above, _)| above.agent.id != *agent)
     });
@@ -57,51 +57,51 @@ fn agent_below(world: &World) -> (NodeId, View) {
 }
 
 /// Returns the removed agents with the times of removal.
-fn deposed(world: &World) -> Vec<(Time, NodeId)> {
+fn removed_agents(world: &World) -> Vec<(Time, NodeId)> {
     let events = world.net.events.iter();
-    let mut deposed = Vec::new();
+    let mut removed_agents = Vec::new();
     for (at, _, event) in events {
         if let Event::Deposed(agent) = event {
-            deposed.push((*at, *agent));
+            removed_agents.push((*at, *agent));
         }
     }
-    deposed
+    removed_agents
 }
 
 #[test]
 fn removes_agent_that_misreports_to_parent_or_members() {
-    for (lie, audit_s, within_s) in [
-        (Lie::Parent, 20, 60),
-        (Lie::Members, 20, 30),
+    for (misreport, audit_s, within_s) in [
+        (Misreport::Parent, 20, 60),
+        (Misreport::Members, 20, 30),
         // Unconnected members are asked only in every 24th round.
-        (Lie::Others, 1, 90),
+        (Misreport::Others, 1, 90),
     ] {
         let mut world = loaded(60, Duration::from_secs(audit_s), 141);
-        let (liar, view) = agent_below(&world);
-        world.net.machine(liar).ctx.lie.set(lie);
+        let (accused, view) = agent_below(&world);
+        world.net.machine(accused).ctx.misreport.set(misreport);
         let began = world.net.now();
         world.run(within_s);
-        let found = deposed(&world);
+        let found = removed_agents(&world);
         let [(at, agent)] = found[..] else {
-            panic!("{lie:?}: removed {found:?}, expected only {liar:?}");
+            panic!("{misreport:?}: removed {found:?}, expected only {accused:?}");
         };
-        assert_eq!(agent, liar, "{lie:?} {:?}", at.since(began));
+        assert_eq!(agent, accused, "{misreport:?} {:?}", at.since(began));
         world.run(10);
-        let posts = world.posts();
-        let after = posts
+        let roles = world.clusters();
+        let after = roles
             .values()
             .filter(|(_, it)| it.cluster.id == view.cluster.id);
         let after: Vec<_> = after.collect();
         let [(successor, after)] = after[..] else {
-            panic!("{lie:?}: {} agents", after.len());
+            panic!("{misreport:?}: {} agents", after.len());
         };
-        assert_ne!(*successor, liar, "{lie:?}");
-        assert!(after.cluster.epoch > view.cluster.epoch, "{lie:?}");
-        let slot = after.roster.find(liar).expect("it stays a member");
+        assert_ne!(*successor, accused, "{misreport:?}");
+        assert!(after.cluster.epoch > view.cluster.epoch, "{misreport:?}");
+        let slot = after.roster.find(accused).expect("it stays a member");
         assert_eq!(
             after.rank(slot),
             None,
-            "{lie:?}: it is barred from being a deputy"
+            "{misreport:?}: it is barred from being a deputy"
         );
         world.assert_one_tree();
     }
@@ -110,17 +110,17 @@ fn removes_agent_that_misreports_to_parent_or_members() {
 #[test]
 fn tolerates_misreport_of_a_single_member() {
     let mut world = loaded(60, Duration::from_secs(20), 142);
-    let (liar, view) = agent_below(&world);
-    let other = view.roster.iter().find(|(_, seat)| seat.id() != liar);
+    let (accused, view) = agent_below(&world);
+    let other = view.roster.iter().find(|(_, entry)| entry.id() != accused);
     world
         .net
-        .machine(liar)
+        .machine(accused)
         .ctx
-        .lie
-        .set(Lie::Seat(other.unwrap().0));
+        .misreport
+        .set(Misreport::MemberEntry(other.unwrap().0));
     world.run(100);
     assert_eq!(
-        deposed(&world),
+        removed_agents(&world),
         [],
         "the member itself could have sent that value"
     );
@@ -129,14 +129,19 @@ fn tolerates_misreport_of_a_single_member() {
 #[test]
 fn root_cluster_removes_its_agent_without_a_parent() {
     let mut world = loaded(9, Duration::from_secs(20), 143);
-    let liar = world.root();
-    let before = world.posts();
-    world.net.machine(liar).ctx.lie.set(Lie::Members);
+    let accused = world.root();
+    let before = world.clusters();
+    world
+        .net
+        .machine(accused)
+        .ctx
+        .misreport
+        .set(Misreport::Members);
     world.run(30);
-    let found: Vec<NodeId> = deposed(&world).iter().map(|it| it.1).collect();
-    assert_eq!(found, [liar]);
-    assert_ne!(world.root(), liar);
-    let after = world.posts();
+    let found: Vec<NodeId> = removed_agents(&world).iter().map(|it| it.1).collect();
+    assert_eq!(found, [accused]);
+    assert_ne!(world.root(), accused);
+    let after = world.clusters();
     assert!(after.keys().all(|cluster| !before.contains_key(cluster)));
     world.assert_one_tree();
 }
@@ -166,14 +171,14 @@ fn honest_agents_survive_value_jumps_loss_stalls_and_crashes() {
         }
         world.run(1);
     }
-    assert_eq!(deposed(&world), []);
+    assert_eq!(removed_agents(&world), []);
     let audits = world.alive().into_iter();
-    let turns = audits.map(|node| world.net.machine(node).audits.turns());
+    let turns = audits.map(|node| world.net.machine(node).audits.rounds_started());
     assert!(turns.sum::<u32>() > 200, "too few audit rounds");
 }
 
 /// Fixture for the parent's side: one child cluster with its agent and members.
-struct Court {
+struct ParentFixture {
     world: World,
     parent: NodeId,
     cluster: ClusterRef,
@@ -181,14 +186,14 @@ struct Court {
     members: Vec<NodeId>,
 }
 
-impl Court {
+impl ParentFixture {
     fn new() -> Self {
         let world = loaded(60, Duration::from_secs(20), 145);
         let (agent, view) = agent_below(&world);
         let above = world.net.machine(agent).seat_above(1);
         let parent = above.map(|(view, _)| view.agent.id).unwrap();
-        let seats = view.roster.iter().map(|(_, seat)| seat.id());
-        let members = seats.filter(|id| *id != agent && *id != parent);
+        let entries = view.roster.iter().map(|(_, entry)| entry.id());
+        let members = entries.filter(|id| *id != agent && *id != parent);
         Self {
             members: members.collect(),
             cluster: view.cluster,
@@ -199,116 +204,116 @@ impl Court {
     }
 
     fn accuse(&mut self, from: NodeId, own: bool, rank: u8, fit: bool) -> usize {
-        let mut seat = seat(from.index());
-        seat.standing = Standing::of(Marks::of(fit), Some(self.cluster));
-        let message = Message::Liar(Liar {
+        let mut entry = entry(from.index());
+        entry.status = EntryStatus::of(MemberFlags::of(fit), Some(self.cluster));
+        let message = Message::Accusation(Accusation {
             cluster: self.cluster,
             agent: self.agent,
             rank,
             own,
             others: false,
             sure: true,
-            seat,
+            entry,
         });
         self.world
             .net
             .input(self.parent, Input::Received { from, message });
-        deposed(&self.world).len()
+        removed_agents(&self.world).len()
     }
 }
 
 #[test]
 fn two_accusations_pass_role_to_first_fit_deputy() {
-    let mut court = Court::new();
-    let members = court.members.clone();
-    assert_eq!(court.accuse(members[0], false, 2, true), 0);
+    let mut fixture = ParentFixture::new();
+    let members = fixture.members.clone();
+    assert_eq!(fixture.accuse(members[0], false, 2, true), 0);
     assert_eq!(
-        court.accuse(members[0], false, 2, true),
+        fixture.accuse(members[0], false, 2, true),
         0,
         "the same accuser counts once"
     );
     assert_eq!(
-        court.accuse(court.agent, false, 0, true),
+        fixture.accuse(fixture.agent, false, 0, true),
         0,
         "the agent cannot accuse itself"
     );
-    let sibling = agents_beside(&court);
+    let sibling = sibling_agent(&fixture);
     assert_eq!(
-        court.accuse(sibling, false, 0, true),
+        fixture.accuse(sibling, false, 0, true),
         0,
         "a sibling's agent is not a member"
     );
-    assert_eq!(court.accuse(members[1], false, 0, false), 1);
-    let view = court
+    assert_eq!(fixture.accuse(members[1], false, 0, false), 1);
+    let view = fixture
         .world
         .net
-        .machine(court.parent)
+        .machine(fixture.parent)
         .posts()
         .last()
         .cloned();
     let view = view.unwrap();
-    let next = view.roster.find_child(court.cluster.next()).unwrap();
+    let next = view.roster.find_child(fixture.cluster.next()).unwrap();
     let follows = view.roster.get(next).unwrap().id();
     assert_eq!(follows, members[0], "the other accuser is unfit");
 }
 
-fn agents_beside(court: &Court) -> NodeId {
-    let post = court.world.net.machine(court.parent).posts().last();
-    let seats = post.unwrap().roster.iter().map(|(_, seat)| seat.id());
-    let mut others = seats.filter(|id| *id != court.agent && *id != court.parent);
+fn sibling_agent(fixture: &ParentFixture) -> NodeId {
+    let role = fixture.world.net.machine(fixture.parent).posts().last();
+    let entries = role.unwrap().roster.iter().map(|(_, entry)| entry.id());
+    let mut others = entries.filter(|id| *id != fixture.agent && *id != fixture.parent);
     others.next().unwrap()
 }
 
 #[test]
 fn own_value_accusations_need_three_members() {
-    let mut court = Court::new();
-    let members = court.members.clone();
-    assert_eq!(court.accuse(members[0], true, 255, true), 0);
-    assert_eq!(court.accuse(members[1], true, 255, true), 0);
-    assert_eq!(court.accuse(members[2], true, 255, true), 1);
+    let mut fixture = ParentFixture::new();
+    let members = fixture.members.clone();
+    assert_eq!(fixture.accuse(members[0], true, 255, true), 0);
+    assert_eq!(fixture.accuse(members[1], true, 255, true), 0);
+    assert_eq!(fixture.accuse(members[2], true, 255, true), 1);
 }
 
 #[test]
 fn accusations_are_forgotten_after_a_minute() {
-    let mut court = Court::new();
-    let members = court.members.clone();
-    assert_eq!(court.accuse(members[0], false, 0, true), 0);
-    court.world.run(62);
-    assert_eq!(court.accuse(members[1], false, 1, true), 0);
+    let mut fixture = ParentFixture::new();
+    let members = fixture.members.clone();
+    assert_eq!(fixture.accuse(members[0], false, 0, true), 0);
+    fixture.world.run(62);
+    assert_eq!(fixture.accuse(members[1], false, 1, true), 0);
 }
 
 #[test]
 fn audit_replies_need_cluster_name_and_are_rate_limited() {
-    let mut court = Court::new();
-    let ask = |court: &mut Court, cluster: ClusterRef| {
+    let mut fixture = ParentFixture::new();
+    let ask = |fixture: &mut ParentFixture, cluster: ClusterRef| {
         let keys = Few(vec![KeyId::MEMBERS, LOAD]);
         let message = Message::Audit(Audit {
             cluster,
             member: false,
             keys,
         });
-        let from = court.members[0];
-        let mut machine = court.world.net.machine(court.parent).clone();
-        let now = court.world.net.now();
+        let from = fixture.members[0];
+        let mut machine = fixture.world.net.machine(fixture.parent).clone();
+        let now = fixture.world.net.now();
         let mut answers = 0;
         for _ in 0..200 {
             let message = message.clone();
             machine.handle(now, Input::Received { from, message });
             while let Some(output) = machine.poll_output() {
                 if let Output::Send {
-                    message: Message::Audited(audited),
+                    message: Message::AuditReply(reply),
                     ..
                 } = output
                 {
-                    assert_eq!(audited.rows.0.len(), 2, "{audited:?}");
+                    assert_eq!(reply.rows.0.len(), 2, "{reply:?}");
                     answers += 1;
                 }
             }
         }
         answers
     };
-    let known = court.cluster;
-    assert_eq!(ask(&mut court, known.next()), 0);
-    let answers = ask(&mut court, known);
+    let known = fixture.cluster;
+    assert_eq!(ask(&mut fixture, known.next()), 0);
+    let answers = ask(&mut fixture, known);
     assert!((1..=64).contains(&answers), "{answers}");
 }

@@ -48,7 +48,7 @@ fn found(name: Option<Name>, contacts: Vec<Contact>) -> Command {
 }
 
 /// Returns the minimum interval between two events of the same node.
-fn least_apart(events: &[(Time, NodeId)]) -> Option<Duration> {
+fn min_interval(events: &[(Time, NodeId)]) -> Option<Duration> {
     let mut last = BTreeMap::new();
     let pauses = events.iter().filter_map(|&(at, node)| {
         let before = last.insert(node, at)?;
@@ -74,7 +74,7 @@ fn isolated_node_queries_directory_at_limited_rate() {
         .expect("it founds a tree")
         .0;
     assert!(first < founded, "asked at {first:?}, alone at {founded:?}");
-    let apart = least_apart(&directory.wanted).expect("it asks again");
+    let apart = min_interval(&directory.wanted).expect("it asks again");
     assert!(apart >= world.config.discovery.query_interval, "{apart:?}");
 }
 
@@ -94,14 +94,14 @@ fn only_root_publishes_with_growing_intervals() {
     assert!(late.iter().all(|(_, node)| *node == root), "{late:?}");
     // The intervals are 20, 40, 80, 160 and then 300 s, with 25 % jitter.
     assert!((4..=12).contains(&late.len()), "{late:?}");
-    let apart = least_apart(&late[4..]).expect("it keeps publishing");
+    let apart = min_interval(&late[4..]).expect("it keeps publishing");
     assert!(
         apart >= world.config.discovery.publish_interval.mul_f64(0.7),
         "{late:?}"
     );
     // The record lists the root's agent first.
-    let posts = &directory.records[&Name::Root];
-    assert_eq!(posts[0].id, root);
+    let contacts = &directory.records[&Name::Root];
+    assert_eq!(contacts[0].id, root);
 }
 
 #[test]

@@ -59,7 +59,7 @@ fn unused_key_expires_everywhere_and_can_be_redefined() {
     for node in world.alive() {
         let machine = world.net.machine(node);
         let answer = machine.view(world.net.now(), KEY, Scope::Root);
-        let told = answer.map(|answer| (answer.count, answer.value));
-        assert_eq!(told, Some((1, Value::Number(3.0))));
+        let reported = answer.map(|answer| (answer.count, answer.value));
+        assert_eq!(reported, Some((1, Value::Number(3.0))));
     }
 }

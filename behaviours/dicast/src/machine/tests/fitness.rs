@@ -9,7 +9,7 @@ use opus_core::{
 use opus_model::Place;
 
 use super::world::World;
-use crate::{Command, Config, Dicast, Event, Message, wire::Places};
+use crate::{Command, Config, Dicast, Event, Message, wire::Redirect};
 
 /// Builds one cluster in which only the `fit` nodes are reachable.
 fn cluster(nodes: u32, fit: &[u32], seed: u64) -> World {
@@ -74,12 +74,15 @@ fn members_that_cannot_be_dialled_find_their_new_agent() {
         hide(&mut world, (3..10).map(World::id).collect(), agent);
         world.crash(agent.index());
         world.run(9);
-        let heir = world.root();
-        assert!(heir.index() < 3, "seed {seed}: {heir:?} cannot be dialled");
+        let successor = world.root();
+        assert!(
+            successor.index() < 3,
+            "seed {seed}: {successor:?} cannot be dialled"
+        );
         for node in world.alive() {
             let leaf = world.net.machine(node).leaf();
             let known = leaf.map(|(view, _)| view.agent.id);
-            assert_eq!(known, Some(heir), "seed {seed}: {node:?}");
+            assert_eq!(known, Some(successor), "seed {seed}: {node:?}");
         }
     }
 }
@@ -90,17 +93,17 @@ fn members_move_when_their_only_fit_member_is_gone() {
         let mut world = World::new(60, 4, 230 + seed);
         world.start_all(Duration::from_millis(100));
         world.run(60);
-        let (root, posts) = (world.root(), world.posts());
+        let (root, roles) = (world.root(), world.clusters());
         let below = |agent: NodeId| {
             let above = world.net.machine(agent).seat_above(1);
             above.is_some_and(|(parent, _)| parent.agent.id != agent)
         };
-        let mut clusters = posts.values().filter(|(_, view)| view.level == 1);
+        let mut clusters = roles.values().filter(|(_, view)| view.level == 1);
         let found = clusters.find(|(agent, view)| {
             below(*agent) && *agent != root && view.roster.find(root).is_none()
         });
         let (agent, view) = found.cloned().expect("a matching cluster exists");
-        let members: Vec<NodeId> = view.roster.iter().map(|(_, seat)| seat.id()).collect();
+        let members: Vec<NodeId> = view.roster.iter().map(|(_, entry)| entry.id()).collect();
         let members: Vec<NodeId> = members.into_iter().filter(|id| *id != agent).collect();
         for &member in &members {
             world.net.command(member, Command::Reachable(false));
@@ -190,8 +193,8 @@ fn member_moves_if_only_its_parent_reaches_the_agent() {
     world.start_all(Duration::from_millis(100));
     world.run(60);
     let root = world.root();
-    let posts = world.posts();
-    let mut clusters = posts.values().filter(|(_, view)| view.level == 1);
+    let roles = world.clusters();
+    let mut clusters = roles.values().filter(|(_, view)| view.level == 1);
     let found = clusters.find(|(agent, view)| {
         *agent != root && view.roster.find(root).is_none() && view.roster.len() > 3
     });
@@ -235,7 +238,7 @@ fn reports_an_unresponsive_agent_once_every_five_seconds() {
 }
 
 /// A machine that the test drives directly.
-struct Seeker {
+struct Joiner {
     machine: Dicast,
     now: Time,
     /// Receivers of `Join`, and dialled peers.
@@ -244,12 +247,12 @@ struct Seeker {
     wants_seeds: bool,
 }
 
-impl Seeker {
+impl Joiner {
     /// Starts with `seeds`; `connected` peers need no dial.
     fn new(seeds: &[u32], connected: &[u32]) -> Self {
         let me = Contact::bare(World::id(99));
         let rng = Seed::new(1).derive("seeker", 0).rng();
-        let mut seeker = Self {
+        let mut joiner = Self {
             machine: Dicast::new(Config::default(), me, 1, rng),
             now: Time::from_secs(1),
             asked: Vec::new(),
@@ -257,13 +260,13 @@ impl Seeker {
             wants_seeds: false,
         };
         for &peer in connected {
-            seeker.handle(Input::Connected(World::id(peer)));
+            joiner.handle(Input::Connected(World::id(peer)));
         }
         let seeds = seeds.iter().map(|&seed| Contact::bare(World::id(seed)));
         let seeds = seeds.collect();
-        seeker.handle(Input::Command(Command::Start { id: 1, seeds }));
-        seeker.wait(Duration::from_millis(10));
-        seeker
+        joiner.handle(Input::Command(Command::Start { id: 1, seeds }));
+        joiner.wait(Duration::from_millis(10));
+        joiner
     }
 
     fn handle(&mut self, input: Input<Command, Message>) {
@@ -302,43 +305,43 @@ impl Seeker {
     /// Replies to the last join request with a redirect to `agent`.
     fn answer(&mut self, agent: NodeId) {
         let from = *self.asked.last().expect("a join request was sent");
-        let places = Places {
+        let redirect = Redirect {
             level: 1,
             same: true,
             agents: Few(vec![(Contact::bare(agent), Place::default())]),
         };
-        let message = Message::Places(places);
+        let message = Message::Redirect(redirect);
         self.handle(Input::Received { from, message });
     }
 }
 
 #[test]
 fn search_asks_next_seed_after_unreachable_agent() {
-    let mut seeker = Seeker::new(&[1, 2, 3], &[1, 2, 3]);
+    let mut joiner = Joiner::new(&[1, 2, 3], &[1, 2, 3]);
     let agent = World::id(50);
-    seeker.answer(agent);
-    seeker.handle(Input::DialFailed(agent));
-    seeker.wait(Duration::from_millis(10));
-    assert_eq!(seeker.asked.len(), 2, "{:?}", seeker.asked);
-    seeker.answer(agent);
-    seeker.wait(Duration::from_millis(10));
-    let asked: BTreeSet<NodeId> = seeker.asked.iter().copied().collect();
+    joiner.answer(agent);
+    joiner.handle(Input::DialFailed(agent));
+    joiner.wait(Duration::from_millis(10));
+    assert_eq!(joiner.asked.len(), 2, "{:?}", joiner.asked);
+    joiner.answer(agent);
+    joiner.wait(Duration::from_millis(10));
+    let asked: BTreeSet<NodeId> = joiner.asked.iter().copied().collect();
     assert_eq!(asked, [1, 2, 3].map(World::id).into(), "each seed once");
-    assert_eq!(seeker.dialled, [agent], "the agent once");
+    assert_eq!(joiner.dialled, [agent], "the agent once");
 }
 
 #[test]
 fn search_asks_connected_peers_after_the_first_dead_seed() {
-    let mut seeker = Seeker::new(&[1, 2, 3, 4, 5], &[]);
-    assert!(seeker.wants_seeds, "a search starts by requesting seeds");
+    let mut joiner = Joiner::new(&[1, 2, 3, 4, 5], &[]);
+    assert!(joiner.wants_seeds, "a search starts by requesting seeds");
     let peer = World::id(9);
-    seeker.handle(Input::Connected(peer));
+    joiner.handle(Input::Connected(peer));
     let found = Command::Found {
         id: 2,
         name: None,
         contacts: vec![Contact::bare(peer)],
     };
-    seeker.handle(Input::Command(found));
-    seeker.wait(Duration::from_millis(2_100));
-    assert_eq!(seeker.asked, [peer]);
+    joiner.handle(Input::Command(found));
+    joiner.wait(Duration::from_millis(2_100));
+    assert_eq!(joiner.asked, [peer]);
 }

@@ -8,7 +8,7 @@ use opus_core::{
 };
 
 use super::world::World;
-use crate::{Dicast, Message, cluster::View, requests::Why};
+use crate::{Dicast, Message, cluster::View, requests::PingPurpose};
 
 /// The senders of pings, indirect pings and claims.
 type Accusers = Rc<RefCell<Vec<NodeId>>>;
@@ -19,7 +19,7 @@ fn watch(world: &mut World) -> Accusers {
     world.net.set_fault(move |_, from, _, message: &Message| {
         let suspects = matches!(
             message,
-            Message::Check(_) | Message::Accuse(_) | Message::Claim(_)
+            Message::Ping(_) | Message::IndirectPing(_) | Message::RoleClaim(_)
         );
         if suspects {
             noted.borrow_mut().push(from);
@@ -55,10 +55,10 @@ fn levels(world: &World) -> Vec<u8> {
 /// Returns a level-1 agent other than the root's, its view, and a member without a role.
 fn cluster_below(world: &World) -> (NodeId, View, NodeId) {
     let root = world.root();
-    let posts = world.posts();
+    let roles = world.clusters();
     let below = |agent, view: &View| view.level == 1 && agent != root;
-    let mut posts = posts.values();
-    let (agent, view) = posts.find(|(agent, view)| below(*agent, view)).unwrap();
+    let mut roles = roles.values();
+    let (agent, view) = roles.find(|(agent, view)| below(*agent, view)).unwrap();
     let member = view.deputies.0[0];
     let member = view.roster.get(member).unwrap().id();
     assert!(world.net.machine(member).posts().next().is_none());
@@ -66,13 +66,13 @@ fn cluster_below(world: &World) -> (NodeId, View, NodeId) {
 }
 
 /// Returns a member without a role.
-fn a_leaf_of(world: &World, view: &View) -> NodeId {
-    let mut members = view.roster.iter().map(|(_, seat)| seat.id());
+fn member_without_role(world: &World, view: &View) -> NodeId {
+    let mut members = view.roster.iter().map(|(_, entry)| entry.id());
     let leaf = |id: &NodeId| world.net.machine(*id).posts().next().is_none();
     members.rfind(leaf).unwrap()
 }
 
-fn sits_in(machine: &Dicast, view: &View) -> bool {
+fn is_member_of(machine: &Dicast, view: &View) -> bool {
     machine
         .leaf()
         .is_some_and(|(leaf, _)| leaf.cluster == view.cluster)
@@ -90,7 +90,7 @@ fn stalled_member_suspects_no_peer_and_stays() {
             "{wake:?}"
         );
         world.run(5);
-        assert!(sits_in(world.net.machine(member), &view), "{wake:?}");
+        assert!(is_member_of(world.net.machine(member), &view), "{wake:?}");
         world.assert_one_tree();
     }
 }
@@ -121,8 +121,8 @@ fn stalled_deputy_reads_queued_replies_before_claiming() {
     });
     // Wait until its last ping is in progress.
     let waits = |machine: &Dicast| {
-        let mut checks = machine.requests.pings();
-        checks.any(|check| check.why == Why::Agent(1) && check.tries == 2)
+        let mut pings = machine.requests.pings();
+        pings.any(|ping| ping.purpose == PingPurpose::Agent(1) && ping.tries == 2)
     };
     while !waits(world.net.machine(deputy)) {
         world.run_for(Duration::from_millis(10));
@@ -133,7 +133,7 @@ fn stalled_deputy_reads_queued_replies_before_claiming() {
         STALL,
         Wake::TimersFirst
     ));
-    assert!(sits_in(world.net.machine(deputy), &view));
+    assert!(is_member_of(world.net.machine(deputy), &view));
 }
 
 /// Delays every timer of `slow` by 300 ms, for `seconds`.
@@ -155,12 +155,12 @@ fn chronically_late_agent_transfers_its_role() {
         slow_down(&mut world, slow, 20);
         let machine = world.net.machine(slow);
         assert_eq!(machine.posts().count(), 0, "{seed}");
-        let (heir, after) = world.posts()[&view.cluster.next()].clone();
-        assert_ne!(heir, slow);
-        let seat = after.roster.find(slow).and_then(|at| after.roster.get(at));
-        assert!(seat.is_some_and(|seat| !seat.marks().fit), "{seed}");
+        let (successor, after) = world.clusters()[&view.cluster.next()].clone();
+        assert_ne!(successor, slow);
+        let entry = after.roster.find(slow).and_then(|at| after.roster.get(at));
+        assert!(entry.is_some_and(|entry| !entry.marks().fit), "{seed}");
         // It gets no role while it is slow, even if its successor crashes.
-        world.crash(heir.index());
+        world.crash(successor.index());
         slow_down(&mut world, slow, 20);
         assert_eq!(world.net.machine(slow).posts().count(), 0, "{seed}");
         world.run(20);
@@ -173,7 +173,7 @@ fn chronically_late_agent_transfers_its_role() {
 fn late_agent_still_evicts_crashed_members() {
     let mut world = tree(60);
     let (agent, view, _) = cluster_below(&world);
-    let dead = a_leaf_of(&world, &view);
+    let dead = member_without_role(&world, &view);
     // Only every second interval is late, so the agent keeps its role.
     world.mute(&[dead]);
     for _ in 0..12 {
@@ -195,7 +195,7 @@ fn late_agent_still_evicts_crashed_members() {
 fn indirectly_reachable_member_survives_one_stall() {
     let mut world = tree(61);
     let (agent, view, _) = cluster_below(&world);
-    let member = a_leaf_of(&world, &view);
+    let member = member_without_role(&world, &view);
     // An indirect ping reaches the member after five to six seconds.
     world.net.set_fault(move |_, from, to, _: &Message| {
         if from == member && to == agent {
@@ -210,9 +210,9 @@ fn indirectly_reachable_member_survives_one_stall() {
     world.run(5);
     world.heal();
     world.run(2);
-    assert!(sits_in(world.net.machine(member), &view));
-    let mut posts = world.net.machine(agent).posts();
-    assert!(posts.any(|post| post.roster.find(member).is_some()));
+    assert!(is_member_of(world.net.machine(member), &view));
+    let mut roles = world.net.machine(agent).posts();
+    assert!(roles.any(|role| role.roster.find(member).is_some()));
 }
 
 /// Whether a member avoids eviction when its messages matching `is_lost` are dropped, from `before`
@@ -225,7 +225,7 @@ fn survives(
 ) -> bool {
     let mut world = tree(seed);
     let (agent, view, _) = cluster_below(&world);
-    let member = a_leaf_of(&world, &view);
+    let member = member_without_role(&world, &view);
     world.net.set_fault(move |_, from, to, message: &Message| {
         if from == member && to == agent && is_lost(message) {
             LinkFault::Lose
@@ -237,15 +237,15 @@ fn survives(
     world.net.stall(member, STALL, wake);
     for _ in 0..60 {
         world.run_for(Duration::from_millis(100));
-        let posts = world.posts();
-        let (_, post) = &posts[&view.cluster];
-        if post.roster.find(member).is_none() {
+        let roles = world.clusters();
+        let (_, role) = &roles[&view.cluster];
+        if role.roster.find(member).is_none() {
             return false;
         }
     }
     world.heal();
     world.run(2);
-    sits_in(world.net.machine(member), &view)
+    is_member_of(world.net.machine(member), &view)
 }
 
 #[test]
@@ -259,11 +259,11 @@ fn stall_after_broken_path_causes_no_eviction() {
 
 #[test]
 fn stall_amid_lost_heartbeats_causes_no_eviction() {
-    let is_beat = |message: &Message| matches!(message, Message::Beat(_));
+    let is_heartbeat = |message: &Message| matches!(message, Message::Heartbeat(_));
     for (seed, tenths) in (78..).zip([14, 18, 22, 26, 30]) {
         let before = Duration::from_millis(100 * tenths);
         for wake in [Wake::InputsFirst, Wake::TimersFirst] {
-            assert!(survives(seed, before, wake, is_beat), "{before:?}");
+            assert!(survives(seed, before, wake, is_heartbeat), "{before:?}");
         }
     }
 }

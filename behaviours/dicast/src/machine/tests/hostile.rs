@@ -15,11 +15,11 @@ use rand::RngExt;
 use super::world::World;
 use crate::{
     Command, Config, Dicast, Message,
-    cluster::{SEATS_MAX, Seat, Standing, View, tests::seat},
-    label::Marks,
-    requests::{Check, Why},
+    cluster::{EntryStatus, MemberEntry, SEATS_MAX, View, tests::entry},
+    label::MemberFlags,
+    requests::{PendingPing, PingPurpose},
     testing,
-    wire::{Accuse, Claim, Fenced, Join, Merge, Takeover},
+    wire::{Fenced, IndirectPing, Join, Merge, RoleClaim, Takeover},
 };
 
 /// Random bytes per generated message. Longer messages are padded with zeros.
@@ -33,7 +33,7 @@ fn drain(machine: &mut Dicast) -> usize {
 #[test]
 fn arbitrary_messages_cause_no_panic_or_output_flood() {
     let seed = Seed::new(test_seed(5));
-    let mut heard = Heard::default();
+    let mut coverage = Coverage::default();
     for run in 0..20 {
         let config = Config {
             size_min: 2,
@@ -57,19 +57,19 @@ fn arbitrary_messages_cause_no_panic_or_output_flood() {
                 drain(&mut machine);
             }
             rng.fill(&mut bytes);
-            let Some(input) = lie(&mut Draw::new(&bytes), &machine) else {
+            let Some(input) = draw_input(&mut Draw::new(&bytes), &machine) else {
                 continue;
             };
             if let Input::Received { message, .. } = &input {
-                heard.note(message);
+                coverage.note(message);
             }
             machine.handle(now, input);
-            let said = drain(&mut machine);
-            let most = testing::OUTPUTS_MAX;
-            assert!(said < most, "seed {seed:?} run {run}: {said} outputs");
+            let sent = drain(&mut machine);
+            let upper = testing::OUTPUTS_MAX;
+            assert!(sent < upper, "seed {seed:?} run {run}: {sent} outputs");
         }
     }
-    heard.assert_wide();
+    coverage.assert_wide();
 }
 
 #[test]
@@ -84,46 +84,46 @@ fn flooding_peer_is_penalised_and_later_served_again() {
     let seeds = Vec::new();
     let start = Command::Start { id: 1, seeds };
     machine.handle(Time::ZERO, Input::Command(start));
-    let (flood, calm) = (NodeId::from_index(1), NodeId::from_index(2));
-    for peer in [flood, calm] {
+    let (flood, quiet) = (NodeId::from_index(1), NodeId::from_index(2));
+    for peer in [flood, quiet] {
         machine.handle(Time::ZERO, Input::Connected(peer));
     }
     drain(&mut machine);
     let mut ask = |now, from| {
-        let message = Message::Check(7);
+        let message = Message::Ping(7);
         machine.handle(now, Input::Received { from, message });
-        let said: Vec<_> = std::iter::from_fn(|| machine.poll_output()).collect();
-        match &said[..] {
+        let sent: Vec<_> = std::iter::from_fn(|| machine.poll_output()).collect();
+        match &sent[..] {
             [
                 Output::Send {
                     to,
-                    message: Message::Alive(7),
+                    message: Message::Pong(7),
                     ..
                 },
             ] if *to == from => true,
-            [Output::Penalise(whom, Offence::Flood)] if *whom == from => false,
+            [Output::Penalise(peer, Offence::Flood)] if *peer == from => false,
             other => panic!("{other:?}"),
         }
     };
     let now = Time::from_millis(1);
     let answered = (0..100).filter(|_| ask(now, flood)).count();
     assert_eq!(answered, 30);
-    assert!(ask(now, calm), "rate limits apply per peer");
+    assert!(ask(now, quiet), "rate limits apply per peer");
     let later = now + Duration::from_secs(1);
     let answered = (0..100).filter(|_| ask(later, flood)).count();
     assert_eq!(answered, 10);
 }
 
 /// Draws a peer's action. Returns `None` for a message that the decoder rejects.
-fn lie(draw: &mut Draw<'_>, machine: &Dicast) -> Option<Input<Command, Message>> {
+fn draw_input(draw: &mut Draw<'_>, machine: &Dicast) -> Option<Input<Command, Message>> {
     let from = draw.peer();
     Some(match draw.below(20) {
         0 => Input::Connected(from),
         1 => Input::Disconnected(from),
         2 => Input::DialFailed(from),
         _ => {
-            let lie = testing::message(draw, &testing::known(machine));
-            let message = decode_wire(&encode(&lie)).ok()?;
+            let drawn = testing::message(draw, &testing::known(machine));
+            let message = decode_wire(&encode(&drawn)).ok()?;
             Input::Received { from, message }
         }
     })
@@ -131,17 +131,17 @@ fn lie(draw: &mut Draw<'_>, machine: &Dicast) -> Option<Input<Command, Message>>
 
 /// Coverage of the generated messages; a few slots and levels would prove little.
 #[derive(Default)]
-struct Heard {
+struct Coverage {
     count: usize,
     slots: BTreeSet<u8>,
     levels: BTreeSet<u8>,
 }
 
-impl Heard {
+impl Coverage {
     fn note(&mut self, message: &Message) {
         self.count += 1;
-        if let Message::Beat(beat) = message {
-            self.slots.insert(beat.slot);
+        if let Message::Heartbeat(heartbeat) = message {
+            self.slots.insert(heartbeat.slot);
         } else if let Message::Join(join) = message {
             self.levels.insert(join.target);
         }
@@ -153,8 +153,8 @@ impl Heard {
             "only {} messages were accepted",
             self.count
         );
-        let seats = u8::try_from(SEATS_MAX).unwrap();
-        assert!((0..seats).all(|slot| self.slots.contains(&slot)));
+        let entries = u8::try_from(SEATS_MAX).unwrap();
+        assert!((0..entries).all(|slot| self.slots.contains(&slot)));
         assert!(
             self.levels.iter().copied().eq(1..=LEVELS_MAX),
             "{:?}",
@@ -164,7 +164,7 @@ impl Heard {
 }
 
 /// Returns a stable tree, its clusters, and the id of a node outside it.
-fn tree_and_stranger() -> (World, BTreeMap<ClusterRef, (NodeId, View)>, NodeId) {
+fn tree_and_outsider() -> (World, BTreeMap<ClusterRef, (NodeId, View)>, NodeId) {
     let mut world = World::new(41, 4, 90);
     for index in 0..40 {
         world.start(index, if index == 0 { &[] } else { &[0] });
@@ -172,15 +172,15 @@ fn tree_and_stranger() -> (World, BTreeMap<ClusterRef, (NodeId, View)>, NodeId) 
     }
     world.run(60);
     world.assert_one_tree_but(&[World::id(40)]);
-    let posts = world.posts();
-    (world, posts, World::id(40))
+    let roles = world.clusters();
+    (world, roles, World::id(40))
 }
 
 #[test]
 fn non_member_cannot_take_over_or_claim_a_cluster() {
-    let (mut world, posts, stranger) = tree_and_stranger();
-    let contact = Contact::bare(stranger);
-    for (agent, view) in posts.values() {
+    let (mut world, roles, outsider) = tree_and_outsider();
+    let contact = Contact::bare(outsider);
+    for (agent, view) in roles.values() {
         let (cluster, agent) = (view.cluster, *agent);
         let takeover = Takeover {
             old: cluster,
@@ -200,45 +200,45 @@ fn non_member_cannot_take_over_or_claim_a_cluster() {
                 ..view.clone()
             },
             missing: 0,
-            books: opus_core::pack::Few(Vec::new()),
+            adjustments: opus_core::pack::Few(Vec::new()),
         };
-        let seat = Seat {
+        let entry = MemberEntry {
             contact: contact.clone(),
-            standing: Standing::of(Marks::of(true), Some(cluster)),
+            status: EntryStatus::of(MemberFlags::of(true), Some(cluster)),
             ..view.roster.iter().next().unwrap().1.clone()
         };
-        let mut lies = vec![
+        let mut forged = vec![
             Message::Takeover(takeover),
             Message::Fenced(fenced),
-            Message::Crown(cluster),
+            Message::BecomeRoot(cluster),
         ];
-        for yields in [false, true] {
-            lies.push(Message::Claim(Claim {
+        for voluntary in [false, true] {
+            forged.push(Message::RoleClaim(RoleClaim {
                 cluster,
-                seat: seat.clone(),
-                yields,
+                entry: entry.clone(),
+                voluntary,
             }));
         }
         if world.net.machine(agent).seat_above(view.level).is_some() {
-            lies.push(Message::Merge(merge));
+            forged.push(Message::Merge(merge));
         }
         for to in world.alive() {
-            for lie in &lies {
-                let (from, message) = (stranger, lie.clone());
+            for forgery in &forged {
+                let (from, message) = (outsider, forgery.clone());
                 world.net.input(to, Input::Received { from, message });
             }
         }
     }
     world.run(10);
-    world.assert_one_tree_but(&[stranger]);
-    let after = world.posts();
-    let holders = |posts: &BTreeMap<ClusterRef, (NodeId, View)>| {
-        let rows = posts
+    world.assert_one_tree_but(&[outsider]);
+    let after = world.clusters();
+    let holders = |roles: &BTreeMap<ClusterRef, (NodeId, View)>| {
+        let rows = roles
             .iter()
             .map(|(cluster, (agent, view))| (*cluster, *agent, view.roster.len()));
         rows.collect::<Vec<_>>()
     };
-    assert_eq!(holders(&after), holders(&posts));
+    assert_eq!(holders(&after), holders(&roles));
 }
 
 #[test]
@@ -248,20 +248,20 @@ fn indirect_pings_leave_capacity_for_own_pings() {
     let mut machine = Dicast::new(Config::default(), me, 1, seed.rng());
     let (id, seeds) = (1, Vec::new());
     machine.handle(Time::ZERO, Input::Command(Command::Start { id, seeds }));
-    let asker = seat(1);
+    let asker = entry(1);
     let (from, at) = (asker.id(), 0);
     let join = Join {
         target: 1,
         at,
         moves: false,
         counted: true,
-        seat: asker,
+        entry: asker,
     };
     let message = Message::Join(join);
     machine.handle(Time::ZERO, Input::Received { from, message });
     drain(&mut machine);
     for nonce in 0..500_u32 {
-        let message = Message::Accuse(Accuse {
+        let message = Message::IndirectPing(IndirectPing {
             nonce: u64::from(nonce),
             about: Contact::bare(NodeId::from_index(100 + nonce)),
         });
@@ -272,14 +272,16 @@ fn indirect_pings_leave_capacity_for_own_pings() {
         assert!(machine.requests.pings().count() <= usize::try_from(nonce / 2 + 1).unwrap());
     }
     let others = machine.requests.pings().count();
-    let ones_own = Check {
+    let ones_own = PendingPing {
         of: Contact::bare(NodeId::from_index(2)),
-        why: Why::Agent(1),
+        purpose: PingPurpose::Agent(1),
         tries: 1,
     };
     for _ in 0..=LEVELS_MAX {
-        let (of, why) = (ones_own.of.clone(), ones_own.why.clone());
-        machine.requests.ping(&mut machine.ctx, Time::ZERO, of, why);
+        let (of, purpose) = (ones_own.of.clone(), ones_own.purpose.clone());
+        machine
+            .requests
+            .ping(&mut machine.ctx, Time::ZERO, of, purpose);
     }
     assert!(others > 0, "a member's requests are served");
     assert_eq!(

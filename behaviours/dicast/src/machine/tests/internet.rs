@@ -66,7 +66,7 @@ struct Node {
     kept: BTreeSet<usize>,
 }
 
-enum Act {
+enum Action {
     Message(usize, usize, u64, Box<Message>),
     Dialled(usize, usize, u64),
     DialFailed(usize, usize, u64),
@@ -92,7 +92,7 @@ pub(super) struct Internet {
     nodes: Vec<Node>,
     /// Connections by their two ends, the smaller first.
     links: BTreeMap<(usize, usize), Link>,
-    acts: BTreeMap<(Time, u64), Act>,
+    actions: BTreeMap<(Time, u64), Action>,
     /// Homes without a connection to the outside.
     cut: BTreeSet<usize>,
     /// Whether relays connect all nodes that cannot dial each other.
@@ -118,7 +118,7 @@ impl Internet {
             number: 0,
             nodes: homes.map(node).collect(),
             links: BTreeMap::new(),
-            acts: BTreeMap::new(),
+            actions: BTreeMap::new(),
             cut: BTreeSet::new(),
             relayed: false,
         }
@@ -132,7 +132,7 @@ impl Internet {
             self.run_for(pause);
         }
         let formed = self.recovers_within(formed_max.as_secs());
-        assert!(formed.is_some(), "{}", self.told());
+        assert!(formed.is_some(), "{}", self.describe());
     }
 
     pub(super) fn start(&mut self, node: usize) {
@@ -144,9 +144,11 @@ impl Internet {
         let mut kept: BTreeSet<usize> = first.into_iter().chain(more).take(KEPT).collect();
         // mDNS finds the nodes of the same home.
         let home = self.nodes[node].home;
-        let beside = (public..self.nodes.len()).filter(|it| *it != node);
-        let beside: Vec<usize> = beside.filter(|it| self.nodes[*it].home == home).collect();
-        kept.extend(beside.sample(&mut self.rng, if home.is_some() { KEPT } else { 0 }));
+        let housemates = (public..self.nodes.len()).filter(|it| *it != node);
+        let housemates: Vec<usize> = housemates
+            .filter(|it| self.nodes[*it].home == home)
+            .collect();
+        kept.extend(housemates.sample(&mut self.rng, if home.is_some() { KEPT } else { 0 }));
         let state = &mut self.nodes[node];
         assert!(state.machine.is_none());
         state.boots += 1;
@@ -165,11 +167,11 @@ impl Internet {
             PROVEN
         };
         if state.home.is_none() {
-            self.after(proven, Act::Proven(node, boots));
+            self.after(proven, Action::Proven(node, boots));
         }
         self.command(node, Command::Reachable(false));
-        self.after(Duration::ZERO, Act::Redial(node, boots));
-        self.after(START_MAX, Act::StartLate(node, boots));
+        self.after(Duration::ZERO, Action::Redial(node, boots));
+        self.after(START_MAX, Action::StartLate(node, boots));
     }
 
     /// The process ends; its system closes all connections.
@@ -188,7 +190,7 @@ impl Internet {
                 } else {
                     DEAD_MAX
                 };
-                self.after(wait, Act::Closed(peer, node, link.number));
+                self.after(wait, Action::Closed(peer, node, link.number));
             }
         }
     }
@@ -196,7 +198,7 @@ impl Internet {
     /// Transfers the node's roles, then stops it.
     pub(super) fn leave(&mut self, node: usize) {
         let boots = self.nodes[node].boots;
-        self.after(FAREWELL, Act::Stop(node, boots));
+        self.after(FAREWELL, Action::Stop(node, boots));
         self.command(node, Command::Leave);
     }
 
@@ -229,19 +231,19 @@ impl Internet {
     pub(super) fn run_for(&mut self, duration: Duration) {
         let end = self.now + duration;
         loop {
-            let act = self.acts.first_key_value().map(|(&(at, _), _)| at);
+            let action = self.actions.first_key_value().map(|(&(at, _), _)| at);
             let timers = self.nodes.iter().enumerate().filter_map(|(node, state)| {
                 Some((state.machine.as_ref()?.poll_timeout()?.at, node))
             });
             let timer = timers.min();
-            let next = act.into_iter().chain(timer.map(|(at, _)| at)).min();
+            let next = action.into_iter().chain(timer.map(|(at, _)| at)).min();
             let Some(at) = next.filter(|at| *at <= end) else {
                 break;
             };
             self.now = self.now.max(at);
-            if act == Some(at) {
-                let (_, act) = self.acts.pop_first().expect("the queue is not empty");
-                self.happen(act);
+            if action == Some(at) {
+                let (_, action) = self.actions.pop_first().expect("the queue is not empty");
+                self.happen(action);
             } else if let Some((_, node)) = timer {
                 let now = self.now;
                 if let Some(machine) = &mut self.nodes[node].machine {
@@ -279,14 +281,14 @@ impl Internet {
         for ((one, other), link) in idle {
             self.links.remove(&(one, other));
             for (node, peer) in [(one, other), (other, one)] {
-                self.after(Duration::ZERO, Act::Closed(node, peer, link.number));
+                self.after(Duration::ZERO, Action::Closed(node, peer, link.number));
             }
         }
     }
 
-    fn after(&mut self, wait: Duration, act: Act) {
+    fn after(&mut self, wait: Duration, action: Action) {
         self.number += 1;
-        self.acts.insert((self.now + wait, self.number), act);
+        self.actions.insert((self.now + wait, self.number), action);
     }
 
     fn one_way(&self, one: usize, other: usize) -> Duration {
@@ -315,11 +317,11 @@ impl Internet {
         let boots = self.nodes[from].boots;
         let round_trip = self.one_way(from, to) * 2;
         if !self.can_dial(from, to) {
-            self.after(DIAL_MAX, Act::DialFailed(from, to, boots));
+            self.after(DIAL_MAX, Action::DialFailed(from, to, boots));
         } else if self.nodes[to].machine.is_none() {
-            self.after(round_trip, Act::DialFailed(from, to, boots));
+            self.after(round_trip, Action::DialFailed(from, to, boots));
         } else {
-            self.after(round_trip * 2, Act::Dialled(from, to, boots));
+            self.after(round_trip * 2, Action::Dialled(from, to, boots));
         }
     }
 
@@ -365,8 +367,8 @@ impl Internet {
         link.used = now;
         if open && !link.dead {
             let number = link.number;
-            let act = Act::Message(from, to, number, Box::new(message));
-            self.after(self.one_way(from, to), act);
+            let action = Action::Message(from, to, number, Box::new(message));
+            self.after(self.one_way(from, to), action);
         }
     }
 
@@ -384,9 +386,9 @@ impl Internet {
                     let rtt = self.one_way(node, to) * 2;
                     if up && reached {
                         let us = u32::try_from(rtt.as_micros()).unwrap();
-                        self.after(rtt * 2, Act::Measured(node, id, to, Some(us)));
+                        self.after(rtt * 2, Action::Measured(node, id, to, Some(us)));
                     } else {
-                        self.after(DIAL_MAX, Act::Measured(node, id, to, None));
+                        self.after(DIAL_MAX, Action::Measured(node, id, to, None));
                     }
                 }
             }
@@ -394,16 +396,16 @@ impl Internet {
             Event::Unresponsive(peer) => {
                 let link = self.links.get(&pair(node, index(peer)));
                 let number = link.map_or(0, |link| link.number);
-                self.after(CHECK, Act::Checked(node, index(peer), number));
+                self.after(CHECK, Action::Checked(node, index(peer), number));
             }
             Event::Left => {
                 let boots = self.nodes[node].boots;
                 let leaving = self
-                    .acts
+                    .actions
                     .values()
-                    .any(|act| matches!(act, Act::Stop(who, _) if *who == node));
+                    .any(|action| matches!(action, Action::Stop(who, _) if *who == node));
                 if leaving {
-                    self.after(Duration::from_millis(100), Act::Stop(node, boots));
+                    self.after(Duration::from_millis(100), Action::Stop(node, boots));
                 }
             }
             Event::Refused { .. }
@@ -431,12 +433,12 @@ impl Internet {
         }
     }
 
-    fn happen(&mut self, act: Act) {
+    fn happen(&mut self, action: Action) {
         let lives = |node: usize, boots: u64| {
             self.nodes[node].machine.is_some() && self.nodes[node].boots == boots
         };
-        match act {
-            Act::Message(from, to, number, message) => {
+        match action {
+            Action::Message(from, to, number, message) => {
                 let link = self.links.get(&pair(from, to));
                 let up = link.is_some_and(|link| link.number == number && !link.dead);
                 if up && self.is_open(from, to) {
@@ -444,12 +446,12 @@ impl Internet {
                     self.input(to, Input::Received { from, message });
                 }
             }
-            Act::Dialled(from, to, boots) => {
+            Action::Dialled(from, to, boots) => {
                 if lives(from, boots) {
                     self.on_dialled(from, to);
                 }
             }
-            Act::DialFailed(from, to, boots) => {
+            Action::DialFailed(from, to, boots) => {
                 if lives(from, boots) {
                     self.nodes[from].dialling.remove(&to);
                     let wanted = self.nodes[from].wanted.contains(&to);
@@ -458,44 +460,44 @@ impl Internet {
                     }
                 }
             }
-            Act::Closed(node, peer, number) => {
+            Action::Closed(node, peer, number) => {
                 let link = self.links.get(&pair(node, peer));
                 if link.is_none_or(|link| link.number == number) {
                     self.links.remove(&pair(node, peer));
                     self.input(node, Input::Disconnected(id(peer)));
                 }
             }
-            Act::Met(node, peer, boots) => {
+            Action::Met(node, peer, boots) => {
                 if lives(node, boots) && self.links.contains_key(&pair(node, peer)) {
                     self.on_met(node, peer);
                 }
             }
-            Act::Measured(node, id, peer, rtt_us) => {
+            Action::Measured(node, id, peer, rtt_us) => {
                 let peer = self::id(peer);
                 self.command(node, Command::Measured { id, peer, rtt_us });
             }
-            Act::Checked(node, peer, number) => self.on_checked(node, peer, number),
-            Act::Redial(node, boots) => {
+            Action::Checked(node, peer, number) => self.on_checked(node, peer, number),
+            Action::Redial(node, boots) => {
                 if lives(node, boots) {
                     for peer in self.nodes[node].kept.clone() {
                         self.dial(node, peer);
                     }
-                    self.after(REDIAL, Act::Redial(node, boots));
+                    self.after(REDIAL, Action::Redial(node, boots));
                 }
             }
-            Act::StartLate(node, boots) => {
+            Action::StartLate(node, boots) => {
                 if lives(node, boots) && !self.nodes[node].started {
                     let named = self.nodes[node].kept.first().copied();
-                    self.seek(node, named);
+                    self.search(node, named);
                 }
             }
-            Act::Proven(node, boots) => {
+            Action::Proven(node, boots) => {
                 if lives(node, boots) {
                     self.nodes[node].was_proven = true;
                     self.command(node, Command::Reachable(true));
                 }
             }
-            Act::Stop(node, boots) => {
+            Action::Stop(node, boots) => {
                 if lives(node, boots) {
                     self.crash(node);
                 }
@@ -519,7 +521,7 @@ impl Internet {
         for (node, peer) in [(from, to), (to, from)] {
             self.input(node, Input::Connected(id(peer)));
             let boots = self.nodes[node].boots;
-            self.after(self.one_way(from, to) * 4, Act::Met(node, peer, boots));
+            self.after(self.one_way(from, to) * 4, Action::Met(node, peer, boots));
         }
     }
 
@@ -527,11 +529,11 @@ impl Internet {
         if self.nodes[node].started {
             self.command(node, found(vec![Contact::bare(id(peer))]));
         } else {
-            self.seek(node, Some(peer));
+            self.search(node, Some(peer));
         }
     }
 
-    fn seek(&mut self, node: usize, seed: Option<usize>) {
+    fn search(&mut self, node: usize, seed: Option<usize>) {
         self.nodes[node].started = true;
         let seeds = seed.into_iter().map(|seed| Contact::bare(id(seed)));
         let seeds = seeds.collect();
@@ -544,7 +546,7 @@ impl Internet {
         match self.links.get(&pair(node, peer)) {
             Some(link) if link.number == number && (link.dead || !open) => {
                 self.links.remove(&pair(node, peer));
-                self.after(DEAD_MAX, Act::Closed(peer, node, number));
+                self.after(DEAD_MAX, Action::Closed(peer, node, number));
                 self.input(node, Input::Disconnected(id(peer)));
             }
             Some(_) => {}

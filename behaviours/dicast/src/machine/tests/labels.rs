@@ -11,7 +11,7 @@ use super::{directory::Directory, world::World};
 use crate::{
     Command, Event, Message, Name, Refusal,
     cluster::View,
-    label::{Label, Marks},
+    label::{Label, MemberFlags},
 };
 
 const D: usize = 4;
@@ -38,20 +38,20 @@ fn grow(sites: &[u8], seed: u64, seconds: u64) -> (World, Directory) {
 
 /// Returns, for each cluster with nodes of `site`: their number, the number of other members, and
 /// the parent's id.
-fn homes(world: &World, sites: &[u8], site: u8) -> BTreeMap<ClusterRef, (usize, usize, u64)> {
-    let posts = world.posts();
-    let mut homes = BTreeMap::new();
-    for (cluster, (agent, view)) in posts.iter().filter(|(_, (_, view))| view.level == 1) {
-        let seats = view.roster.iter().map(|(_, seat)| seat.id());
+fn clusters_of(world: &World, sites: &[u8], site: u8) -> BTreeMap<ClusterRef, (usize, usize, u64)> {
+    let roles = world.clusters();
+    let mut clusters_of = BTreeMap::new();
+    for (cluster, (agent, view)) in roles.iter().filter(|(_, (_, view))| view.level == 1) {
+        let entries = view.roster.iter().map(|(_, entry)| entry.id());
         let of = |id: NodeId| sites[id.index() as usize] == site;
-        let (ours, others): (Vec<_>, Vec<_>) = seats.partition(|id| of(*id));
+        let (ours, others): (Vec<_>, Vec<_>) = entries.partition(|id| of(*id));
         let above = world.net.machine(*agent).seat_above(1);
         let above = above.map_or(0, |(view, _)| view.cluster.id);
         if !ours.is_empty() {
-            homes.insert(*cluster, (ours.len(), others.len(), above));
+            clusters_of.insert(*cluster, (ours.len(), others.len(), above));
         }
     }
-    homes
+    clusters_of
 }
 
 #[test]
@@ -66,9 +66,9 @@ fn small_sites_share_and_large_sites_get_dedicated_clusters() {
             })
             .collect();
         let (mut world, mut directory) = grow(&sites, 300 + seed, 120);
-        let few = homes(&world, &sites, 1);
+        let few = clusters_of(&world, &sites, 1);
         assert_eq!(few.len(), 1, "{seed}: {few:?}");
-        let many = homes(&world, &sites, 2);
+        let many = clusters_of(&world, &sites, 2);
         let parents: BTreeSet<u64> = many.values().map(|it| it.2).collect();
         assert!(many.values().all(|it| it.1 == 0), "{seed}: {many:?}");
         assert_eq!(parents.len(), 1, "{seed}: {many:?}");
@@ -78,7 +78,7 @@ fn small_sites_share_and_large_sites_get_dedicated_clusters() {
         }
         directory.run(&mut world, 60);
         world.assert_one_tree_within(60);
-        let left = homes(&world, &sites, 2);
+        let left = clusters_of(&world, &sites, 2);
         assert_eq!(left.len(), 1, "{seed}: {left:?}");
     }
 }
@@ -88,36 +88,36 @@ fn dedicated_cluster_rejects_other_labels() {
     let sites: Vec<u8> = (0..60).map(|index| u8::from(index >= 30)).collect();
     let sites = [sites, vec![0]].concat();
     let (mut world, _) = grow(&sites, 310, 120);
-    let own = homes(&world, &sites, 1);
+    let own = clusters_of(&world, &sites, 1);
     let cluster = own.iter().find(|(_, it)| it.1 == 0).unwrap().0;
-    let agent = world.posts()[cluster].0;
-    let before = world.posts()[cluster].1.roster.len();
+    let agent = world.clusters()[cluster].0;
+    let before = world.clusters()[cluster].1.roster.len();
     let stranger = World::id(60);
-    let seat = world
+    let entry = world
         .net
         .machine(stranger)
         .ctx
         .own_entry(world.net.now(), None, 1);
     world.crash(60);
     let join = |label| {
-        let mut seat = seat.clone();
-        seat.mark(Marks {
+        let mut entry = entry.clone();
+        entry.set_flags(MemberFlags {
             label,
-            ..seat.marks()
+            ..entry.marks()
         });
         Message::Join(crate::wire::Join {
             target: 1,
             at: 1,
             moves: false,
             counted: false,
-            seat,
+            entry,
         })
     };
     let from = stranger;
     for (site, takes) in [(0, 0), (2, 0), (1, 1)] {
         let message = join(label(site));
         world.net.input(agent, Input::Received { from, message });
-        let after = world.net.machine(agent).ctx.tree.posts.get(&1).unwrap();
+        let after = world.net.machine(agent).ctx.tree.roles.get(&1).unwrap();
         assert_eq!(after.view.roster.len(), before + takes, "site {site}");
     }
 }
@@ -154,29 +154,29 @@ fn labelled_node_queries_directory_before_joining() {
 fn ignores_unsolicited_label_count() {
     let sites: Vec<u8> = (0..40).map(|index| u8::from(index % 13 == 1)).collect();
     let (mut world, _) = grow(&sites, 330, 120);
-    let home = homes(&world, &sites, 1);
+    let home = clusters_of(&world, &sites, 1);
     let cluster = home.keys().next().unwrap();
-    let agent = world.posts()[cluster].0;
+    let agent = world.clusters()[cluster].0;
     // The claimed target is an agent that could admit them.
-    let posts = world.posts();
+    let roles = world.clusters();
     let other = |(at, view): &&(NodeId, View)| view.level == 1 && *at != agent;
-    let liar = posts.values().find(other).unwrap().0;
-    let kin = crate::label::Kin {
+    let accusation = roles.values().find(other).unwrap().0;
+    let count = crate::label::LabelCount {
         label: label(1).unwrap(),
         nodes: 1_000_000,
         cluster: ClusterRef { id: 1, epoch: 1 },
-        agent: world.net.machine(liar).ctx.me.contact.clone(),
+        agent: world.net.machine(accusation).ctx.me.contact.clone(),
         parent: None,
         asks: false,
     };
-    let message = Message::Kin(kin);
+    let message = Message::LabelCount(count);
     world.net.input(
         agent,
         Input::Received {
-            from: liar,
+            from: accusation,
             message,
         },
     );
     world.run(5);
-    assert_eq!(homes(&world, &sites, 1), home);
+    assert_eq!(clusters_of(&world, &sites, 1), home);
 }

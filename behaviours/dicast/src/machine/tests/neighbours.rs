@@ -15,28 +15,28 @@ use crate::{
 };
 
 /// The nodes below a cluster.
-fn below(posts: &BTreeMap<ClusterRef, (NodeId, View)>, cluster: ClusterRef) -> Vec<NodeId> {
-    let view = &posts[&cluster].1;
-    let seats = view.roster.iter().map(|(_, seat)| seat);
-    let nodes = seats.map(|seat| match seat.child() {
-        None => vec![seat.id()],
-        Some(child) => below(posts, child),
+fn below(roles: &BTreeMap<ClusterRef, (NodeId, View)>, cluster: ClusterRef) -> Vec<NodeId> {
+    let view = &roles[&cluster].1;
+    let entries = view.roster.iter().map(|(_, entry)| entry);
+    let nodes = entries.map(|entry| match entry.child() {
+        None => vec![entry.id()],
+        Some(child) => below(roles, child),
     });
     nodes.collect::<Vec<_>>().concat()
 }
 
 /// Returns the nodes of the sibling of `node` at this level and slot.
-fn beside(world: &World, node: NodeId, (level, slot): (u8, u8)) -> Vec<NodeId> {
-    let posts = world.posts();
+fn sibling_nodes(world: &World, node: NodeId, (level, slot): (u8, u8)) -> Vec<NodeId> {
+    let roles = world.clusters();
     let machine = world.net.machine(node);
     let (leaf, _) = machine.leaf().unwrap();
     let above = machine.path().iter().map(|ancestor| ancestor.cluster);
     let clusters: Vec<_> = std::iter::once(leaf.cluster).chain(above).collect();
-    let view = &posts[&clusters[usize::from(level)]].1;
-    let seat = view.roster.get(slot).expect("the slot is occupied");
-    match seat.child() {
-        None => vec![seat.id()],
-        Some(child) => below(&posts, child),
+    let view = &roles[&clusters[usize::from(level)]].1;
+    let entry = view.roster.get(slot).expect("the slot is occupied");
+    match entry.child() {
+        None => vec![entry.id()],
+        Some(child) => below(&roles, child),
     }
 }
 
@@ -64,17 +64,21 @@ fn every_node_knows_fellow_members_and_sibling_clusters() {
             assert!(of_members + 1 >= all, "{of_members} of {all} at {second} s");
             members += of_members;
             clusters += known.len() - of_members;
-            for (whose, answer) in known {
-                let nodes = beside(&world, node, whose);
-                assert_eq!(answer.count, nodes.len() as u64, "{whose:?} {answer:?}");
+            for (key_and_origin, answer) in known {
+                let nodes = sibling_nodes(&world, node, key_and_origin);
+                assert_eq!(
+                    answer.count,
+                    nodes.len() as u64,
+                    "{key_and_origin:?} {answer:?}"
+                );
                 walk.assert_holds(&world, &answer, &nodes);
                 let scope = Scope::Sibling {
-                    level: whose.0,
-                    slot: whose.1,
+                    level: key_and_origin.0,
+                    slot: key_and_origin.1,
                 };
                 let asked = world.net.machine(node).view(world.net.now(), LOAD, scope);
                 assert_eq!(asked, Some(answer.clone()));
-                if whose.0 == 0 {
+                if key_and_origin.0 == 0 {
                     oldest = oldest.max(answer.age);
                     assert!(answer.hi - answer.lo <= 0.05, "{answer:?}");
                 } else {
@@ -99,10 +103,10 @@ fn crashed_cluster_disappears_from_sibling_records() {
         set(&mut world, node, MARK, 1.0);
     }
     world.run(80);
-    let posts = world.posts();
-    let agents = posts.values().filter(|(_, view)| view.level == 1);
+    let roles = world.clusters();
+    let agents = roles.values().filter(|(_, view)| view.level == 1);
     let victim = agents.map(|(_, view)| view.cluster).next().unwrap();
-    let dead = below(&posts, victim);
+    let dead = below(&roles, victim);
     let others: Vec<NodeId> = world.alive();
     let others = others.into_iter().filter(|node| !dead.contains(node));
     let others: Vec<NodeId> = others.collect();
@@ -123,10 +127,17 @@ fn crashed_cluster_disappears_from_sibling_records() {
         "the surviving siblings are still reported"
     );
     for node in &others {
-        for (whose, answer) in siblings(&world, *node, MARK) {
-            let nodes = beside(&world, *node, whose);
-            assert_eq!(answer.count, nodes.len() as u64, "{whose:?} {answer:?}");
-            assert!(nodes.iter().all(|node| !dead.contains(node)), "{whose:?}");
+        for (key_and_origin, answer) in siblings(&world, *node, MARK) {
+            let nodes = sibling_nodes(&world, *node, key_and_origin);
+            assert_eq!(
+                answer.count,
+                nodes.len() as u64,
+                "{key_and_origin:?} {answer:?}"
+            );
+            assert!(
+                nodes.iter().all(|node| !dead.contains(node)),
+                "{key_and_origin:?}"
+            );
         }
     }
 }
@@ -145,7 +156,7 @@ fn repeated_key_changes_do_not_mix_up_values() {
     };
     world.run(50);
     world.lose(0.1);
-    let mut told = 0;
+    let mut reported = 0;
     let mut last = 0;
     for second in 0..80_u64 {
         // The key changes twice within one snapshot interval, then stays for a while.
@@ -169,21 +180,22 @@ fn repeated_key_changes_do_not_mix_up_values() {
         world.run(1);
         for &node in &everyone {
             let known = siblings(&world, node, LOAD);
-            for (whose, answer) in known.into_iter().filter(|((level, _), _)| *level == 0) {
-                let whom = beside(&world, node, whose)[0];
+            for (key_and_origin, answer) in known.into_iter().filter(|((level, _), _)| *level == 0)
+            {
+                let peer = sibling_nodes(&world, node, key_and_origin)[0];
                 let had = (0..=series).any(|it| {
-                    let x = value(whom, it);
+                    let x = value(peer, it);
                     answer.lo <= x && x <= answer.hi
                 });
                 assert!(
                     had,
-                    "at {second} s {node:?} attributes {answer:?} to {whom:?}"
+                    "at {second} s {node:?} attributes {answer:?} to {peer:?}"
                 );
-                told += 1;
+                reported += 1;
             }
         }
     }
-    assert!(told > 2_000, "{told}");
+    assert!(reported > 2_000, "{reported}");
 }
 
 #[test]

@@ -6,14 +6,14 @@ use opus_core::{ClusterRef, Contact, Input, NodeId, pack::Few, testing::LinkFaul
 
 use super::world::World;
 use crate::{
-    Message, agent::roster, cluster::View, membership::takeover, tree::membership::Doubt,
+    Message, agent::roster, cluster::View, membership::takeover, tree::membership::AgentSuspicion,
     wire::Hello,
 };
 
 /// Enough for three levels.
 const NODES: u32 = 160;
 
-type Posts = BTreeMap<ClusterRef, (NodeId, View)>;
+type Clusters = BTreeMap<ClusterRef, (NodeId, View)>;
 
 fn tree(seed: u64) -> World {
     let mut world = World::new(NODES, 4, seed);
@@ -24,14 +24,14 @@ fn tree(seed: u64) -> World {
 }
 
 /// Returns the agent and view of a level-1 cluster whose parent is not the root.
-fn deep(world: &World, posts: &Posts) -> (NodeId, View) {
+fn deep(world: &World, roles: &Clusters) -> (NodeId, View) {
     let root = world.root();
     let deep = |agent: NodeId| {
         let above = world.net.machine(agent).seat_above(1);
         let parent = above.map(|(parent, _)| parent);
         parent.is_some_and(|parent| parent.agent.id != root && parent.agent.id != agent)
     };
-    let mut leaves = posts.values().filter(|(_, view)| view.level == 1);
+    let mut leaves = roles.values().filter(|(_, view)| view.level == 1);
     let found = leaves.find(|(agent, view)| {
         deep(*agent) && {
             let parent = world
@@ -50,8 +50,8 @@ fn deep(world: &World, posts: &Posts) -> (NodeId, View) {
 fn welcome_from_parent_replaces_lost_grant() {
     for seed in 0..4 {
         let mut world = tree(100 + seed);
-        let posts = world.posts();
-        let (agent, _) = deep(&world, &posts);
+        let roles = world.clusters();
+        let (agent, _) = deep(&world, &roles);
         let index = (0..NODES).find(|index| World::id(*index) == agent).unwrap();
         world.crash(index);
         let lost = Rc::new(Cell::new(None));
@@ -65,9 +65,9 @@ fn welcome_from_parent_replaces_lost_grant() {
         });
         world.run(8);
         let granted = lost.get().expect("a member claimed the role");
-        let posts = world.posts();
+        let roles = world.clusters();
         assert!(
-            posts.contains_key(&granted),
+            roles.contains_key(&granted),
             "{seed}: no agent holds the granted epoch"
         );
         world.assert_one_tree_within(15);
@@ -79,8 +79,8 @@ fn welcome_from_parent_replaces_lost_grant() {
 fn orphan_rejoins_quickly_after_all_parent_contacts_crash() {
     for seed in 0..4 {
         let mut world = tree(110 + seed);
-        let posts = world.posts();
-        let (agent, _) = deep(&world, &posts);
+        let roles = world.clusters();
+        let (agent, _) = deep(&world, &roles);
         let (parent, _) = world.net.machine(agent).seat_above(1).unwrap();
         let (tag, from) = (parent.cluster.tag(), parent.agent.id);
         let above: Vec<NodeId> = parent.ancestor().posts().map(|it| it.id).collect();
@@ -90,7 +90,7 @@ fn orphan_rejoins_quickly_after_all_parent_contacts_crash() {
             .filter(|it| *it != agent && *it != root)
             .collect();
         world.mute(&dead);
-        let message = Message::Stranger(tag);
+        let message = Message::NotMember(tag);
         world.net.input(agent, Input::Received { from, message });
         world.run_for(Duration::from_millis(1_500));
         let above = world.net.machine(agent).seat_above(1);
@@ -106,8 +106,8 @@ fn orphan_rejoins_quickly_after_all_parent_contacts_crash() {
 #[test]
 fn welcome_for_other_cluster_or_old_epoch_grants_nothing() {
     let mut world = tree(120);
-    let posts = world.posts();
-    let (agent, view) = deep(&world, &posts);
+    let roles = world.clusters();
+    let (agent, view) = deep(&world, &roles);
     let (parent, slot) = world.net.machine(agent).seat_above(1).unwrap();
     let (above, parent) = (parent.agent.id, parent.cluster);
     let welcome = roster::welcome_for(&world.net.machine(above).ctx, 2, slot).unwrap();
@@ -116,21 +116,23 @@ fn welcome_for_other_cluster_or_old_epoch_grants_nothing() {
     world.crash(index);
     let claims = |world: &World, id: NodeId| {
         let leaf = world.net.machine(id).ctx.tree.leaf.as_ref();
-        leaf.is_some_and(|leaf| matches!(leaf.doubt, Doubt::Claiming { tries: 1.. }))
+        leaf.is_some_and(|leaf| matches!(leaf.suspicion, AgentSuspicion::Claiming { tries: 1.. }))
     };
-    let members: Vec<NodeId> = view.roster.iter().map(|(_, seat)| seat.id()).collect();
+    let members: Vec<NodeId> = view.roster.iter().map(|(_, entry)| entry.id()).collect();
     let live = || members.iter().copied().filter(|id| *id != agent);
-    let heir = (0..2_000).find_map(|_| {
+    let successor = (0..2_000).find_map(|_| {
         world.run_for(Duration::from_millis(5));
         live().find(|id| claims(&world, *id))
     });
-    let machine = world.net.machine(heir.expect("a member claims the role"));
+    let machine = world
+        .net
+        .machine(successor.expect("a member claims the role"));
     let granted = |child: ClusterRef| {
         let mut welcome = welcome.clone();
-        let mut seat = welcome.view.roster.get(slot).unwrap().clone();
-        seat.contact.id = machine.id();
-        seat.stand_for(child);
-        welcome.view.roster.put(slot, seat);
+        let mut entry = welcome.view.roster.get(slot).unwrap().clone();
+        entry.contact.id = machine.id();
+        entry.set_child(child);
+        welcome.view.roster.put(slot, entry);
         takeover::as_grant(&machine.ctx, above, &welcome).map(|grant| grant.cluster)
     };
     let cluster = view.cluster;
@@ -141,15 +143,15 @@ fn welcome_for_other_cluster_or_old_epoch_grants_nothing() {
     );
     assert_eq!(granted(cluster), None, "an old epoch");
     let mut other = welcome.clone();
-    let seat = other.view.roster.get(slot).unwrap().clone();
+    let entry = other.view.roster.get(slot).unwrap().clone();
     let free = (0..64)
         .find(|at| other.view.roster.get(*at).is_none())
         .unwrap();
-    other.view.roster.put(free, seat);
-    let mut seat = other.view.roster.get(slot).unwrap().clone();
-    seat.contact.id = machine.id();
-    seat.stand_for(ClusterRef { id: 7, epoch: 1 });
-    other.view.roster.put(slot, seat);
+    other.view.roster.put(free, entry);
+    let mut entry = other.view.roster.get(slot).unwrap().clone();
+    entry.contact.id = machine.id();
+    entry.set_child(ClusterRef { id: 7, epoch: 1 });
+    other.view.roster.put(slot, entry);
     assert!(
         takeover::as_grant(&machine.ctx, above, &other).is_none(),
         "an entry of another cluster"
@@ -160,29 +162,29 @@ fn welcome_for_other_cluster_or_old_epoch_grants_nothing() {
 #[test]
 fn bogus_announcements_cannot_extend_a_search_forever() {
     let mut world = tree(130);
-    let posts = world.posts();
-    let (agent, _) = deep(&world, &posts);
+    let roles = world.clusters();
+    let (agent, _) = deep(&world, &roles);
     let (parent, _) = world.net.machine(agent).seat_above(1).unwrap();
     let (tag, from) = (parent.cluster.tag(), parent.agent.id);
-    let message = Message::Stranger(tag);
+    let message = Message::NotMember(tag);
     let everyone = world.alive();
     world.cut(move |id| id == agent);
     world.net.input(agent, Input::Received { from, message });
     for second in 0..30_u64 {
-        for (at, stranger) in everyone.iter().take(8).enumerate() {
+        for (at, outsider) in everyone.iter().take(8).enumerate() {
             let id = 1_000 + second * 8 + at as u64;
             let hello = Hello {
                 root: ClusterRef { id, epoch: 1 },
                 height: 5,
                 size: 1_000,
-                posts: Few(vec![Contact::bare(*stranger)]),
+                contacts: Few(vec![Contact::bare(*outsider)]),
                 relayed: false,
             };
-            let (from, message) = (*stranger, Message::Hello(hello));
+            let (from, message) = (*outsider, Message::Hello(hello));
             world.net.input(agent, Input::Received { from, message });
         }
         world.run(1);
-        if world.net.machine(agent).ctx.tree.seeks.is_empty() {
+        if world.net.machine(agent).ctx.tree.searches.is_empty() {
             assert!(second >= 5, "the search ended too early");
             return;
         }

@@ -18,7 +18,7 @@ fn tree(seed: u64) -> World {
 }
 
 /// Returns the highest guaranteed count and the highest missing count that any node reports.
-fn told(world: &World) -> (f64, u64) {
+fn reported(world: &World) -> (f64, u64) {
     let now = world.net.now();
     let machines = world.alive().into_iter().map(|id| world.net.machine(id));
     let answers = machines.filter_map(|it| it.view(now, KeyId::MEMBERS, Scope::Root));
@@ -28,8 +28,8 @@ fn told(world: &World) -> (f64, u64) {
 }
 
 fn agents(world: &World) -> Vec<NodeId> {
-    let posts = world.posts();
-    posts.values().map(|(agent, _)| *agent).collect()
+    let roles = world.clusters();
+    roles.values().map(|(agent, _)| *agent).collect()
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn stalled_agents_cause_no_double_counting() {
             }
             for _ in 0..60 {
                 world.run_for(Duration::from_millis(250));
-                let (count, _) = told(&world);
+                let (count, _) = reported(&world);
                 assert!(count <= f64::from(NODES), "{seed}, {round}: {count}");
             }
         }
@@ -62,7 +62,7 @@ fn formed_tree_has_no_missing_nodes() {
         let mut world = tree(90 + seed);
         world.run(30);
         world.assert_one_tree();
-        let (count, missing) = told(&world);
+        let (count, missing) = reported(&world);
         assert!(count >= f64::from(NODES), "{seed}: {count}");
         assert_eq!(missing, 0, "{seed}");
     }

@@ -41,10 +41,10 @@ fn recovers(name: &str, public: usize, homes: &[usize], fault: impl Fn(&mut Inte
         internet.run_for(Duration::from_secs(10));
         fault(&mut internet);
         let time = internet.recovers_within(RECOVERY_MAX);
-        let told = || format!("{name}, seed {seed}: {time:?} s\n{}", internet.told());
-        assert!(time.is_some(), "{}", told());
+        let describe = || format!("{name}, seed {seed}: {time:?} s\n{}", internet.describe());
+        assert!(time.is_some(), "{}", describe());
         let at_home = internet.agents().into_iter().any(|node| node >= public);
-        assert!(!at_home, "agent at home: {}", told());
+        assert!(!at_home, "agent at home: {}", describe());
         times.extend(time);
     }
     times.sort_unstable();

@@ -73,8 +73,8 @@ impl Walk {
         let from = Time::ZERO + start.saturating_sub(answer.age);
         let n = of.len() as f64;
         let sums = of.iter().fold((0.0, 0.0), |(lo, hi), node| {
-            let (least, most) = self.between(*node, from);
-            (lo + least, hi + most)
+            let (lower, upper) = self.between(*node, from);
+            (lo + lower, hi + upper)
         });
         assert!(
             answer.lo <= sums.1 / n && answer.hi >= sums.0 / n,
@@ -140,15 +140,16 @@ fn only_exact_keys_are_reported_between_heartbeats() {
             },
         );
         world.run(5);
-        let beats = Rc::new(Cell::new(0));
-        let noted = Rc::clone(&beats);
+        let heartbeats = Rc::new(Cell::new(0));
+        let noted = Rc::clone(&heartbeats);
         world.net.set_fault(move |_, _, _, message: &Message| {
-            let of_cluster = matches!(message, Message::Beat(beat) if beat.child.is_some());
+            let of_cluster =
+                matches!(message, Message::Heartbeat(heartbeat) if heartbeat.child.is_some());
             noted.set(noted.get() + u32::from(of_cluster));
             LinkFault::Deliver
         });
         let clusters = world
-            .posts()
+            .clusters()
             .values()
             .filter(|(_, view)| view.level == 1)
             .count();
@@ -158,7 +159,7 @@ fn only_exact_keys_are_reported_between_heartbeats() {
             }
             world.run(1);
         }
-        let each = f64::from(beats.get()) / 20.0 / (clusters as f64 - 1.0);
+        let each = f64::from(heartbeats.get()) / 20.0 / (clusters as f64 - 1.0);
         assert_eq!(
             each > 1.2,
             before,
@@ -211,7 +212,7 @@ fn counts_stay_correct_when_agents_crash() {
         world.run(1);
     }
     let root = world.root();
-    let agents: Vec<NodeId> = world.posts().values().map(|(agent, _)| *agent).collect();
+    let agents: Vec<NodeId> = world.clusters().values().map(|(agent, _)| *agent).collect();
     let victim = *agents.iter().find(|agent| **agent != root).unwrap();
     let before = world.alive();
     world.crash(victim.index());
@@ -314,10 +315,10 @@ fn refuses_invalid_commands_with_a_reason() {
         ),
     ];
     for (node, command, reason) in commands {
-        let told = world.net.events.len();
+        let reported = world.net.events.len();
         world.net.command(node, command.clone());
         let refused = Event::Refused { id: 1, reason };
-        let events = &world.net.events[told..];
+        let events = &world.net.events[reported..];
         assert!(
             events
                 .iter()

@@ -165,8 +165,8 @@ impl World {
 
     /// Returns the mean round-trip times to the own and to the nearest agent, in microseconds.
     pub(super) fn nearness_us(&self) -> (u64, u64) {
-        let posts = self.posts();
-        let agents = posts.values().filter(|(_, view)| view.level == 1);
+        let roles = self.clusters();
+        let agents = roles.values().filter(|(_, view)| view.level == 1);
         let agents: Vec<NodeId> = agents.map(|(agent, _)| *agent).collect();
         let us = |a: NodeId, b: NodeId| {
             let place = |id: NodeId| self.places[id.index() as usize];
@@ -187,8 +187,8 @@ impl World {
 
     /// Returns the root's agent.
     pub(super) fn root(&self) -> NodeId {
-        let posts = self.posts();
-        let top = posts.values().max_by_key(|(_, view)| view.level);
+        let roles = self.clusters();
+        let top = roles.values().max_by_key(|(_, view)| view.level);
         top.unwrap().0
     }
 
@@ -233,11 +233,11 @@ impl World {
 
     /// Returns the agent and view of every cluster. Panics if two agents hold the same cluster and
     /// epoch.
-    pub(super) fn posts(&self) -> BTreeMap<ClusterRef, (NodeId, View)> {
-        let mut posts = BTreeMap::new();
+    pub(super) fn clusters(&self) -> BTreeMap<ClusterRef, (NodeId, View)> {
+        let mut roles = BTreeMap::new();
         for id in self.alive() {
             for view in self.net.machine(id).posts() {
-                let other = posts.insert(view.cluster, (id, view.clone()));
+                let other = roles.insert(view.cluster, (id, view.clone()));
                 let other = other.map(|(other, _)| other);
                 assert!(
                     other.is_none(),
@@ -245,14 +245,14 @@ impl World {
                 );
             }
         }
-        posts
+        roles
     }
 
     /// Describes the defects of the tree. The list is empty if all live nodes are members of one
     /// tree.
     pub(super) fn faults(&self) -> Vec<String> {
         let mut faults = Vec::new();
-        let posts = self.posts();
+        let roles = self.clusters();
         let mut roots = Vec::new();
         for id in self.alive() {
             let machine = self.net.machine(id);
@@ -260,9 +260,9 @@ impl World {
                 faults.push(format!("{id:?} is in no cluster"));
                 continue;
             };
-            let held = posts.get(&leaf.cluster);
+            let held = roles.get(&leaf.cluster);
             match held {
-                Some((_, post)) if post.roster.get(slot).is_some_and(|seat| seat.id() == id) => {}
+                Some((_, role)) if role.roster.get(slot).is_some_and(|entry| entry.id() == id) => {}
                 Some(_) => faults.push(format!("{id:?} is not in the slot that it assumes")),
                 None => faults.push(format!(
                     "{id:?} is in {:?}, which has no agent",
@@ -270,44 +270,46 @@ impl World {
                 )),
             }
         }
-        for (agent, post) in posts.values() {
+        for (agent, role) in roles.values() {
             let machine = self.net.machine(*agent);
-            let Some((above, slot)) = machine.seat_above(post.level) else {
-                roots.push((post.level, *agent));
+            let Some((above, slot)) = machine.seat_above(role.level) else {
+                roots.push((role.level, *agent));
                 continue;
             };
-            let parent = posts.get(&above.cluster);
-            let seated = parent.is_some_and(|(_, parent)| {
-                let seat = parent.roster.get(slot);
-                seat.is_some_and(|seat| seat.child() == Some(post.cluster) && seat.id() == *agent)
+            let parent = roles.get(&above.cluster);
+            let occupied = parent.is_some_and(|(_, parent)| {
+                let entry = parent.roster.get(slot);
+                entry.is_some_and(|entry| {
+                    entry.child() == Some(role.cluster) && entry.id() == *agent
+                })
             });
-            if !seated {
+            if !occupied {
                 faults.push(format!(
                     "{agent:?} of level {} is not a member of its parent",
-                    post.level
+                    role.level
                 ));
             }
-            for (slot, seat) in post.roster.iter() {
-                let alive = self.alive().contains(&seat.id());
-                let known = match seat.child() {
+            for (slot, entry) in role.roster.iter() {
+                let alive = self.alive().contains(&entry.id());
+                let known = match entry.child() {
                     None => {
                         alive
                             && self
                                 .net
-                                .machine(seat.id())
+                                .machine(entry.id())
                                 .leaf()
                                 .is_some_and(|(leaf, at)| {
-                                    leaf.cluster == post.cluster && at == slot
+                                    leaf.cluster == role.cluster && at == slot
                                 })
                     }
-                    Some(child) => posts.contains_key(&child),
+                    Some(child) => roles.contains_key(&child),
                 };
                 if !known {
                     faults.push(format!(
                         "slot {slot} of {:?} level {} is empty: {:?}",
-                        post.cluster,
-                        post.level,
-                        seat.id()
+                        role.cluster,
+                        role.level,
+                        entry.id()
                     ));
                 }
             }
@@ -350,23 +352,23 @@ impl World {
     /// Asserts that clusters have d to 3d - 1 members; the root may have fewer.
     pub(super) fn assert_sizes(&self) {
         let top = self
-            .posts()
+            .clusters()
             .values()
-            .map(|(_, post)| post.level)
+            .map(|(_, role)| role.level)
             .max()
             .unwrap();
-        for (_, post) in self.posts().values() {
-            let least = if post.level == top {
+        for (_, role) in self.clusters().values() {
+            let lower = if role.level == top {
                 1
             } else {
                 self.config.size_min
             };
-            let size = post.roster.len();
-            let most = self.config.size_split() - 1;
+            let size = role.roster.len();
+            let upper = self.config.size_split() - 1;
             assert!(
-                (least..=most).contains(&size),
+                (lower..=upper).contains(&size),
                 "{size} members at level {}",
-                post.level
+                role.level
             );
         }
     }
@@ -382,18 +384,19 @@ fn dump(world: &World, faults: &[String]) -> String {
     let mut lines = Vec::new();
     for id in world.alive() {
         let machine = world.net.machine(id);
-        for (level, post) in &machine.ctx.tree.posts {
-            let named = format!("{:?}", post.view.cluster);
-            if post.up.is_some() && !faults.iter().any(|fault| fault.contains(&named)) {
+        for (level, role) in &machine.ctx.tree.roles {
+            let named = format!("{:?}", role.view.cluster);
+            if role.up.is_some() && !faults.iter().any(|fault| fault.contains(&named)) {
                 continue;
             }
-            let up = post.up.as_ref().map(|up| (up.view.cluster, up.slot));
-            let (seats, phase) = (post.view.roster.len(), &post.phase);
-            let (calm, seeks) = (post.calm_until, &machine.ctx.tree.seeks);
+            let up = role.up.as_ref().map(|up| (up.view.cluster, up.slot));
+            let (entries, phase) = (role.view.roster.len(), &role.phase);
+            let (paused, searches) = (role.paused_until, &machine.ctx.tree.searches);
             lines.push(format!(
-                "{id:?} level {level} {named}: {seats} members, {phase:?}, paused until {calm:?}, \
-                 parent {up:?}, searches {seeks:?}\n  {:?}",
-                post.children
+                "{id:?} level {level} {named}: {entries} members, {phase:?}, \
+                 paused until {paused:?}, \
+                 parent {up:?}, searches {searches:?}\n  {:?}",
+                role.children
             ));
         }
     }

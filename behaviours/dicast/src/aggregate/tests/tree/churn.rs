@@ -19,7 +19,7 @@ impl World {
         match self.dice.below(3) {
             0 => {
                 let at = &mut self.nodes[agent];
-                at.slots.vacate(slot, now, Vacated::Lost);
+                at.slots.vacate(slot, now, Departure::Lost);
                 at.grants.on_new_term(slot);
                 let gone = at.children.remove(&slot);
                 if gone.is_some_and(|it| !it.1[0].is_empty()) {
@@ -60,7 +60,7 @@ impl World {
                 .collect();
             for slot in held {
                 if agent != last || agent == to {
-                    node.slots.vacate(slot, now, Vacated::Left);
+                    node.slots.vacate(slot, now, Departure::Left);
                     node.grants.on_new_term(slot);
                     node.children.remove(&slot);
                 }

@@ -48,17 +48,17 @@ impl Internet {
     }
 
     /// Describes the state of each node, for failure messages.
-    pub(in super::super) fn told(&self) -> String {
+    pub(in super::super) fn describe(&self) -> String {
         let lines = self.running().map(|(node, machine)| {
             let count = self.count_of(machine);
             let agent = machine.leaf().map(|(view, _)| view.agent.id.index());
-            let posts: Vec<_> = machine
+            let roles: Vec<_> = machine
                 .posts()
                 .map(|view| (view.level, view.roster.len()))
                 .collect();
-            let (home, seeks) = (self.nodes[node].home, machine.ctx.tree.seeks.keys());
-            let seeks: Vec<_> = seeks.collect();
-            format!("{node} in {home:?}: counts {count}, agent {agent:?}, {posts:?}, {seeks:?}")
+            let (home, searches) = (self.nodes[node].home, machine.ctx.tree.searches.keys());
+            let searches: Vec<_> = searches.collect();
+            format!("{node} in {home:?}: counts {count}, agent {agent:?}, {roles:?}, {searches:?}")
         });
         let lines: Vec<String> = lines.collect();
         format!("at {:?}\n{}", self.now, lines.join("\n"))

@@ -10,11 +10,11 @@ use std::{
 
 use opus_core::Time;
 
-use super::scene::{Scene, What};
+use super::scene::{Payload, Scene};
 use crate::{
     Dicast,
     cluster::{Ancestor, View},
-    tree::{membership::Membership, role::Post},
+    tree::{membership::Membership, role::AgentRole},
 };
 
 /// Hashes one machine at the given time of its clock.
@@ -31,9 +31,9 @@ pub(super) fn of(machine: &Dicast, clock: Time) -> u64 {
     if let Some(leaf) = &machine.ctx.tree.leaf {
         to.membership(leaf);
     }
-    for (level, post) in &machine.ctx.tree.posts {
+    for (level, role) in &machine.ctx.tree.roles {
         level.hash(&mut to.0);
-        to.post(post);
+        to.role(role);
     }
     for contact in machine.ctx.contacts.iter() {
         contact.id.hash(&mut to.0);
@@ -41,22 +41,22 @@ pub(super) fn of(machine: &Dicast, clock: Time) -> u64 {
     to.debug(&machine.ctx.health);
     to.debug(&machine.ctx.timers);
     to.debug(&machine.ctx.links);
-    to.debug(&machine.ctx.tree.seeks);
+    to.debug(&machine.ctx.tree.searches);
     to.debug(&machine.requests.in_progress());
-    to.debug(&machine.ctx.tree.formers);
+    to.debug(&machine.ctx.tree.forwardings);
     machine.audits.digest(&mut to.0);
     to.debug(&machine.ctx.barred);
-    for (level, handover) in &machine.ctx.tree.handovers {
-        (level, handover.tries, handover.office.old).hash(&mut to.0);
-        to.view(&handover.office.view);
+    for (level, pending) in &machine.ctx.tree.transfers {
+        (level, pending.tries, pending.transfer.old).hash(&mut to.0);
+        to.view(&pending.transfer.view);
     }
     to.0.finish()
 }
 
-/// Hashes a whole scene and the remaining fault budget `spare`.
-pub(super) fn of_scene(scene: &Scene, spare: impl Hash) -> u64 {
+/// Hashes a whole scene and the remaining fault budget `budget`.
+pub(super) fn of_scene(scene: &Scene, budget: impl Hash) -> u64 {
     let mut to = DefaultHasher::new();
-    spare.hash(&mut to);
+    budget.hash(&mut to);
     (scene.side, &scene.groups).hash(&mut to);
     for node in &scene.nodes {
         node.as_ref().map(|node| node.digest).hash(&mut to);
@@ -69,10 +69,10 @@ pub(super) fn of_scene(scene: &Scene, spare: impl Hash) -> u64 {
             let mut to = DefaultHasher::new();
             (flight.id.0, flight.to).hash(&mut to);
             match &flight.what {
-                What::Message(bytes, _) => bytes.hash(&mut to),
-                What::Connected(peer) => (1, peer).hash(&mut to),
-                What::Disconnected(peer) => (2, peer).hash(&mut to),
-                What::DialFailed(peer) => (3, peer).hash(&mut to),
+                Payload::Message(bytes, _) => bytes.hash(&mut to),
+                Payload::Connected(peer) => (1, peer).hash(&mut to),
+                Payload::Disconnected(peer) => (2, peer).hash(&mut to),
+                Payload::DialFailed(peer) => (3, peer).hash(&mut to),
             }
             to.finish()
         })
@@ -101,21 +101,28 @@ impl Digest {
 
     fn membership(&mut self, it: &Membership) {
         self.view(&it.view);
-        (it.slot, it.heard, it.asked_at).hash(&mut self.0);
-        self.debug(&it.doubt);
+        (it.slot, it.last_received, it.asked_at).hash(&mut self.0);
+        self.debug(&it.suspicion);
         for ancestor in &it.path.0 {
             self.ancestor(ancestor);
         }
     }
 
-    fn post(&mut self, it: &Post) {
+    fn role(&mut self, it: &AgentRole) {
         self.view(&it.view);
-        (it.since, it.calm_until, it.heartbeats.round).hash(&mut self.0);
+        (it.since, it.paused_until, it.heartbeats.round).hash(&mut self.0);
         self.debug(&it.phase);
         for (slot, child) in &it.children {
             let silent = child.seq == 0;
-            (slot, child.heard, silent, child.native, child.before).hash(&mut self.0);
-            self.debug(&child.trial);
+            (
+                slot,
+                child.last_received,
+                silent,
+                child.native,
+                child.before,
+            )
+                .hash(&mut self.0);
+            self.debug(&child.suspicion);
         }
         if let Some(up) = &it.up {
             self.membership(up);
@@ -124,13 +131,13 @@ impl Digest {
 
     fn view(&mut self, it: &View) {
         (it.cluster, it.level, it.agent.id, &it.deputies.0).hash(&mut self.0);
-        for (slot, seat) in it.roster.iter() {
+        for (slot, entry) in it.roster.iter() {
             (
                 slot,
-                seat.id(),
-                seat.incarnation,
-                seat.marks().fit,
-                seat.child(),
+                entry.id(),
+                entry.incarnation,
+                entry.marks().fit,
+                entry.child(),
             )
                 .hash(&mut self.0);
         }

@@ -4,7 +4,7 @@ use std::{rc::Rc, time::Duration};
 
 use opus_core::{ClusterRef, NodeId, codec};
 
-use super::scene::{Broken, Flight, Scene, What, index_of};
+use super::scene::{Flight, Payload, Scene, Violation, index_of};
 use crate::Message;
 
 impl Scene {
@@ -15,9 +15,9 @@ impl Scene {
     }
 
     /// Checks that no two nodes ever hold or are granted the same cluster and epoch.
-    pub(super) fn note_posts(&mut self, node: u8) -> Result<(), Broken> {
+    pub(super) fn note_roles(&mut self, node: u8) -> Result<(), Violation> {
         let held: Vec<ClusterRef> = self.node(node).map_or_else(Vec::new, |it| {
-            let views = it.machine.ctx.tree.posts.values().map(|post| &post.view);
+            let views = it.machine.ctx.tree.roles.values().map(|role| &role.view);
             views.map(|view| view.cluster).collect()
         });
         for cluster in held {
@@ -26,7 +26,7 @@ impl Scene {
         Ok(())
     }
 
-    fn note(&mut self, cluster: ClusterRef, node: u8, how: &str) -> Result<(), Broken> {
+    fn note(&mut self, cluster: ClusterRef, node: u8, how: &str) -> Result<(), Violation> {
         match self.holders.get(&cluster) {
             Some(&other) if other != node => Err(format!(
                 "fence: node {node} {how} {cluster:?}, which belongs to node {other}"
@@ -39,21 +39,26 @@ impl Scene {
         }
     }
 
-    pub(super) fn send(&mut self, from: u8, to: NodeId, message: &Message) -> Result<(), Broken> {
+    pub(super) fn send(
+        &mut self,
+        from: u8,
+        to: NodeId,
+        message: &Message,
+    ) -> Result<(), Violation> {
         if let Message::Grant(grant) = message
-            && let Some(seat) = grant.up.view.roster.get(grant.up.slot)
+            && let Some(entry) = grant.up.view.roster.get(grant.up.slot)
         {
-            self.note(grant.cluster, index_of(seat.id()), "is granted")?;
-        } else if let Message::Twinned(twinned) = message {
-            self.note(twinned.cluster, index_of(to), "is granted")?;
-        } else if let Message::Office(office) = message {
-            let agent = index_of(office.view.agent.id);
-            self.note(office.view.cluster, agent, "is given")?;
+            self.note(grant.cluster, index_of(entry.id()), "is granted")?;
+        } else if let Message::Reshaped(reshaped) = message {
+            self.note(reshaped.cluster, index_of(to), "is granted")?;
+        } else if let Message::RoleTransfer(transfer) = message {
+            let agent = index_of(transfer.view.agent.id);
+            self.note(transfer.view.cluster, agent, "is given")?;
         }
         let to = index_of(to);
         if self.links.contains(&pair(from, to)) {
             let bytes = codec::encode(message).into();
-            self.post(from, to, What::Message(bytes, kind_of(message)));
+            self.enqueue(from, to, Payload::Message(bytes, kind_of(message)));
         }
         Ok(())
     }
@@ -64,16 +69,16 @@ impl Scene {
         }
         if self.node(to).is_some() && to != from && !is_apart(self.side, from, to) {
             self.links.insert(pair(from, to));
-            self.post(to, from, What::Connected(to));
-            self.post(from, to, What::Connected(from));
+            self.enqueue(to, from, Payload::Connected(to));
+            self.enqueue(from, to, Payload::Connected(from));
         } else {
-            self.post(from, from, What::DialFailed(to));
+            self.enqueue(from, from, Payload::DialFailed(to));
         }
     }
 
     /// Puts an input in flight. Messages across a partition are lost.
-    pub(super) fn post(&mut self, from: u8, to: u8, what: What) {
-        if matches!(what, What::Message(..)) && is_apart(self.side, from, to) {
+    pub(super) fn enqueue(&mut self, from: u8, to: u8, what: Payload) {
+        if matches!(what, Payload::Message(..)) && is_apart(self.side, from, to) {
             return;
         }
         let sent = &mut self.sent[usize::from(from)];
@@ -103,46 +108,46 @@ fn pair(a: u8, b: u8) -> (u8, u8) {
 /// The name of the variant.
 fn kind_of(message: &Message) -> &'static str {
     match message {
-        Message::Beat(_) => "Beat",
-        Message::Pulse(_) => "Pulse",
-        Message::Check(_) => "Check",
-        Message::Alive(_) => "Alive",
-        Message::Accuse(_) => "Accuse",
-        Message::Verdict(_) => "Verdict",
+        Message::Heartbeat(_) => "Heartbeat",
+        Message::AgentHeartbeat(_) => "AgentHeartbeat",
+        Message::Ping(_) => "Ping",
+        Message::Pong(_) => "Pong",
+        Message::IndirectPing(_) => "IndirectPing",
+        Message::PingResult(_) => "PingResult",
         Message::Join(_) => "Join",
-        Message::Places(_) => "Places",
+        Message::Redirect(_) => "Redirect",
         Message::Welcome(_) => "Welcome",
         Message::Busy(_) => "Busy",
-        Message::Ask(_) => "Ask",
-        Message::Stranger(_) => "Stranger",
+        Message::GetView(_) => "GetView",
+        Message::NotMember(_) => "NotMember",
         Message::Leave(_) => "Leave",
-        Message::Moved(_) => "Moved",
-        Message::Claim(_) => "Claim",
+        Message::EntryUpdate(_) => "EntryUpdate",
+        Message::RoleClaim(_) => "RoleClaim",
         Message::Grant(_) => "Grant",
         Message::Fenced(_) => "Fenced",
         Message::Takeover(_) => "Takeover",
-        Message::Twin(_) => "Twin",
-        Message::Twinned(_) => "Twinned",
-        Message::Poles(_) => "Poles",
-        Message::Sides(_) => "Sides",
-        Message::Office(_) => "Office",
+        Message::Reshape(_) => "Reshape",
+        Message::Reshaped(_) => "Reshaped",
+        Message::SplitProbe(_) => "SplitProbe",
+        Message::SplitDelays(_) => "SplitDelays",
+        Message::RoleTransfer(_) => "RoleTransfer",
         Message::Merge(_) => "Merge",
         Message::Merged(_) => "Merged",
-        Message::Crown(_) => "Crown",
+        Message::BecomeRoot(_) => "BecomeRoot",
         Message::Hello(_) => "Hello",
         Message::Push(_) => "Push",
-        Message::Got(_) => "Got",
+        Message::PushAck(_) => "PushAck",
         Message::Widths(_) => "Widths",
-        Message::Full(_) => "Full",
+        Message::GetFullReport(_) => "GetFullReport",
         Message::Specs(_) => "Specs",
-        Message::AskPath(_) => "AskPath",
+        Message::GetPath(_) => "GetPath",
         Message::Path(_) => "Path",
-        Message::Kin(_) => "Kin",
-        Message::Gather(_) => "Gather",
+        Message::LabelCount(_) => "LabelCount",
+        Message::Colocate(_) => "Colocate",
         Message::Audit(_) => "Audit",
-        Message::Audited(_) => "Audited",
-        Message::Liar(_) => "Liar",
-        Message::Compare(_) => "Compare",
-        Message::Renewed(_) => "Renewed",
+        Message::AuditReply(_) => "AuditReply",
+        Message::Accusation(_) => "Accusation",
+        Message::ViewDigest(_) => "ViewDigest",
+        Message::ViewDelta(_) => "ViewDelta",
     }
 }

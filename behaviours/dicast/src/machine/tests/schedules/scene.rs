@@ -12,7 +12,7 @@ use opus_core::{
 };
 use opus_model::Position;
 
-use super::{digest, judge, network::is_apart};
+use super::{digest, invariants, network::is_apart};
 use crate::{Command, Config, Dicast, Event, MembershipConfig, Message};
 
 /// Maximum outputs per input: ten for each peer and level, with six nodes on three levels.
@@ -25,14 +25,14 @@ const EAGER_MAX: usize = 4_096;
 pub(super) const GROUPS: u8 = 3;
 
 /// Describes a violated invariant, whose name precedes the colon.
-pub(super) type Broken = String;
+pub(super) type Violation = String;
 
 /// Identifies a message by its sender and sequence number.
 pub(super) type Id = (u8, u32);
 
 /// One step of a schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Act {
+pub(super) enum Step {
     /// The message arrives.
     Deliver(Id),
     /// The message is lost.
@@ -60,14 +60,14 @@ pub(super) enum Act {
 pub(super) struct Flight {
     pub(super) id: Id,
     pub(super) to: u8,
-    pub(super) what: What,
+    pub(super) what: Payload,
     /// Arrival time in a fault-free run.
     pub(super) due: Time,
 }
 
 /// The content of an input in flight.
 #[derive(Clone, Debug)]
-pub(super) enum What {
+pub(super) enum Payload {
     /// An encoded message and the name of its kind.
     Message(Rc<[u8]>, &'static str),
     Connected(u8),
@@ -143,7 +143,7 @@ impl Scene {
     }
 
     /// Like [`Scene::new`], but all nodes attempt to relocate constantly.
-    pub(super) fn restless(nodes: u8, size_min: usize, seed: u64) -> Self {
+    pub(super) fn relocating(nodes: u8, size_min: usize, seed: u64) -> Self {
         let mut scene = Self::new(nodes, size_min, seed);
         scene.config.membership.early_relocation_interval = Duration::from_secs(1);
         scene.config.membership.early_relocations = 80;
@@ -163,7 +163,7 @@ impl Scene {
     }
 
     /// Starts a node with an optional seed contact.
-    pub(super) fn start(&mut self, node: u8, seed: Option<u8>) -> Result<(), Broken> {
+    pub(super) fn start(&mut self, node: u8, seed: Option<u8>) -> Result<(), Violation> {
         let at = usize::from(node);
         self.incarnations[at] += 1;
         let incarnation = self.incarnations[at];
@@ -186,7 +186,7 @@ impl Scene {
     }
 
     /// Gives a node its coordinate. Groups lie on a line, initially with nodes 0, 1, 2 and 3, 4, 5.
-    fn locate(&mut self, node: u8) -> Result<(), Broken> {
+    fn locate(&mut self, node: u8) -> Result<(), Violation> {
         let group = self.groups[usize::from(node)];
         let x = i32::from(node) * 1_000 + i32::from(group) * 40_000;
         let position = Position([x, 0, 0], 1_000, 10);
@@ -195,9 +195,9 @@ impl Scene {
     }
 
     /// Executes a step. Returns false and changes nothing if the step is not applicable.
-    pub(super) fn apply(&mut self, act: Act) -> Result<bool, Broken> {
-        let done = match act {
-            Act::Deliver(id) => match self.position(id).filter(|&at| self.is_next(at)) {
+    pub(super) fn apply(&mut self, step: Step) -> Result<bool, Violation> {
+        let done = match step {
+            Step::Deliver(id) => match self.position(id).filter(|&at| self.is_next(at)) {
                 Some(at) => {
                     let flight = self.flights.remove(at);
                     self.arrive(&flight)?;
@@ -205,7 +205,7 @@ impl Scene {
                 }
                 None => false,
             },
-            Act::Double(id) => match self.message_at(id) {
+            Step::Double(id) => match self.message_at(id) {
                 Some(at) => {
                     let flight = self.flights[at].clone();
                     self.arrive(&flight)?;
@@ -213,23 +213,23 @@ impl Scene {
                 }
                 None => false,
             },
-            Act::Lose(id) => match self.message_at(id) {
+            Step::Lose(id) => match self.message_at(id) {
                 Some(at) => {
                     self.flights.remove(at);
                     true
                 }
                 None => false,
             },
-            Act::Fire(node) => self.fire(node)?,
-            Act::Crash(node) => self.crash(node),
-            Act::Restart { node, seed } => {
+            Step::Fire(node) => self.fire(node)?,
+            Step::Crash(node) => self.crash(node),
+            Step::Restart { node, seed } => {
                 let dead = self.node(node).is_none();
                 if dead {
                     self.start(node, Some(seed))?;
                 }
                 dead
             }
-            Act::Leave(node) => {
+            Step::Leave(node) => {
                 let alive = self.node(node).is_some();
                 if alive {
                     let leave = Input::Command(Command::Leave);
@@ -237,7 +237,7 @@ impl Scene {
                 }
                 alive
             }
-            Act::Travel { node, group } => {
+            Step::Travel { node, group } => {
                 let elsewhere = self.groups[usize::from(node)] != group;
                 if elsewhere {
                     self.groups[usize::from(node)] = group;
@@ -245,14 +245,14 @@ impl Scene {
                 }
                 elsewhere
             }
-            Act::Cut(side) => {
+            Step::Cut(side) => {
                 self.side = side;
                 let apart = |flight: &Flight| is_apart(side, flight.id.0, flight.to);
                 self.flights
                     .retain(|flight| !flight.is_message() || !apart(flight));
                 true
             }
-            Act::Heal => std::mem::take(&mut self.side) != 0,
+            Step::Heal => std::mem::take(&mut self.side) != 0,
         };
         if done {
             self.absorb()?;
@@ -290,7 +290,7 @@ impl Scene {
     }
 
     /// Delivers all inputs of the immediate kinds.
-    fn absorb(&mut self) -> Result<(), Broken> {
+    fn absorb(&mut self) -> Result<(), Violation> {
         for _ in 0..EAGER_MAX {
             let eager = |&at: &usize| {
                 let kind = self.flights[at].kind();
@@ -305,7 +305,7 @@ impl Scene {
         Err(format!("loop: {EAGER_MAX} messages in a row"))
     }
 
-    fn fire(&mut self, node: u8) -> Result<bool, Broken> {
+    fn fire(&mut self, node: u8) -> Result<bool, Violation> {
         let Some(at) = self.node(node).and_then(|it| it.machine.poll_timeout()) else {
             return Ok(false);
         };
@@ -314,7 +314,7 @@ impl Scene {
     }
 
     /// Fires the timers that are due at this time of the node's clock.
-    pub(super) fn fire_at(&mut self, node: u8, at: Time) -> Result<(), Broken> {
+    pub(super) fn fire_at(&mut self, node: u8, at: Time) -> Result<(), Violation> {
         self.set_clock(node, at);
         self.touch(node, None)
     }
@@ -338,33 +338,33 @@ impl Scene {
         for (a, b) in gone {
             self.links.remove(&(a, b));
             let peer = if a == node { b } else { a };
-            self.post(node, peer, What::Disconnected(node));
+            self.enqueue(node, peer, Payload::Disconnected(node));
         }
         true
     }
 
-    pub(super) fn arrive(&mut self, flight: &Flight) -> Result<(), Broken> {
+    pub(super) fn arrive(&mut self, flight: &Flight) -> Result<(), Violation> {
         let to = flight.to;
         if self.node(to).is_none() {
             return Ok(());
         }
         let input = match &flight.what {
-            What::Message(bytes, kind) => {
+            Payload::Message(bytes, kind) => {
                 let from = id_of(flight.id.0);
                 let message = codec::decode_wire::<Message>(bytes)
                     .map_err(|e| format!("refused: {kind} of {from:?}: {e}"))?;
                 Input::Received { from, message }
             }
-            What::Connected(peer) => Input::Connected(id_of(*peer)),
-            What::Disconnected(peer) => Input::Disconnected(id_of(*peer)),
-            What::DialFailed(peer) => Input::DialFailed(id_of(*peer)),
+            Payload::Connected(peer) => Input::Connected(id_of(*peer)),
+            Payload::Disconnected(peer) => Input::Disconnected(id_of(*peer)),
+            Payload::DialFailed(peer) => Input::DialFailed(id_of(*peer)),
         };
         self.touch(to, Some(input))
     }
 
     /// Feeds a machine an input, or its timeout if there is none. Then executes its outputs and
     /// checks the invariants.
-    fn touch(&mut self, node: u8, input: Option<Input<Command, Message>>) -> Result<(), Broken> {
+    fn touch(&mut self, node: u8, input: Option<Input<Command, Message>>) -> Result<(), Violation> {
         let Some(touched) = &mut self.nodes[usize::from(node)] else {
             return Ok(());
         };
@@ -381,7 +381,7 @@ impl Scene {
                 Some(_) | None => false,
             });
         let before = levels_under(&it.machine, wanted);
-        let free = judge::movable(&it.machine);
+        let free = invariants::movable(&it.machine);
         let handle = || match input {
             Some(input) => it.machine.handle(clock, input),
             None => contract::timeout(&mut it.machine, clock),
@@ -406,8 +406,8 @@ impl Scene {
                 outputs.len()
             ));
         }
-        judge::node(&it.machine)?;
-        self.note_posts(node)?;
+        invariants::node(&it.machine)?;
+        self.note_roles(node)?;
         let mut measures = Vec::new();
         for output in outputs {
             match output {
@@ -433,7 +433,7 @@ impl Scene {
     }
 
     /// Sends a node a directory result with these contacts.
-    pub(super) fn found(&mut self, node: u8, others: &[u8]) -> Result<(), Broken> {
+    pub(super) fn found(&mut self, node: u8, others: &[u8]) -> Result<(), Violation> {
         let contacts = others.iter().map(|&other| Contact::bare(id_of(other)));
         let contacts = contacts.collect();
         let found = Input::Command(Command::Found {
@@ -445,7 +445,7 @@ impl Scene {
     }
 }
 
-impl What {
+impl Payload {
     /// Returns the peer of a connection event.
     fn peer(&self) -> Option<u8> {
         match self {
@@ -459,15 +459,15 @@ impl What {
 
 impl Flight {
     pub(super) fn is_message(&self) -> bool {
-        matches!(self.what, What::Message(..))
+        matches!(self.what, Payload::Message(..))
     }
 
     pub(super) fn kind(&self) -> &'static str {
         match &self.what {
-            What::Message(_, kind) => kind,
-            What::Connected(_) => "Connected",
-            What::Disconnected(_) => "Disconnected",
-            What::DialFailed(_) => "DialFailed",
+            Payload::Message(_, kind) => kind,
+            Payload::Connected(_) => "Connected",
+            Payload::Disconnected(_) => "Disconnected",
+            Payload::DialFailed(_) => "DialFailed",
         }
     }
 }

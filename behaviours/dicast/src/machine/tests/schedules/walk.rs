@@ -6,8 +6,8 @@ use std::collections::{BTreeSet, HashMap, hash_map::Entry};
 use opus_core::{Machine, Time};
 
 use super::{
-    calm, digest,
-    scene::{Act, Broken, Node, Scene, What},
+    digest, recovery,
+    scene::{Node, Payload, Scene, Step, Violation},
 };
 
 /// The faults and limits of a walk.
@@ -22,14 +22,14 @@ pub(super) struct Rules {
     /// How far a timer may overtake the earliest timer of all nodes, in microseconds. With 0,
     /// clocks are synchronous and only messages are reordered.
     pub(super) ahead_us_max: u64,
-    pub(super) spare: Spare,
+    pub(super) budget: FaultBudget,
     /// Nodes that may crash.
-    pub(super) mortal: &'static [u8],
+    pub(super) crashable: &'static [u8],
 }
 
 /// The remaining fault budget of a schedule.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Spare {
+pub(super) struct FaultBudget {
     pub(super) losses: u8,
     pub(super) doubles: u8,
     pub(super) crashes: u8,
@@ -37,7 +37,7 @@ pub(super) struct Spare {
 
 /// Statistics of a walk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Seen {
+pub(super) struct WalkStats {
     pub(super) states: usize,
     pub(super) steps: usize,
     /// States whose recovery was checked.
@@ -54,17 +54,17 @@ pub(super) struct Seen {
 
 /// A schedule that violates an invariant.
 #[derive(Clone, Debug)]
-pub(super) struct Found {
-    pub(super) acts: Vec<Act>,
-    pub(super) broken: Broken,
+pub(super) struct Counterexample {
+    pub(super) schedule: Vec<Step>,
+    pub(super) violation: Violation,
     /// Whether the violation appeared only during recovery.
-    pub(super) in_peace: bool,
+    pub(super) in_recovery: bool,
 }
 
 /// Explores all allowed schedules by iterative deepening, until the state limit is reached. Returns
 /// the statistics of the deepest complete walk.
-pub(super) fn walk(start: &Scene, rules: &Rules) -> Result<Seen, Found> {
-    let mut best = Seen::default();
+pub(super) fn walk(start: &Scene, rules: &Rules) -> Result<WalkStats, Counterexample> {
+    let mut best = WalkStats::default();
     for depth in 1..=rules.depth {
         let seen = walk_to(start, rules, depth)?;
         if !seen.whole {
@@ -75,24 +75,24 @@ pub(super) fn walk(start: &Scene, rules: &Rules) -> Result<Seen, Found> {
     Ok(best)
 }
 
-fn walk_to(start: &Scene, rules: &Rules, depth: u8) -> Result<Seen, Found> {
+fn walk_to(start: &Scene, rules: &Rules, depth: u8) -> Result<WalkStats, Counterexample> {
     let whole = true;
     let mut walk = Walk {
         rules,
         known: HashMap::new(),
-        acts: Vec::new(),
-        seen: Seen {
+        schedule: Vec::new(),
+        seen: WalkStats {
             depth,
             whole,
-            ..Seen::default()
+            ..WalkStats::default()
         },
     };
-    match walk.go(start, rules.spare, depth) {
+    match walk.go(start, rules.budget, depth) {
         Ok(()) => Ok(walk.seen),
-        Err((broken, in_peace)) => Err(Found {
-            acts: walk.acts,
-            broken,
-            in_peace,
+        Err((violation, in_recovery)) => Err(Counterexample {
+            schedule: walk.schedule,
+            violation,
+            in_recovery,
         }),
     }
 }
@@ -102,16 +102,21 @@ struct Walk<'a> {
     /// The remaining steps with which each state was visited.
     known: HashMap<u64, u8>,
     /// The steps that led to the current state.
-    acts: Vec<Act>,
-    seen: Seen,
+    schedule: Vec<Step>,
+    seen: WalkStats,
 }
 
 impl Walk<'_> {
-    fn go(&mut self, scene: &Scene, spare: Spare, left: u8) -> Result<(), (Broken, bool)> {
+    fn go(
+        &mut self,
+        scene: &Scene,
+        budget: FaultBudget,
+        left: u8,
+    ) -> Result<(), (Violation, bool)> {
         if !self.seen.whole {
             return Ok(());
         }
-        let digest = digest::of_scene(scene, spare);
+        let digest = digest::of_scene(scene, budget);
         match self.known.entry(digest) {
             Entry::Occupied(mut known) => {
                 if *known.get() >= left {
@@ -127,7 +132,7 @@ impl Walk<'_> {
                 free.insert(left);
                 self.seen.states += 1;
                 if digest.is_multiple_of(self.rules.heal_every) {
-                    let rest = calm::heals(scene).map_err(|broken| (broken, true))?;
+                    let rest = recovery::recovers(scene).map_err(|violation| (violation, true))?;
                     self.seen.healed += 1;
                     self.seen.healed_s_max = self.seen.healed_s_max.max(rest.seconds);
                     self.seen.directory += usize::from(rest.directory);
@@ -137,41 +142,41 @@ impl Walk<'_> {
         if left == 0 {
             return Ok(());
         }
-        for (act, spare) in choices(scene, spare, self.rules) {
+        for (step, budget) in choices(scene, budget, self.rules) {
             let mut next = scene.clone();
-            self.acts.push(act);
-            next.apply(act).map_err(|broken| (broken, false))?;
+            self.schedule.push(step);
+            next.apply(step).map_err(|violation| (violation, false))?;
             self.seen.steps += 1;
-            self.go(&next, spare, left - 1)?;
-            self.acts.pop();
+            self.go(&next, budget, left - 1)?;
+            self.schedule.pop();
         }
         Ok(())
     }
 }
 
 /// Returns all possible next steps, each with the fault budget left after it.
-fn choices(scene: &Scene, spare: Spare, rules: &Rules) -> Vec<(Act, Spare)> {
-    let mut acts = Vec::new();
+fn choices(scene: &Scene, budget: FaultBudget, rules: &Rules) -> Vec<(Step, FaultBudget)> {
+    let mut schedule = Vec::new();
     let mut equal = BTreeSet::new();
     for (at, flight) in scene.flights.iter().enumerate() {
         if !scene.is_next(at) {
             continue;
         }
         // Identical messages on one link are interchangeable.
-        if let What::Message(bytes, _) = &flight.what
+        if let Payload::Message(bytes, _) = &flight.what
             && !equal.insert((flight.id.0, flight.to, bytes))
         {
             continue;
         }
-        acts.push((Act::Deliver(flight.id), spare));
+        schedule.push((Step::Deliver(flight.id), budget));
         if !flight.is_message() {
             continue;
         }
-        if let Some(losses) = spare.losses.checked_sub(1) {
-            acts.push((Act::Lose(flight.id), Spare { losses, ..spare }));
+        if let Some(losses) = budget.losses.checked_sub(1) {
+            schedule.push((Step::Lose(flight.id), FaultBudget { losses, ..budget }));
         }
-        if let Some(doubles) = spare.doubles.checked_sub(1) {
-            acts.push((Act::Double(flight.id), Spare { doubles, ..spare }));
+        if let Some(doubles) = budget.doubles.checked_sub(1) {
+            schedule.push((Step::Double(flight.id), FaultBudget { doubles, ..budget }));
         }
     }
     let due = |(node, it): (u8, &Node)| Some((node, it.machine.poll_timeout()?.at));
@@ -180,15 +185,15 @@ fn choices(scene: &Scene, spare: Spare, rules: &Rules) -> Vec<(Act, Spare)> {
     let first = first.map_or(0, Time::as_micros);
     let last = Time(first.saturating_add(rules.ahead_us_max));
     let ready = timers.into_iter().filter(|(_, at)| *at <= last);
-    acts.extend(ready.map(|(node, _)| (Act::Fire(node), spare)));
-    if let Some(crashes) = spare.crashes.checked_sub(1) {
-        let mortal = rules.mortal.iter().copied();
-        for node in mortal.filter(|&node| scene.node(node).is_some()) {
-            acts.push((Act::Crash(node), Spare { crashes, ..spare }));
+    schedule.extend(ready.map(|(node, _)| (Step::Fire(node), budget)));
+    if let Some(crashes) = budget.crashes.checked_sub(1) {
+        let crashable = rules.crashable.iter().copied();
+        for node in crashable.filter(|&node| scene.node(node).is_some()) {
+            schedule.push((Step::Crash(node), FaultBudget { crashes, ..budget }));
         }
     }
     if scene.side != 0 {
-        acts.push((Act::Heal, spare));
+        schedule.push((Step::Heal, budget));
     }
-    acts
+    schedule
 }

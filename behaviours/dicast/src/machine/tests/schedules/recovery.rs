@@ -6,8 +6,8 @@ use std::time::Duration;
 use opus_core::{Machine, Time};
 
 use super::{
-    judge,
-    scene::{Act, Broken, Scene},
+    invariants,
+    scene::{Scene, Step, Violation},
 };
 
 /// Maximum time to form one tree. Non-root agents announce every 60 to 75 s, and a merge may need a
@@ -27,7 +27,7 @@ pub(super) enum Next {
 }
 
 /// A scene that runs without faults. Each clock continues from its current time.
-pub(super) struct Calm {
+pub(super) struct FaultFreeRun {
     pub(super) scene: Scene,
     /// Offset of each node's clock from the scene's time.
     ahead: Vec<Duration>,
@@ -35,7 +35,7 @@ pub(super) struct Calm {
     directory: bool,
 }
 
-impl Calm {
+impl FaultFreeRun {
     /// Reschedules all messages in flight to arrive one link delay from now.
     pub(super) fn new(mut scene: Scene) -> Self {
         let clocks = scene.nodes.iter().flatten().map(|node| node.clock);
@@ -75,7 +75,7 @@ impl Calm {
     }
 
     /// Executes the next event.
-    pub(super) fn step(&mut self) -> Result<(), Broken> {
+    pub(super) fn step(&mut self) -> Result<(), Violation> {
         let Some((at, next)) = self.next() else {
             return Err("recovery: no event is pending".into());
         };
@@ -84,8 +84,8 @@ impl Calm {
             Next::Arrival(at) => {
                 let id = self.scene.flights[at].id;
                 let to = self.scene.flights[at].to;
-                self.tell_time(to);
-                self.scene.apply(Act::Deliver(id))?;
+                self.advance_clock(to);
+                self.scene.apply(Step::Deliver(id))?;
             }
             Next::Timer(node) => {
                 let clock = self.clock(node);
@@ -95,18 +95,18 @@ impl Calm {
         self.look_up()
     }
 
-    fn look_up(&mut self) -> Result<(), Broken> {
+    fn look_up(&mut self) -> Result<(), Violation> {
         let wants = std::mem::take(&mut self.scene.wants);
         let nodes = (0..self.scene.count()).filter(|node| wants >> node & 1 == 1);
         for node in nodes.filter(|_| self.directory) {
-            let mut others = judge::roots(&self.scene);
+            let mut others = invariants::roots(&self.scene);
             others.retain(|&other| other != node);
             self.scene.found(node, &others)?;
         }
         Ok(())
     }
 
-    pub(super) fn run(&mut self, duration: Duration) -> Result<(), Broken> {
+    pub(super) fn run(&mut self, duration: Duration) -> Result<(), Violation> {
         let end = self.scene.now + duration;
         while self.next().is_some_and(|(at, _)| at <= end) {
             self.step()?;
@@ -120,7 +120,7 @@ impl Calm {
         &mut self,
         seconds: u64,
         mut done: impl FnMut(&Scene) -> bool,
-    ) -> Result<bool, Broken> {
+    ) -> Result<bool, Violation> {
         let end = self.scene.now + Duration::from_secs(seconds);
         while self.scene.now < end {
             if done(&self.scene) {
@@ -134,13 +134,13 @@ impl Calm {
     /// Brings all clocks to the present.
     pub(super) fn end(mut self) -> Scene {
         for node in 0..self.scene.count() {
-            self.tell_time(node);
+            self.advance_clock(node);
         }
         self.scene
     }
 
     /// Starts a node at this moment.
-    pub(super) fn start(&mut self, node: u8, seed: Option<u8>) -> Result<(), Broken> {
+    pub(super) fn start(&mut self, node: u8, seed: Option<u8>) -> Result<(), Violation> {
         self.ahead[usize::from(node)] = Duration::ZERO;
         self.scene.start(node, seed)
     }
@@ -150,7 +150,7 @@ impl Calm {
     }
 
     /// Advances the clock of an idle node before a message arrives.
-    fn tell_time(&mut self, node: u8) {
+    fn advance_clock(&mut self, node: u8) {
         let at = self.clock(node);
         self.scene.set_clock(node, at);
     }
@@ -162,7 +162,7 @@ fn micros(duration: Duration) -> u64 {
 
 /// How a scene recovered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Rest {
+pub(super) struct Recovery {
     /// Duration of the recovery, in seconds.
     pub(super) seconds: u64,
     /// Whether it needed a directory, because no agent had a contact in another tree.
@@ -172,47 +172,48 @@ pub(super) struct Rest {
 }
 
 /// Checks that, without further faults, all live nodes form one tree and count each other.
-pub(super) fn heals(scene: &Scene) -> Result<Rest, Broken> {
-    heals_within(scene, TREE_S_MAX)
+pub(super) fn recovers(scene: &Scene) -> Result<Recovery, Violation> {
+    recovers_within(scene, TREE_S_MAX)
 }
 
-/// Like [`heals`], with another limit in seconds for forming the tree.
-pub(super) fn heals_within(scene: &Scene, tree_s_max: u64) -> Result<Rest, Broken> {
+/// Like [`recovers`], with another limit in seconds for forming the tree.
+pub(super) fn recovers_within(scene: &Scene, tree_s_max: u64) -> Result<Recovery, Violation> {
     let mut scene = scene.clone();
     scene.side = 0;
     scene.eager = &[];
-    let mut rest = Rest {
+    let mut rest = Recovery {
         moves: scene.moves,
-        ..Rest::default()
+        ..Recovery::default()
     };
     if scene.alive().next().is_none() {
         return Ok(rest);
     }
-    let mut calm = Calm::new(scene);
+    let mut run = FaultFreeRun::new(scene);
     let mut tree_s = 0;
     let mut count_s = 0;
     loop {
-        let mut faults = judge::tree(&calm.scene);
+        let mut faults = invariants::tree(&run.scene);
         if faults.is_empty() {
-            faults = judge::count(&calm.scene);
+            faults = invariants::count(&run.scene);
             count_s += 1;
         } else {
             tree_s += 1;
         }
         if faults.is_empty() {
-            rest.moves = calm.scene.moves;
+            rest.moves = run.scene.moves;
             return Ok(rest);
         }
-        let lonely = tree_s > tree_s_max && !calm.directory && judge::strangers(&calm.scene);
+        let lonely =
+            tree_s > tree_s_max && !run.directory && invariants::trees_are_unacquainted(&run.scene);
         if lonely && std::env::var("OPUS_STRICT").is_err() {
-            calm.directory = true;
+            run.directory = true;
             rest.directory = true;
             tree_s = 0;
         }
         if tree_s > tree_s_max || count_s > COUNT_S_MAX {
             return Err(format!("recovery: {}", faults.join("; ")));
         }
-        calm.run(Duration::from_secs(1))?;
+        run.run(Duration::from_secs(1))?;
         rest.seconds += 1;
     }
 }

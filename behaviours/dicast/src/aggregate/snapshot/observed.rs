@@ -2,10 +2,10 @@
 
 use opus_core::Time;
 
-use super::{Code, Column, Told};
+use super::{Code, Column, ReceivedValues};
 use crate::aggregate::{KeyId, KeySpec};
 
-impl Told {
+impl ReceivedValues {
     /// Earliest sampling time of the values in the latest snapshot, or `None` before the first.
     pub(crate) fn from(&self) -> Option<Time> {
         let age = u64::try_from(self.age.as_micros()).unwrap_or(u64::MAX);
@@ -32,18 +32,18 @@ impl Told {
 
 /// The range of each slot's value of one key over several snapshots.
 #[derive(Clone, Debug)]
-pub(crate) struct Seen {
+pub(crate) struct ObservedRanges {
     pub(crate) key: KeyId,
-    rolls: u8,
+    snapshots: u8,
     /// Slot, minimum, maximum and number of snapshots. Bounded by the size of a column.
-    seats: Vec<(u8, Code, Code, u8)>,
+    occupied: Vec<(u8, Code, Code, u8)>,
 }
 
 /// Bounds of the cluster's sum during the observed snapshots.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) struct Between {
-    pub(crate) least: f64,
-    pub(crate) most: f64,
+pub(crate) struct SumBounds {
+    pub(crate) lower: f64,
+    pub(crate) upper: f64,
     /// Total variation of the members between snapshots.
     pub(crate) moved: f64,
     /// Members with a value in every snapshot.
@@ -52,50 +52,50 @@ pub(crate) struct Between {
     pub(crate) sometimes: u64,
 }
 
-impl Seen {
+impl ObservedRanges {
     pub(crate) const fn new(key: KeyId) -> Self {
         Self {
             key,
-            rolls: 0,
-            seats: Vec::new(),
+            snapshots: 0,
+            occupied: Vec::new(),
         }
     }
 
     /// Adds a snapshot.
-    pub(crate) fn take(&mut self, told: &Told) {
-        self.rolls = self.rolls.saturating_add(1);
-        let column = told.values.columns.get(&self.key);
+    pub(crate) fn take(&mut self, received: &ReceivedValues) {
+        self.snapshots = self.snapshots.saturating_add(1);
+        let column = received.values.columns.get(&self.key);
         for (slot, code) in column.into_iter().flat_map(entries) {
-            match self.seats.iter_mut().find(|it| it.0 == slot) {
-                Some((_, least, most, times)) => {
-                    (*least, *most) = ((*least).min(code), (*most).max(code));
+            match self.occupied.iter_mut().find(|it| it.0 == slot) {
+                Some((_, lower, upper, times)) => {
+                    (*lower, *upper) = ((*lower).min(code), (*upper).max(code));
                     *times = times.saturating_add(1);
                 }
-                None => self.seats.push((slot, code, code, 1)),
+                None => self.occupied.push((slot, code, code, 1)),
             }
         }
     }
 
     /// Returns the minimum and maximum listed for the member at `slot`.
     pub(crate) fn of(&self, slot: u8, spec: &KeySpec) -> Option<[(f64, f64); 2]> {
-        let (_, least, most, _) = self.seats.iter().find(|it| it.0 == slot)?;
-        Some([least.value(spec), most.value(spec)])
+        let (_, lower, upper, _) = self.occupied.iter().find(|it| it.0 == slot)?;
+        Some([lower.value(spec), upper.value(spec)])
     }
 
-    pub(crate) fn between(&self, spec: &KeySpec) -> Between {
-        let mut sum = Between::default();
-        for (_, least, most, times) in &self.seats {
-            let ((least, below), (most, above)) = (least.value(spec), most.value(spec));
-            let (mut lo, mut hi) = (least - below, most + above);
-            if *times == self.rolls {
+    pub(crate) fn between(&self, spec: &KeySpec) -> SumBounds {
+        let mut sum = SumBounds::default();
+        for (_, lower, upper, times) in &self.occupied {
+            let ((lower, below), (upper, above)) = (lower.value(spec), upper.value(spec));
+            let (mut lo, mut hi) = (lower - below, upper + above);
+            if *times == self.snapshots {
                 sum.always += 1;
             } else {
                 sum.sometimes += 1;
                 (lo, hi) = (lo.min(0.0), hi.max(0.0));
             }
-            sum.least += lo;
-            sum.most += hi;
-            sum.moved += most - least;
+            sum.lower += lo;
+            sum.upper += hi;
+            sum.moved += upper - lower;
         }
         sum
     }
@@ -106,9 +106,9 @@ fn entries(column: &Column) -> impl Iterator<Item = (u8, Code)> {
 }
 
 #[cfg(test)]
-impl super::Rolls {
+impl super::SnapshotLog {
     /// Returns the latest snapshot with all values inflated except that of slot `honest`.
-    pub(crate) fn lying_but_of(&self, now: Time, honest: u8) -> super::Roll {
+    pub(crate) fn inflated_except(&self, now: Time, honest: u8) -> super::Snapshot {
         let mut values = self.last.clone();
         for column in values.columns.values_mut() {
             let slots: Vec<u8> = column.slots().collect();
@@ -118,7 +118,7 @@ impl super::Rolls {
                 }
             }
         }
-        super::Roll {
+        super::Snapshot {
             columns: values.since(None),
             ..self.since(now, 0)
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use opus_core::{ClusterRef, NodeId, Time};
 use opus_model::Place;
 
-use super::{Echo, Inbox, Words, first_8};
+use super::{Echo, Inbox, SendTimes, first_8};
 use crate::{
     aggregate::{self, KeyId, Reporter},
     cluster::View,
@@ -17,56 +17,56 @@ pub(crate) struct Uplink {
     pub(crate) reporter: Reporter,
     /// Cluster and folded agent id of the current term.
     with: Option<(ClusterRef, u64)>,
-    pub(crate) words: Words,
-    heard: Option<(u32, Time)>,
+    pub(crate) send_times: SendTimes,
+    last_received: Option<(u32, Time)>,
     /// The last round-trip time.
     pub(crate) rtt: Duration,
     /// Number and attempt count of an unacknowledged urgent heartbeat.
-    pub(crate) unheard: Option<(u32, u8)>,
+    pub(crate) unacknowledged: Option<(u32, u8)>,
     pub(crate) inbox: Inbox,
     /// The latest snapshot of the members' values.
-    pub(crate) roll: aggregate::Told,
+    pub(crate) snapshot: aggregate::ReceivedValues,
     /// The last position reported to the agent, and the number of heartbeats that will repeat it.
     place: (Place, u8),
 }
 
 /// Number of heartbeats that carry a new position, to tolerate loss.
-const PLACE_TELLS: u8 = 3;
+const PLACE_REPEATS: u8 = 3;
 
 impl Uplink {
     pub(crate) fn new(now: Time, node: NodeId) -> Self {
         Self {
             reporter: Reporter::new(first_8(node)),
             with: None,
-            words: Words::new(now),
-            heard: None,
+            send_times: SendTimes::new(now),
+            last_received: None,
             rtt: Duration::ZERO,
-            unheard: None,
+            unacknowledged: None,
             inbox: Inbox::default(),
-            roll: aggregate::Told::default(),
+            snapshot: aggregate::ReceivedValues::default(),
             place: (Place::default(), 0),
         }
     }
 
     /// Returns the position for the next heartbeat, or the unknown position if the agent is up to
     /// date.
-    pub(crate) fn place_to_tell(&mut self, here: Place) -> Place {
-        let (told, tells) = &mut self.place;
-        if told.has_moved(here) {
-            (*told, *tells) = (here, PLACE_TELLS);
+    pub(crate) fn place_to_report(&mut self, here: Place) -> Place {
+        let (reported, repeats) = &mut self.place;
+        if reported.has_moved(here) {
+            (*reported, *repeats) = (here, PLACE_REPEATS);
         }
-        if *tells == 0 {
+        if *repeats == 0 {
             return Place::default();
         }
-        *tells -= 1;
-        *told
+        *repeats -= 1;
+        *reported
     }
 
     /// Discards all state of redefined keys.
     pub(crate) fn change_keys(&mut self, keys: &[KeyId]) {
         self.reporter.on_asked();
         self.inbox.forget(keys);
-        self.roll.forget(keys);
+        self.snapshot.forget(keys);
     }
 
     /// Starts a new term if the cluster or its agent changed.
@@ -77,10 +77,10 @@ impl Uplink {
         }
         self.with = with;
         self.reporter.begin_term();
-        self.heard = None;
-        self.unheard = None;
+        self.last_received = None;
+        self.unacknowledged = None;
         self.inbox.pushed = 0;
-        self.roll = aggregate::Told::default();
+        self.snapshot = aggregate::ReceivedValues::default();
         // A new agent may know only the position from the join.
         self.place = (Place::default(), 0);
     }
@@ -91,22 +91,26 @@ impl Uplink {
     }
 
     pub(crate) fn echo(&self, now: Time) -> Echo {
-        self.heard.map_or_else(Echo::default, |(number, at)| Echo {
-            number,
-            dwell: now.since(at),
-        })
+        self.last_received
+            .map_or_else(Echo::default, |(number, at)| Echo {
+                number,
+                dwell: now.since(at),
+            })
     }
 
     /// Records message `number` from the agent, which echoes one from this node. Returns an upper
     /// bound of its transit time.
-    pub(crate) fn hear(&mut self, now: Time, number: u32, echo: Echo) -> Duration {
-        self.heard = Some((number, now));
-        if let Some(rtt) = self.words.round_trip(now, echo) {
+    pub(crate) fn on_agent_message(&mut self, now: Time, number: u32, echo: Echo) -> Duration {
+        self.last_received = Some((number, now));
+        if let Some(rtt) = self.send_times.round_trip(now, echo) {
             self.rtt = rtt;
         }
-        if self.unheard.is_some_and(|(beat, _)| echo.number >= beat) {
-            self.unheard = None;
+        if self
+            .unacknowledged
+            .is_some_and(|(heartbeat, _)| echo.number >= heartbeat)
+        {
+            self.unacknowledged = None;
         }
-        self.words.transit(now, echo)
+        self.send_times.transit(now, echo)
     }
 }

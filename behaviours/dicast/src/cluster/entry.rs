@@ -6,11 +6,11 @@ use opus_core::{
 };
 
 use super::{ClusterRef, Place};
-use crate::label::{Label, Marks};
+use crate::label::{Label, MemberFlags};
 
 /// A member of a cluster: a node at level 1, otherwise a child cluster with its agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Seat {
+pub struct MemberEntry {
     /// The node, or the agent.
     pub contact: Contact,
     /// Increases with each start of the node, so that a restarted node replaces its old entry.
@@ -18,7 +18,7 @@ pub struct Seat {
     /// Network coordinate.
     pub place: Place,
     /// Uptime, flags and child cluster.
-    pub standing: Standing,
+    pub status: EntryStatus,
     /// Number of nodes in the subtree; 1 at level 1.
     pub size: u32,
 }
@@ -26,7 +26,7 @@ pub struct Seat {
 /// Uptime, flags and child cluster of a member entry. Label and child are boxed, because most
 /// entries have neither and every member stores the whole roster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Standing {
+pub struct EntryStatus {
     /// Uptime in seconds when the entry was created.
     pub up_s: u32,
     fit: bool,
@@ -41,10 +41,10 @@ struct More {
     child: Option<ClusterRef>,
 }
 
-impl Standing {
+impl EntryStatus {
     /// Creates a status with zero uptime. Above level 1, `child` is the represented cluster.
-    pub fn of(marks: Marks, child: Option<ClusterRef>) -> Self {
-        let Marks { fit, label, closed } = marks;
+    pub fn of(flags: MemberFlags, child: Option<ClusterRef>) -> Self {
+        let MemberFlags { fit, label, closed } = flags;
         let some = label.is_some() || child.is_some();
         let more = some.then(|| Box::new(More { label, child }));
         Self {
@@ -61,8 +61,8 @@ impl Standing {
         Self { up_s, ..self }
     }
 
-    fn marks(&self) -> Marks {
-        Marks {
+    fn marks(&self) -> MemberFlags {
+        MemberFlags {
             fit: self.fit,
             label: self.more.as_ref().and_then(|more| more.label),
             closed: self.closed,
@@ -74,7 +74,7 @@ impl Standing {
     }
 }
 
-impl Seat {
+impl MemberEntry {
     /// Id of the node or agent.
     pub const fn id(&self) -> NodeId {
         self.contact.id
@@ -82,18 +82,18 @@ impl Seat {
 
     /// The member's fitness, label and admission policy.
     // RENAME-PUB marks flags
-    pub fn marks(&self) -> Marks {
-        self.standing.marks()
+    pub fn marks(&self) -> MemberFlags {
+        self.status.marks()
     }
 
     /// The represented cluster, above level 1.
     pub fn child(&self) -> Option<ClusterRef> {
-        self.standing.child()
+        self.status.child()
     }
 
     /// Replaces the flags.
-    pub(crate) fn mark(&mut self, marks: Marks) {
-        self.standing = Standing::of(marks, self.child()).after(self.standing.up_s);
+    pub(crate) fn set_flags(&mut self, flags: MemberFlags) {
+        self.status = EntryStatus::of(flags, self.child()).after(self.status.up_s);
     }
 
     /// Writes the fields that digests cover. The others change without notice to the members.
@@ -102,9 +102,9 @@ impl Seat {
         self.id().pack(to);
         self.incarnation.pack(to);
         self.child().pack(to);
-        let marks = self.marks();
-        if marks.label.is_some() || marks.closed {
-            (marks.label, marks.closed).pack(to);
+        let flags = self.marks();
+        if flags.label.is_some() || flags.closed {
+            (flags.label, flags.closed).pack(to);
         }
     }
 
@@ -114,18 +114,18 @@ impl Seat {
     }
 
     /// Sets the represented cluster.
-    pub(crate) fn stand_for(&mut self, child: ClusterRef) {
-        self.standing = Standing::of(self.marks(), Some(child)).after(self.standing.up_s);
+    pub(crate) fn set_child(&mut self, child: ClusterRef) {
+        self.status = EntryStatus::of(self.marks(), Some(child)).after(self.status.up_s);
     }
 }
 
-impl Pack for Seat {
+impl Pack for MemberEntry {
     fn pack(&self, to: &mut Writer) {
         self.contact.pack(to);
         self.incarnation.pack(to);
         self.place.pack(to);
         self.marks().pack(to);
-        self.standing.up_s.pack(to);
+        self.status.up_s.pack(to);
         self.child().pack(to);
         self.size.pack(to);
     }
@@ -133,13 +133,13 @@ impl Pack for Seat {
     fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
         let contact = Contact::unpack(from)?;
         let (incarnation, place) = <(u64, Place)>::unpack(from)?;
-        let (marks, up_s) = <(Marks, u32)>::unpack(from)?;
+        let (flags, up_s) = <(MemberFlags, u32)>::unpack(from)?;
         let child = <Option<ClusterRef>>::unpack(from)?;
         Ok(Self {
             contact,
             incarnation,
             place,
-            standing: Standing::of(marks, child).after(up_s),
+            status: EntryStatus::of(flags, child).after(up_s),
             size: u32::unpack(from)?,
         })
     }

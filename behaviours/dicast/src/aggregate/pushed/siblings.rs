@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use opus_core::Time;
 
-use super::{AGE_MAX, Body, Down, KeyId, Origin, Up8, Up16, age_of, round16, round32};
+use super::{AGE_MAX, Down, KeyId, Origin, PushedValue, Up8, Up16, age_of, round16, round32};
 
 /// Capacity: 24 siblings on each of two levels, for 42 keys. Overflow: new records are dropped.
-const BESIDE_MAX: usize = 2_048;
+const RECORDS_MAX: usize = 2_048;
 
 /// Minimum growth step of the lists.
-const ROOM: usize = 8;
+const GROWTH_MIN: usize = 8;
 
 /// Number of recent timestamps searched for reuse, and of unused ones tolerated.
 const MOMENTS: usize = 16;
@@ -18,7 +18,7 @@ const MOMENTS: usize = 16;
 /// Sibling records, sorted by level, slot and key. Each takes 14 bytes; a map of [`Down`] would
 /// dominate a node's memory.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Beside {
+pub(crate) struct SiblingRecords {
     records: Vec<Sibling>,
     /// Timestamps of the records. Records that were confirmed together share one.
     moments: Vec<Moment>,
@@ -70,7 +70,7 @@ struct Sibling {
 impl Sibling {
     /// Returns `None` unless the record is a number.
     fn of(down: &Down, moment: u16) -> Option<Self> {
-        let Body::Number(value) = down.body else {
+        let PushedValue::Number(value) = down.body else {
             return None;
         };
         let count = u32::try_from(down.count).unwrap_or(u32::MAX);
@@ -89,7 +89,7 @@ impl Sibling {
         })
     }
 
-    const fn whose(&self) -> (u8, u8, KeyId) {
+    const fn key_and_origin(&self) -> (u8, u8, KeyId) {
         (self.level & !COUNTED, self.slot, self.key)
     }
 
@@ -107,16 +107,16 @@ impl Sibling {
 
     /// Expands the record, with the given age.
     fn down(&self, age: Duration) -> Down {
-        let (level, slot, key) = self.whose();
+        let (level, slot, key) = self.key_and_origin();
         let origin = Origin {
             level,
             slot,
-            beside: true,
+            is_sibling: true,
         };
         let mut down = Down {
             key,
             origin,
-            body: Body::Number(self.value()),
+            body: PushedValue::Number(self.value()),
             half: self.half,
             count: u64::from(self.count()),
             age: Up16::default(),
@@ -133,17 +133,19 @@ fn counted(count: u32) -> f32 {
     round32(f64::from(count))
 }
 
-impl Beside {
+impl SiblingRecords {
     /// Stores a record, or removes the sibling if the record is a tombstone.
     pub(crate) fn take(&mut self, now: Time, down: &Down) {
         let origin = down.origin;
-        let whose = (origin.level, origin.slot, down.key);
-        let at = self.records.binary_search_by_key(&whose, Sibling::whose);
+        let key_and_origin = (origin.level, origin.slot, down.key);
+        let at = self
+            .records
+            .binary_search_by_key(&key_and_origin, Sibling::key_and_origin);
         match at {
             Ok(at) if down.is_gone() => {
                 self.records.remove(at);
             }
-            Err(_) if down.is_gone() || self.records.len() >= BESIDE_MAX => {}
+            Err(_) if down.is_gone() || self.records.len() >= RECORDS_MAX => {}
             Ok(_) | Err(_) => {
                 let moment = self.moment(Moment::before(now, down.age()));
                 let Some(sibling) = Sibling::of(down, moment) else {
@@ -160,7 +162,7 @@ impl Beside {
     fn insert(&mut self, at: usize, sibling: Sibling) {
         if self.records.len() == self.records.capacity() {
             self.records
-                .reserve_exact(ROOM.max(self.records.len() / ROOM));
+                .reserve_exact(GROWTH_MIN.max(self.records.len() / GROWTH_MIN));
         }
         self.records.insert(at, sibling);
     }
@@ -196,12 +198,12 @@ impl Beside {
     }
 
     /// Lowers the age of all records to `age` after the agent confirmed them.
-    pub(crate) fn vouch(&mut self, now: Time, age: Duration) {
-        let told = Up16::of(age.min(AGE_MAX).as_micros() as f64 / 1e3);
-        let told = Moment::before(now, age_of(told));
+    pub(crate) fn confirm(&mut self, now: Time, age: Duration) {
+        let confirmed = Up16::of(age.min(AGE_MAX).as_micros() as f64 / 1e3);
+        let confirmed = Moment::before(now, age_of(confirmed));
         for moment in &mut self.moments {
             if age < moment.age(now) {
-                *moment = told;
+                *moment = confirmed;
             }
         }
         if self.moments.len() > MOMENTS {
@@ -211,8 +213,10 @@ impl Beside {
 
     /// Returns a sibling's record with its current age.
     pub(crate) fn get(&self, now: Time, key: KeyId, origin: Origin) -> Option<Down> {
-        let whose = (origin.level, origin.slot, key);
-        let at = self.records.binary_search_by_key(&whose, Sibling::whose);
+        let key_and_origin = (origin.level, origin.slot, key);
+        let at = self
+            .records
+            .binary_search_by_key(&key_and_origin, Sibling::key_and_origin);
         at.ok().map(|at| self.down(now, &self.records[at]))
     }
 
@@ -234,7 +238,7 @@ fn place_among_last(moments: &mut Vec<Moment>, moment: Moment) -> usize {
     known.map_or_else(
         || {
             if moments.len() == moments.capacity() {
-                moments.reserve_exact(ROOM);
+                moments.reserve_exact(GROWTH_MIN);
             }
             moments.push(moment);
             moments.len() - 1

@@ -4,7 +4,7 @@ use crate::aggregate::key::KeyId;
 
 /// How a report was handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum ReportResult {
     /// The report refreshed the slot.
     Fresh,
     /// Its changes were applied, and deferred ones will follow.
@@ -21,7 +21,7 @@ pub enum Verdict {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
     /// How the report was handled.
-    pub verdict: Verdict,
+    pub result: ReportResult,
     /// Whether the report started a new term, which resets the sender's widths
     /// (`Grants::on_new_term`).
     pub new_term: bool,

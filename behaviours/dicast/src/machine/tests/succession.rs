@@ -15,7 +15,7 @@ use crate::{
 
 /// Builds a tree whose members receive a message from their agent every second. Then silences the
 /// agent and deputies of a level-1 cluster that does not contain the root's agent.
-fn behead(config: Config, seed: u64) -> (World, View) {
+fn crash_agent_and_deputies(config: Config, seed: u64) -> (World, View) {
     let mut world = World::with(90, config, seed);
     world.start_all(Duration::from_millis(100));
     world.run(60);
@@ -30,9 +30,9 @@ fn behead(config: Config, seed: u64) -> (World, View) {
         world.run(1);
     }
     let root = world.root();
-    let posts = world.posts();
+    let roles = world.clusters();
     let apart = |agent, view: &View| agent != root && view.roster.find(root).is_none();
-    let (agent, view) = posts
+    let (agent, view) = roles
         .values()
         .find(|(agent, view)| view.level == 1 && apart(*agent, view))
         .unwrap();
@@ -53,9 +53,12 @@ fn config() -> Config {
 #[test]
 fn cluster_keeps_its_name_while_parent_waits() {
     for seed in 0..4 {
-        let (mut world, view) = behead(config(), 80 + seed);
+        let (mut world, view) = crash_agent_and_deputies(config(), 80 + seed);
         world.run(8);
-        assert!(world.posts().contains_key(&view.cluster.next()), "{seed}");
+        assert!(
+            world.clusters().contains_key(&view.cluster.next()),
+            "{seed}"
+        );
         world.assert_one_tree_within(20);
     }
 }
@@ -70,10 +73,10 @@ fn evicted_cluster_rejoins_quickly() {
             },
             ..config()
         };
-        let (mut world, view) = behead(config, 80 + seed);
+        let (mut world, view) = crash_agent_and_deputies(config, 80 + seed);
         world.run(5);
-        let seats = |parent: &View| parent.roster.find_child(view.cluster).is_some();
-        assert!(!world.posts().values().any(|(_, parent)| seats(parent)));
+        let entries = |parent: &View| parent.roster.find_child(view.cluster).is_some();
+        assert!(!world.clusters().values().any(|(_, parent)| entries(parent)));
         world.run(4);
         // Crashed nodes stay in the rosters for longer.
         let mut faults = world.faults();
@@ -90,45 +93,47 @@ fn successor_that_loses_its_parent_remembers_tree_size() {
         world.run(60);
         world.assert_one_tree();
         let root = world.root();
-        let posts = world.posts();
+        let roles = world.clusters();
         let below = |agent, view: &View| view.level == 1 && agent != root;
-        let (agent, view) = posts
+        let (agent, view) = roles
             .values()
             .find(|(agent, view)| below(*agent, view))
             .unwrap();
         let (parent, _) = world.net.machine(*agent).seat_above(1).unwrap();
         let (tag, above) = (parent.cluster.tag(), parent.agent.id);
         world.mute(&[*agent]);
-        let heir = loop {
+        let successor = loop {
             world.run_for(Duration::from_millis(5));
-            if let Some((heir, _)) = world.posts().get(&view.cluster.next()) {
-                break *heir;
+            if let Some((successor, _)) = world.clusters().get(&view.cluster.next()) {
+                break *successor;
             }
         };
         let whole = |world: &World| {
-            let machine = world.net.machine(heir);
-            let told = machine.view(world.net.now(), KeyId::MEMBERS, Scope::Root);
-            told.map(|told| told.count + told.missing_max)
+            let machine = world.net.machine(successor);
+            let reported = machine.view(world.net.now(), KeyId::MEMBERS, Scope::Root);
+            reported.map(|reported| reported.count + reported.missing_max)
         };
         let before = whole(&world).unwrap();
         // Its members, including itself, receive only their own cluster's records.
         world.mute(&[above]);
         world.run(1);
-        let message = Message::Stranger(tag);
+        let message = Message::NotMember(tag);
         let from = above;
-        world.net.input(heir, Input::Received { from, message });
-        let members = view.roster.iter().map(|(_, seat)| seat.id());
+        world
+            .net
+            .input(successor, Input::Received { from, message });
+        let members = view.roster.iter().map(|(_, entry)| entry.id());
         let members: Vec<_> = members.filter(|id| *id != *agent).collect();
         world.cut(move |id| members.contains(&id));
-        let told = (0..120).find_map(|_| {
+        let reported = (0..120).find_map(|_| {
             world.run(1);
             whole(&world)
         });
-        let told = told.unwrap();
+        let reported = reported.unwrap();
         // It reports the size that it knew, possibly with some duplicates.
         assert!(
-            (90..before + 10).contains(&told),
-            "{seed}: {told}, {before} before"
+            (90..before + 10).contains(&reported),
+            "{seed}: {reported}, {before} before"
         );
     }
 }
@@ -139,11 +144,11 @@ fn merge_clears_deputies_of_absorbed_cluster() {
     world.start_all(Duration::from_millis(100));
     world.run(60);
     world.assert_one_tree();
-    let posts = world.posts();
+    let roles = world.clusters();
     let below = |view: &View| view.level == 1 && !view.deputies.0.is_empty();
-    let mut merged = posts.values().filter(|(_, view)| below(view));
+    let mut merged = roles.values().filter(|(_, view)| below(view));
     let ((from, view), (into, _)) = (merged.next().unwrap(), merged.next().unwrap());
-    let seat = view.roster.get(view.deputies.0[0]).unwrap();
+    let entry = view.roster.get(view.deputies.0[0]).unwrap();
     let takeover = Takeover {
         old: view.cluster,
         cluster: ClusterRef { id: 7, epoch: 7 },
@@ -153,8 +158,8 @@ fn merge_clears_deputies_of_absorbed_cluster() {
     let (from, message) = (*from, Message::Takeover(takeover));
     world
         .net
-        .input(seat.id(), Input::Received { from, message });
-    let (leaf, _) = world.net.machine(seat.id()).leaf().unwrap();
+        .input(entry.id(), Input::Received { from, message });
+    let (leaf, _) = world.net.machine(entry.id()).leaf().unwrap();
     assert_eq!(leaf.agent.id, *into);
     assert!(
         leaf.deputies.0.is_empty(),

@@ -1,8 +1,8 @@
 //! Aggregation state at both ends of a membership.
 //!
-//! [`Uplink`] is the member's side: its reports and the records that it received. [`Track`] is the
-//! agent's side: the members' values and the rules for counting members that join, leave, split or
-//! merge.
+//! [`Uplink`] is the member's side: its reports and the records that it received. [`Collector`] is
+//! the agent's side: the members' values and the rules for counting members that join, leave, split
+//! or merge.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -12,23 +12,23 @@ use std::{
 use opus_core::{ClusterRef, LEVELS_MAX, NodeId, Time};
 
 use crate::{
-    aggregate::{Grants, KeyId, KeySpec, Occupant, Record, Rolls, Slots, Term, Vacated},
-    cluster::{Roster, SEATS_MAX, Seat, View, nodes_max},
+    aggregate::{Departure, Grants, KeyId, KeySpec, Occupant, Record, Slots, SnapshotLog, Term},
+    cluster::{MemberEntry, Roster, SEATS_MAX, View, nodes_max},
     keys::Keys,
 };
 
-mod books;
+mod adjustments;
 mod inbox;
 mod published;
+mod transit;
 mod uplink;
-mod words;
 
 use self::published::Published;
-pub use self::words::Echo;
+pub use self::transit::Echo;
 pub(crate) use self::{
     inbox::{Ages, Inbox},
+    transit::SendTimes,
     uplink::Uplink,
-    words::Words,
 };
 
 /// How long a joining node may still be counted in its previous cluster: until it is evicted there
@@ -37,7 +37,7 @@ pub(crate) const DOUBLE_JOINED: Duration = Duration::from_secs(15);
 
 /// Assumed age of the members that a new agent inherits. It covers the old agent's eviction timeout
 /// and its silence before the takeover.
-const UNHEARD: Duration = Duration::from_secs(15);
+const INHERITED_AGE: Duration = Duration::from_secs(15);
 
 /// How long a member that moved within the tree counts as missing. It allows for a few lost reports
 /// from its new cluster.
@@ -45,7 +45,7 @@ const DEPARTED_FOR: Duration = Duration::from_secs(6);
 
 /// How long a merged cluster stays counted while the absorbing sibling has not reported its
 /// members.
-const GHOST_FOR: Duration = Duration::from_secs(10);
+const ABSORBED_FOR: Duration = Duration::from_secs(10);
 
 /// Delay between taking a role and the first plan.
 const PLAN_FIRST: Duration = Duration::from_secs(3);
@@ -65,28 +65,28 @@ const STALE: [Duration; LEVELS_MAX as usize] = [
 /// An agent's aggregation state: the members' values, their filter widths, and the records pushed
 /// to them.
 #[derive(Clone, Debug)]
-pub(crate) struct Track {
+pub(crate) struct Collector {
     pub(crate) slots: Slots,
     pub(crate) grants: Grants,
     /// The cluster to which the terms refer.
     of: ClusterRef,
     epoch: u32,
-    seated: BTreeMap<u8, Seated>,
+    occupants: BTreeMap<u8, Occupancy>,
     doubles: BTreeMap<u8, (Time, u64)>,
     /// Slots that count as missing until the given time.
     held: BTreeMap<u8, Time>,
     /// Possible duplicates inherited from the previous agent, and their expiry time.
     inherited: (u64, Time),
-    ghosts: BTreeMap<u8, Time>,
+    absorbed: BTreeMap<u8, Time>,
     /// Nodes that moved within the tree, and until when they count as missing. At most one entry
     /// per slot. Overflow: they are added to the last entry.
     departed: VecDeque<(u64, Time)>,
     /// Pending splits and merges of child clusters.
-    changing: Vec<Changing>,
+    reshapes: Vec<PendingReshape>,
     /// The records that the members receive.
     pub(crate) published: Published,
     /// Snapshots of the members' values.
-    pub(crate) rolls: Rolls,
+    pub(crate) snapshots: SnapshotLog,
     /// Time of the next width plan.
     pub(crate) plan_at: Time,
 }
@@ -94,7 +94,7 @@ pub(crate) struct Track {
 /// A split or merge of the child at `slot`. It completes when `agent` reports under `epoch`; until
 /// then the counts of `sibling` are provisional.
 #[derive(Clone, Copy, Debug)]
-struct Changing {
+struct PendingReshape {
     slot: u8,
     epoch: u32,
     agent: NodeId,
@@ -102,68 +102,68 @@ struct Changing {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Seated {
+struct Occupancy {
     node: NodeId,
     incarnation: u64,
     child: Option<u64>,
 }
 
-impl Seated {
-    fn of(seat: &Seat) -> Self {
+impl Occupancy {
+    fn of(entry: &MemberEntry) -> Self {
         Self {
             // A child cluster is identified by its name, regardless of its agent.
-            node: if seat.child().is_some() {
+            node: if entry.child().is_some() {
                 NodeId([0; 32])
             } else {
-                seat.id()
+                entry.id()
             },
-            incarnation: if seat.child().is_some() {
+            incarnation: if entry.child().is_some() {
                 0
             } else {
-                seat.incarnation
+                entry.incarnation
             },
-            child: seat.child().map(|child| child.id),
+            child: entry.child().map(|child| child.id),
         }
     }
 }
 
-impl Track {
+impl Collector {
     /// Creates the state for a new agent role.
     pub(crate) fn new(now: Time, view: &View, keys: &Keys) -> Self {
-        let mut track = Self {
+        let mut collector = Self {
             slots: Slots::within(u64::from(nodes_max(view.level)), stale(view.level)),
             grants: Grants::default(),
             of: view.cluster,
             epoch: 1,
-            seated: BTreeMap::new(),
+            occupants: BTreeMap::new(),
             doubles: BTreeMap::new(),
             held: BTreeMap::new(),
             inherited: (0, now),
-            ghosts: BTreeMap::new(),
+            absorbed: BTreeMap::new(),
             departed: VecDeque::new(),
-            changing: Vec::new(),
+            reshapes: Vec::new(),
             published: Published::default(),
-            rolls: Rolls::default(),
+            snapshots: SnapshotLog::default(),
             plan_at: now + PLAN_FIRST,
         };
         for (key, _) in keys.iter() {
-            track.slots.learn(key);
+            collector.slots.learn(key);
         }
-        track.sync(now, view);
-        track
+        collector.sync(now, view);
+        collector
     }
 
     /// Resets a slot and discards its earlier reports.
     pub(crate) fn restart(&mut self, now: Time, slot: u8, view: &View) {
-        self.seated.remove(&slot);
+        self.occupants.remove(&slot);
         self.sync(now, view);
     }
 
     /// Returns the term of a report from this member.
-    pub(crate) fn term(&self, seat: &Seat) -> Term {
-        let incarnation = seat
+    pub(crate) fn term(&self, entry: &MemberEntry) -> Term {
+        let incarnation = entry
             .child()
-            .map_or(seat.incarnation, |child| u64::from(child.epoch));
+            .map_or(entry.incarnation, |child| u64::from(child.epoch));
         Term {
             incarnation,
             epoch: self.epoch,
@@ -176,41 +176,41 @@ impl Track {
             self.of = view.cluster;
             self.epoch += 1;
         }
-        let seats: BTreeMap<u8, Seated> = seats_of(&view.roster);
+        let entries: BTreeMap<u8, Occupancy> = occupants_of(&view.roster);
         let gone: Vec<u8> = self
-            .seated
+            .occupants
             .keys()
             .copied()
-            .filter(|slot| !seats.contains_key(slot))
+            .filter(|slot| !entries.contains_key(slot))
             .collect();
         for slot in gone {
-            self.seated.remove(&slot);
-            if !self.ghosts.contains_key(&slot) {
-                self.vacate(now, slot, Vacated::Left);
+            self.occupants.remove(&slot);
+            if !self.absorbed.contains_key(&slot) {
+                self.vacate(now, slot, Departure::Left);
             }
         }
-        for (slot, seated) in seats {
-            let before = self.seated.insert(slot, seated);
-            if before == Some(seated) {
+        for (slot, occupancy) in entries {
+            let before = self.occupants.insert(slot, occupancy);
+            if before == Some(occupancy) {
                 continue;
             }
-            let Some(seat) = view.roster.get(slot) else {
+            let Some(entry) = view.roster.get(slot) else {
                 continue;
             };
-            if self.ghosts.remove(&slot).is_some() {
-                self.vacate(now, slot, Vacated::Lost);
+            if self.absorbed.remove(&slot).is_some() {
+                self.vacate(now, slot, Departure::Lost);
             }
-            let occupant = match seat.child() {
+            let occupant = match entry.child() {
                 None => Occupant::Leaf,
-                Some(_) => Occupant::Cluster(u64::from(seat.size)),
+                Some(_) => Occupant::Cluster(u64::from(entry.size)),
             };
             let since = Term {
                 incarnation: 0,
                 epoch: self.epoch,
             };
             self.slots
-                .occupy(slot, now, first_8(seat.id()), occupant, since);
-            self.slots.presume_age(slot, now, UNHEARD);
+                .occupy(slot, now, first_8(entry.id()), occupant, since);
+            self.slots.presume_age(slot, now, INHERITED_AGE);
             if let Some((_, nodes)) = self.doubles.get(&slot) {
                 self.slots.suspect_double(slot, *nodes);
             }
@@ -243,8 +243,8 @@ impl Track {
     /// Counts the slot's nodes as missing, because they may be alive. Call before removing the
     /// member.
     pub(crate) fn lose(&mut self, now: Time, slot: u8) {
-        if self.seated.remove(&slot).is_some() {
-            self.vacate(now, slot, Vacated::Lost);
+        if self.occupants.remove(&slot).is_some() {
+            self.vacate(now, slot, Departure::Lost);
         }
     }
 
@@ -267,31 +267,31 @@ impl Track {
 
     /// Keeps counting a merged child until the absorbing sibling reports its nodes. Call before
     /// removing the member.
-    pub(crate) fn haunt(&mut self, now: Time, slot: u8) {
-        if self.seated.contains_key(&slot) {
+    pub(crate) fn mark_absorbed(&mut self, now: Time, slot: u8) {
+        if self.occupants.contains_key(&slot) {
             // Only this slot counts them.
             self.doubles.remove(&slot);
             self.slots.suspect_double(slot, 0);
-            self.ghosts.insert(slot, now + GHOST_FOR);
+            self.absorbed.insert(slot, now + ABSORBED_FOR);
         }
     }
 
     /// Whether the slot still counts the nodes of a merged child.
-    pub(crate) fn is_haunted(&self, slot: u8) -> bool {
-        self.ghosts.contains_key(&slot)
+    pub(crate) fn is_absorbed(&self, slot: u8) -> bool {
+        self.absorbed.contains_key(&slot)
     }
 
     /// Notes that the child at `slot` got a new epoch by absorbing or splitting off `sibling`. Its
     /// first report under that epoch makes the counts of both exact.
     pub(crate) fn until_reported(&mut self, slot: u8, view: &View, sibling: u8) {
-        let Some(seat) = view.roster.get(slot) else {
+        let Some(entry) = view.roster.get(slot) else {
             return;
         };
-        if let Some(child) = seat.child().filter(|_| self.changing.len() < SEATS_MAX) {
-            self.changing.push(Changing {
+        if let Some(child) = entry.child().filter(|_| self.reshapes.len() < SEATS_MAX) {
+            self.reshapes.push(PendingReshape {
                 slot,
                 epoch: child.epoch,
-                agent: seat.id(),
+                agent: entry.id(),
                 sibling,
             });
         }
@@ -299,19 +299,20 @@ impl Track {
 
     /// Handles a complete report by `agent` at `slot` under this term.
     pub(crate) fn on_reported(&mut self, now: Time, slot: u8, agent: NodeId, term: Term) {
-        let told = |it: &mut Changing| it.slot == slot && term.incarnation >= u64::from(it.epoch);
-        let told: Vec<Changing> = self.changing.extract_if(.., told).collect();
-        for Changing {
+        let completed =
+            |it: &mut PendingReshape| it.slot == slot && term.incarnation >= u64::from(it.epoch);
+        let completed: Vec<PendingReshape> = self.reshapes.extract_if(.., completed).collect();
+        for PendingReshape {
             agent: meant,
             sibling,
             ..
-        } in told
+        } in completed
         {
-            let ghost = self.ghosts.contains_key(&sibling);
-            match (meant == agent, ghost) {
+            let is_absorbed = self.absorbed.contains_key(&sibling);
+            match (meant == agent, is_absorbed) {
                 (true, true) => {
-                    self.ghosts.remove(&sibling);
-                    self.vacate(now, sibling, Vacated::Left);
+                    self.absorbed.remove(&sibling);
+                    self.vacate(now, sibling, Departure::Left);
                 }
                 (true, false) => {
                     self.doubles.remove(&sibling);
@@ -319,7 +320,7 @@ impl Track {
                 }
                 // A successor may not know of the change, so the timeout decides.
                 (false, true) => {
-                    let until = self.ghosts.get(&sibling).copied().unwrap_or(now);
+                    let until = self.absorbed.get(&sibling).copied().unwrap_or(now);
                     self.doubles.insert(sibling, (until, u64::MAX));
                     self.slots.suspect_double(sibling, u64::MAX);
                 }
@@ -328,10 +329,10 @@ impl Track {
         }
     }
 
-    fn vacate(&mut self, now: Time, slot: u8, how: Vacated) {
+    fn vacate(&mut self, now: Time, slot: u8, how: Departure) {
         self.doubles.remove(&slot);
         self.held.remove(&slot);
-        self.changing
+        self.reshapes
             .retain(|it| it.slot != slot && it.sibling != slot);
         self.slots.vacate(slot, now, how);
         self.grants.on_new_term(slot);
@@ -349,9 +350,9 @@ impl Track {
                 self.slots.suspect_double(slot, *nodes);
             }
         }
-        for slot in due(&mut self.ghosts, |until| *until <= now) {
+        for slot in due(&mut self.absorbed, |until| *until <= now) {
             // The absorbing sibling never reported these nodes.
-            self.vacate(now, slot, Vacated::Lost);
+            self.vacate(now, slot, Departure::Lost);
         }
     }
 
@@ -366,7 +367,7 @@ impl Track {
         }
         // Grants survive a redefinition, because members use their widths until they confirm new
         // ones.
-        self.rolls.restart();
+        self.snapshots.restart();
     }
 
     /// The cluster's record of a key.
@@ -390,10 +391,10 @@ fn stale(level: u8) -> Duration {
     STALE[levels - 1]
 }
 
-fn seats_of(roster: &Roster) -> BTreeMap<u8, Seated> {
+fn occupants_of(roster: &Roster) -> BTreeMap<u8, Occupancy> {
     roster
         .iter()
-        .map(|(slot, seat)| (slot, Seated::of(seat)))
+        .map(|(slot, entry)| (slot, Occupancy::of(entry)))
         .collect()
 }
 

@@ -20,11 +20,11 @@ const WAITING_MAX: usize = 4;
 const WANTED_MAX: usize = 256;
 
 /// Idle time after which an on-demand connection is released.
-const HELD: Duration = Duration::from_secs(8);
+const IDLE_MAX: Duration = Duration::from_secs(8);
 
 /// An action for the driver.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Order {
+pub(crate) enum LinkAction {
     Dial(NodeId),
     Release(NodeId),
     Send(NodeId, Box<Message>),
@@ -32,25 +32,25 @@ pub(crate) enum Order {
 
 /// The connection state of one machine.
 #[derive(Clone, Debug)]
-pub(crate) struct Links {
+pub(crate) struct Connections {
     /// Connected peers and their rate limits.
     connected: FlatMap<NodeId, Bucket>,
     /// Rate and burst of each peer's token bucket.
     allowed: (u32, u32),
-    wanted: FlatMap<NodeId, Wish>,
+    wanted: FlatMap<NodeId, WantedConnection>,
     /// The few permanent connections: to this node's agents, and to the parent used for audits.
     kept: Vec<NodeId>,
-    orders: VecDeque<Order>,
+    actions: VecDeque<LinkAction>,
 }
 
 #[derive(Clone, Debug)]
-struct Wish {
+struct WantedConnection {
     used_at: Time,
     /// Usually empty.
     waiting: Vec<Message>,
 }
 
-impl Links {
+impl Connections {
     /// Creates a table without connections. `allowed` is the message rate per second and the burst,
     /// per peer.
     pub(crate) fn new(allowed: (u32, u32)) -> Self {
@@ -59,7 +59,7 @@ impl Links {
             allowed,
             wanted: FlatMap::new(),
             kept: Vec::new(),
-            orders: VecDeque::new(),
+            actions: VecDeque::new(),
         }
     }
 
@@ -72,21 +72,22 @@ impl Links {
 
     /// Sends, or dials first.
     pub(crate) fn send(&mut self, now: Time, to: NodeId, message: Message) {
-        if let Some(wish) = self.wanted.get_mut(&to) {
-            wish.used_at = now;
+        if let Some(request) = self.wanted.get_mut(&to) {
+            request.used_at = now;
         }
         if self.connected.contains_key(&to) {
-            self.orders.push_back(Order::Send(to, Box::new(message)));
+            self.actions
+                .push_back(LinkAction::Send(to, Box::new(message)));
             return;
         }
         if !self.want(now, to) {
             return;
         }
-        if let Some(wish) = self.wanted.get_mut(&to) {
-            if wish.waiting.len() >= WAITING_MAX {
-                wish.waiting.remove(0);
+        if let Some(request) = self.wanted.get_mut(&to) {
+            if request.waiting.len() >= WAITING_MAX {
+                request.waiting.remove(0);
             }
-            wish.waiting.push(message);
+            request.waiting.push(message);
         }
     }
 
@@ -107,10 +108,11 @@ impl Links {
     pub(crate) fn on_connected(&mut self, now: Time, peer: NodeId) {
         let (per_s, burst) = self.allowed;
         self.connected.insert(peer, Bucket::new(per_s, burst));
-        if let Some(wish) = self.wanted.get_mut(&peer) {
-            wish.used_at = now;
-            for message in std::mem::take(&mut wish.waiting) {
-                self.orders.push_back(Order::Send(peer, Box::new(message)));
+        if let Some(request) = self.wanted.get_mut(&peer) {
+            request.used_at = now;
+            for message in std::mem::take(&mut request.waiting) {
+                self.actions
+                    .push_back(LinkAction::Send(peer, Box::new(message)));
             }
         }
     }
@@ -119,17 +121,17 @@ impl Links {
     pub(crate) fn on_gone(&mut self, peer: NodeId) {
         self.connected.remove(&peer);
         if self.wanted.remove(&peer).is_some() {
-            self.orders.push_back(Order::Release(peer));
+            self.actions.push_back(LinkAction::Release(peer));
         }
     }
 
     /// Releases idle connections.
     pub(crate) fn sweep(&mut self, now: Time) {
-        let (kept, orders) = (&self.kept, &mut self.orders);
-        self.wanted.retain(|peer, wish| {
-            let holds = kept.contains(peer) || now.since(wish.used_at) < HELD;
+        let (kept, actions) = (&self.kept, &mut self.actions);
+        self.wanted.retain(|peer, request| {
+            let holds = kept.contains(peer) || now.since(request.used_at) < IDLE_MAX;
             if !holds {
-                orders.push_back(Order::Release(*peer));
+                actions.push_back(LinkAction::Release(*peer));
             }
             holds
         });
@@ -144,12 +146,12 @@ impl Links {
         self.connected.contains_key(&peer)
     }
 
-    pub(crate) fn poll(&mut self) -> Option<Order> {
-        let order = self.orders.pop_front();
-        if order.is_none() {
-            self.orders = VecDeque::new();
+    pub(crate) fn poll(&mut self) -> Option<LinkAction> {
+        let action = self.actions.pop_front();
+        if action.is_none() {
+            self.actions = VecDeque::new();
         }
-        order
+        action
     }
 
     fn want(&mut self, now: Time, peer: NodeId) -> bool {
@@ -159,12 +161,12 @@ impl Links {
         if self.wanted.len() >= WANTED_MAX {
             return false;
         }
-        let wish = Wish {
+        let request = WantedConnection {
             used_at: now,
             waiting: Vec::new(),
         };
-        self.wanted.insert(peer, wish);
-        self.orders.push_back(Order::Dial(peer));
+        self.wanted.insert(peer, request);
+        self.actions.push_back(LinkAction::Dial(peer));
         true
     }
 }

@@ -25,11 +25,11 @@ fn nodes_that_wait_for_each_other_form_one_tree() {
 fn knows_at(machine: &Dicast, id: NodeId, hint: &Hint) -> bool {
     let views = machine.posts().chain(machine.leaf().map(|(view, _)| view));
     let views: Vec<_> = views.collect();
-    let seats = views.iter().flat_map(|view| view.roster.iter());
-    let seats = seats.map(|(_, seat)| &seat.contact);
+    let entries = views.iter().flat_map(|view| view.roster.iter());
+    let entries = entries.map(|(_, entry)| &entry.contact);
     let agents = views.iter().map(|view| &view.agent);
     let above = machine.path().iter().map(|ancestor| &ancestor.agent);
-    let mut contacts = seats.chain(agents).chain(above);
+    let mut contacts = entries.chain(agents).chain(above);
     contacts.all(|contact| contact.id != id || contact.hint == *hint)
 }
 
@@ -80,20 +80,20 @@ fn trees_merge_although_roots_exceed_one_cluster() {
         world.run_for(Duration::from_millis(100));
     }
     world.run(40);
-    let roots = world.posts();
-    let seats: Vec<usize> = roots.values().map(|(_, view)| view.roster.len()).collect();
-    assert_eq!(seats, [40, 40]);
+    let roots = world.clusters();
+    let entries: Vec<usize> = roots.values().map(|(_, view)| view.roster.len()).collect();
+    assert_eq!(entries, [40, 40]);
     world.heal();
     world.assert_one_tree_within(120);
 }
 
 /// Joins all nodes at once, before they have coordinates. Returns the world and the mean delays to
 /// the own and to the nearest agent.
-fn flash(scouts_soon: u32) -> (World, (u64, u64)) {
+fn flash(early_relocations: u32) -> (World, (u64, u64)) {
     let config = Config {
         size_min: 4,
         membership: MembershipConfig {
-            early_relocations: scouts_soon,
+            early_relocations,
             ..MembershipConfig::default()
         },
         ..Config::default()
@@ -133,13 +133,17 @@ fn role_moves_to_more_central_member() {
     let mean_us = |view: &View, id: NodeId| {
         let slot = view.roster.find(id).expect("it is a member");
         let here = view.roster.get(slot).unwrap().place;
-        let seats = view.roster.iter();
-        let us = seats.map(|(_, seat)| u64::from(seat.place.estimate_us(here)));
+        let entries = view.roster.iter();
+        let us = entries.map(|(_, entry)| u64::from(entry.place.estimate_us(here)));
         us.sum::<u64>() / view.roster.len() as u64
     };
     let mut given = 0;
-    for (agent, view) in world.posts().values().filter(|(_, view)| view.level == 1) {
-        if world.net.machine(*agent).ctx.tree.posts[&1].given {
+    for (agent, view) in world
+        .clusters()
+        .values()
+        .filter(|(_, view)| view.level == 1)
+    {
+        if world.net.machine(*agent).ctx.tree.roles[&1].given {
             // A transferred role stays for a long time, wherever the members move.
             given += 1;
             continue;

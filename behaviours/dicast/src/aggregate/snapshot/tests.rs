@@ -19,13 +19,13 @@ fn values(of: &[(u8, f64)]) -> Values {
     values
 }
 
-fn take(rolls: &mut Rolls, values: Values) {
-    rolls.take(Time::ZERO, values, 7, Duration::ZERO);
+fn take(snapshots: &mut SnapshotLog, values: Values) {
+    snapshots.take(Time::ZERO, values, 7, Duration::ZERO);
 }
 
 /// Encodes and decodes a snapshot.
-fn told(roll: &Roll) -> Roll {
-    pack::from_bytes(&pack::to_bytes(roll)).unwrap()
+fn round_trip(snapshot: &Snapshot) -> Snapshot {
+    pack::from_bytes(&pack::to_bytes(snapshot)).unwrap()
 }
 
 #[test]
@@ -45,8 +45,8 @@ fn codes_preserve_order_and_stay_within_error_bound() {
         Code::of(0.0, &spec).value(&spec),
         (0.0, Code(0).value(&spec).1)
     );
-    let (most, half) = Code::of(1e9, &spec).value(&spec);
-    assert!((most - 100.0).abs() <= half);
+    let (upper, half) = Code::of(1e9, &spec).value(&spec);
+    assert!((upper - 100.0).abs() <= half);
     assert_eq!(Code::of(-1e9, &spec), Code::of(-20.0, &spec));
 }
 
@@ -56,33 +56,36 @@ fn member_with_previous_snapshot_receives_delta() {
         .map(|slot| (slot, 1.0 + f64::from(slot) / 50.0))
         .collect();
     let after: Vec<_> = before.iter().map(|(slot, x)| (*slot, x + 0.004)).collect();
-    let mut rolls = Rolls::default();
-    take(&mut rolls, values(&before));
-    take(&mut rolls, values(&after));
-    let (all, changes) = (rolls.since(Time::ZERO, 0), rolls.since(Time::ZERO, 1));
+    let mut snapshots = SnapshotLog::default();
+    take(&mut snapshots, values(&before));
+    take(&mut snapshots, values(&after));
+    let (all, changes) = (
+        snapshots.since(Time::ZERO, 0),
+        snapshots.since(Time::ZERO, 1),
+    );
     assert_eq!((all.base, changes.base), (0, 1));
-    let bytes = |roll: &Roll| pack::to_bytes(roll).len();
+    let bytes = |snapshot: &Snapshot| pack::to_bytes(snapshot).len();
     assert!(bytes(&all) >= 24 * 2, "{}", bytes(&all));
     assert!(bytes(&changes) <= 24, "{}", bytes(&changes));
     // An unchanged snapshot has no columns.
-    take(&mut rolls, values(&after));
-    assert!(rolls.since(Time::ZERO, 2).columns.0.is_empty());
+    take(&mut snapshots, values(&after));
+    assert!(snapshots.since(Time::ZERO, 2).columns.0.is_empty());
 }
 
 #[test]
 fn rejects_delta_without_its_base() {
-    let mut rolls = Rolls::default();
-    let mut member = Told::default();
-    for roll in 1..=3_u8 {
-        take(&mut rolls, values(&[(0, f64::from(roll))]));
-        if roll != 2 {
-            let has = if roll == 1 { 0 } else { 2 };
+    let mut snapshots = SnapshotLog::default();
+    let mut member = ReceivedValues::default();
+    for snapshot in 1..=3_u8 {
+        take(&mut snapshots, values(&[(0, f64::from(snapshot))]));
+        if snapshot != 2 {
+            let has = if snapshot == 1 { 0 } else { 2 };
             let taken = member.take(
                 Time::ZERO,
-                &told(&rolls.since(Time::ZERO, has)),
+                &round_trip(&snapshots.since(Time::ZERO, has)),
                 Duration::ZERO,
             );
-            assert_eq!(taken, roll == 1);
+            assert_eq!(taken, snapshot == 1);
         }
     }
     assert_eq!(member.number(), 0);
@@ -90,41 +93,45 @@ fn rejects_delta_without_its_base() {
     let later = Time::ZERO + Duration::from_secs(7);
     let answer = member.answer(later, KEY, 0, &spec()).unwrap();
     assert!(answer.lo <= 1.0 && answer.hi >= 1.0 && answer.age == Duration::from_secs(7));
-    assert!(member.take(later, &told(&rolls.since(later, 0)), Duration::ZERO));
+    assert!(member.take(
+        later,
+        &round_trip(&snapshots.since(later, 0)),
+        Duration::ZERO
+    ));
     let answer = member.answer(later, KEY, 0, &spec()).unwrap();
     assert!(answer.lo <= 3.0 && answer.hi >= 3.0, "{answer:?}");
 }
 
 #[test]
 fn restart_forces_complete_snapshots() {
-    let mut rolls = Rolls::default();
-    let mut member = Told::default();
-    take(&mut rolls, values(&[(0, 1.0), (1, 2.0)]));
-    assert!(member.take(Time::ZERO, &rolls.since(Time::ZERO, 0), Duration::ZERO));
-    let has = rolls.number();
-    rolls.restart();
-    assert!(rolls.is_empty());
-    take(&mut rolls, values(&[(0, 5.0)]));
-    let roll = rolls.since(Time::ZERO, has);
+    let mut snapshots = SnapshotLog::default();
+    let mut member = ReceivedValues::default();
+    take(&mut snapshots, values(&[(0, 1.0), (1, 2.0)]));
+    assert!(member.take(Time::ZERO, &snapshots.since(Time::ZERO, 0), Duration::ZERO));
+    let has = snapshots.number();
+    snapshots.restart();
+    assert!(snapshots.is_empty());
+    take(&mut snapshots, values(&[(0, 5.0)]));
+    let snapshot = snapshots.since(Time::ZERO, has);
     assert_eq!(
-        roll.base, 0,
+        snapshot.base, 0,
         "must not be a delta of a snapshot from before the restart"
     );
     // The next one is complete too, for a member that missed the first.
-    take(&mut rolls, values(&[(0, 5.5)]));
-    assert_eq!(rolls.since(Time::ZERO, has).base, 0);
-    let next = rolls.since(Time::ZERO, roll.number);
+    take(&mut snapshots, values(&[(0, 5.5)]));
+    assert_eq!(snapshots.since(Time::ZERO, has).base, 0);
+    let next = snapshots.since(Time::ZERO, snapshot.number);
     assert!(!member.take(Time::ZERO, &next, Duration::ZERO), "{next:?}");
-    assert!(member.take(Time::ZERO, &rolls.since(Time::ZERO, 0), Duration::ZERO));
+    assert!(member.take(Time::ZERO, &snapshots.since(Time::ZERO, 0), Duration::ZERO));
     assert!(member.answer(Time::ZERO, KEY, 1, &spec()).is_none());
 }
 
 #[test]
 fn key_change_drops_column_and_requires_complete_snapshot() {
-    let mut rolls = Rolls::default();
-    let mut member = Told::default();
-    take(&mut rolls, values(&[(0, 1.0)]));
-    assert!(member.take(Time::ZERO, &rolls.since(Time::ZERO, 0), Duration::ZERO));
+    let mut snapshots = SnapshotLog::default();
+    let mut member = ReceivedValues::default();
+    take(&mut snapshots, values(&[(0, 1.0)]));
+    assert!(member.take(Time::ZERO, &snapshots.since(Time::ZERO, 0), Duration::ZERO));
     member.forget(&[KeyId(9)]);
     assert_eq!(member.number(), 0);
     assert!(member.answer(Time::ZERO, KEY, 0, &spec()).is_some());
@@ -134,18 +141,18 @@ fn key_change_drops_column_and_requires_complete_snapshot() {
 
 #[test]
 fn new_occupant_has_no_value_until_second_snapshot() {
-    let mut rolls = Rolls::default();
-    let mut member = Told::default();
+    let mut snapshots = SnapshotLog::default();
+    let mut member = ReceivedValues::default();
     let mut answers = Vec::new();
     for round in 0..4_u8 {
-        take(&mut rolls, values(&[(0, 1.0), (1, 2.0)]));
-        let roll = rolls.since(Time::ZERO, round);
-        assert!(member.take(Time::ZERO, &roll, Duration::ZERO));
+        take(&mut snapshots, values(&[(0, 1.0), (1, 2.0)]));
+        let snapshot = snapshots.since(Time::ZERO, round);
+        assert!(member.take(Time::ZERO, &snapshot, Duration::ZERO));
         if round == 1 {
             member.on_changed(1);
         }
         // A repeated snapshot does not count.
-        assert!(member.take(Time::ZERO, &rolls.since(Time::ZERO, 0), Duration::ZERO));
+        assert!(member.take(Time::ZERO, &snapshots.since(Time::ZERO, 0), Duration::ZERO));
         answers.push(member.answer(Time::ZERO, KEY, 1, &spec()).is_some());
         assert!(member.answer(Time::ZERO, KEY, 0, &spec()).is_some());
     }
@@ -154,8 +161,8 @@ fn new_occupant_has_no_value_until_second_snapshot() {
 
 #[test]
 fn rejects_malformed_columns() {
-    let mut member = Told::default();
-    let roll = |bytes: &[u8]| Roll {
+    let mut member = ReceivedValues::default();
+    let snapshot = |bytes: &[u8]| Snapshot {
         number: 1,
         keys: 7,
         base: 0,
@@ -165,7 +172,7 @@ fn rejects_malformed_columns() {
     // The valid column has no slots and a parameter: five bits in one byte. The invalid ones are
     // too short, have trailing bits, have a trailing byte, exceed the largest code, or exceed the
     // slot limit.
-    assert!(member.take(Time::ZERO, &roll(&[0b1]), Duration::ZERO));
+    assert!(member.take(Time::ZERO, &snapshot(&[0b1]), Duration::ZERO));
     for bytes in [
         &[][..],
         &[0b1110_0001],
@@ -174,7 +181,7 @@ fn rejects_malformed_columns() {
         &[0xfe, 0],
     ] {
         assert!(
-            !member.take(Time::ZERO, &roll(bytes), Duration::ZERO),
+            !member.take(Time::ZERO, &snapshot(bytes), Duration::ZERO),
             "{bytes:?}"
         );
     }
@@ -194,24 +201,24 @@ proptest! {
             1..12,
         ),
     ) {
-        let mut rolls = Rolls::default();
-        let mut member = Told::default();
+        let mut snapshots = SnapshotLog::default();
+        let mut member = ReceivedValues::default();
         let (mut sent, mut lacks) = (0, true);
-        for (fresh, lost, step, anew) in rounds {
-            if anew {
-                rolls.restart();
+        for (fresh, lost, step, restart) in rounds {
+            if restart {
+                snapshots.restart();
             }
             let fresh: Vec<_> = fresh.iter().map(|x| x.map(|x| x + step)).collect();
             let numbered = (0_u8..).zip(&fresh);
             let now = numbered.filter_map(|(slot, x)| Some((slot, (*x)?)));
             let now: Vec<(u8, f64)> = now.collect();
-            take(&mut rolls, values(&now));
-            let roll = rolls.since(Time::ZERO, if lacks { 0 } else { sent });
-            sent = rolls.number();
+            take(&mut snapshots, values(&now));
+            let snapshot = snapshots.since(Time::ZERO, if lacks { 0 } else { sent });
+            sent = snapshots.number();
             if lost {
                 continue;
             }
-            let taken = member.take(Time::ZERO, &told(&roll), Duration::ZERO);
+            let taken = member.take(Time::ZERO, &round_trip(&snapshot), Duration::ZERO);
             lacks = member.number() == 0;
             prop_assert_eq!(taken, !lacks);
             if !taken {

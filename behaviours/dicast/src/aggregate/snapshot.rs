@@ -18,9 +18,9 @@ use super::{
 };
 use crate::cluster::SEATS_MAX;
 
-mod seen;
+mod observed;
 
-pub(crate) use self::seen::{Between, Seen};
+pub(crate) use self::observed::{ObservedRanges, SumBounds};
 
 /// Maximum size of a column: every value escaped, plus the presence bitmap.
 const COLUMN_BYTES_MAX: usize = SEATS_MAX * 4 + 16;
@@ -40,7 +40,7 @@ const REACH: f64 = 32_768.0;
 /// Mantissa bits of half precision, without the implicit one.
 const MANTISSA: i32 = 10;
 /// Exponent of the smallest step, which applies to all values below 2^-14.
-const STEP_LEAST: i32 = -24;
+const STEP_MIN: i32 = -24;
 /// The code of [`REACH`].
 const CODE_MAX: i32 = 30 << MANTISSA;
 
@@ -53,10 +53,10 @@ impl Code {
             return Self(0);
         }
         let (_, above) = libm::frexp(y);
-        let step = (above - 1 - MANTISSA).max(STEP_LEAST);
+        let step = (above - 1 - MANTISSA).max(STEP_MIN);
         // The codes of each binary order of magnitude follow those of the order below.
         let steps = libm::rint(libm::scalbn(y, -step));
-        let below = f64::from((step - STEP_LEAST) << MANTISSA);
+        let below = f64::from((step - STEP_MIN) << MANTISSA);
         #[expect(clippy::cast_possible_truncation, reason = "at most 30 << 10")]
         let code = (steps + below) as i16;
         Self(if x < 0.0 { -code } else { code })
@@ -67,7 +67,7 @@ impl Code {
         let code = i32::from(self.0.unsigned_abs());
         let order = ((code >> MANTISSA) - 1).max(0);
         let steps = code - (order << MANTISSA);
-        let step = libm::scalbn(spec.reach() / REACH, order + STEP_LEAST);
+        let step = libm::scalbn(spec.reach() / REACH, order + STEP_MIN);
         let value = f64::from(steps) * step;
         // The last term covers the rounding of this computation.
         let half = step / 2.0 + value * 1e-12;
@@ -82,7 +82,7 @@ impl Code {
 }
 
 /// Whether snapshots include this key: its values are single numbers and exact within the cluster.
-pub(crate) const fn is_told(spec: &KeySpec) -> bool {
+pub(crate) const fn is_in_snapshots(spec: &KeySpec) -> bool {
     let number = matches!(
         spec.function,
         Function::Sum | Function::Mean | Function::Min | Function::Max
@@ -93,20 +93,20 @@ pub(crate) const fn is_told(spec: &KeySpec) -> bool {
 /// The values of one key in slot order, with a bitmap of the slots that have one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Column {
-    seats: u64,
+    occupied: u64,
     codes: Vec<Code>,
 }
 
 impl Column {
     fn get(&self, slot: u8) -> Option<Code> {
         let bit = 1_u64.checked_shl(u32::from(slot))?;
-        let before = (self.seats & (bit - 1)).count_ones() as usize;
-        (self.seats & bit != 0).then(|| self.codes.get(before).copied())?
+        let before = (self.occupied & (bit - 1)).count_ones() as usize;
+        (self.occupied & bit != 0).then(|| self.codes.get(before).copied())?
     }
 
     fn slots(&self) -> impl Iterator<Item = u8> {
-        let seats = self.seats;
-        (0..64_u8).filter(move |slot| seats >> slot & 1 != 0)
+        let occupied = self.occupied;
+        (0..64_u8).filter(move |slot| occupied >> slot & 1 != 0)
     }
 
     /// Encodes the delta from `base` with the Rice parameter that gives the fewest bytes.
@@ -117,11 +117,11 @@ impl Column {
 
     fn pack_with(&self, base: &Self, rice: u32) -> Vec<u8> {
         let mut to = BitWriter::default();
-        to.put(u32::from(self.seats == base.seats), 1);
-        if self.seats != base.seats {
-            let seats = 64 - self.seats.leading_zeros();
-            to.put(seats, 7);
-            (0..seats).for_each(|slot| to.put(u32::from(self.seats >> slot & 1 != 0), 1));
+        to.put(u32::from(self.occupied == base.occupied), 1);
+        if self.occupied != base.occupied {
+            let occupied = 64 - self.occupied.leading_zeros();
+            to.put(occupied, 7);
+            (0..occupied).for_each(|slot| to.put(u32::from(self.occupied >> slot & 1 != 0), 1));
         }
         to.put(rice, 4);
         for (slot, code) in self.slots().zip(&self.codes) {
@@ -139,21 +139,21 @@ impl Column {
     /// Returns `None` for a malformed column.
     fn unpack(bytes: &[u8], base: &Self) -> Option<Self> {
         let mut from = BitReader::new(bytes);
-        let mut seats = base.seats;
+        let mut occupied = base.occupied;
         if from.take(1)? == 0 {
             let count = from.take(7)?;
             (count <= 64).then_some(())?;
-            seats = 0;
+            occupied = 0;
             for slot in 0..count {
-                seats |= u64::from(from.take(1)?) << slot;
+                occupied |= u64::from(from.take(1)?) << slot;
             }
         }
         let rice = from.take(4)?;
         let mut column = Self {
-            seats,
-            codes: Vec::with_capacity(seats.count_ones() as usize),
+            occupied,
+            codes: Vec::with_capacity(occupied.count_ones() as usize),
         };
-        for slot in (0..64_u8).filter(|slot| seats >> slot & 1 != 0) {
+        for slot in (0..64_u8).filter(|slot| occupied >> slot & 1 != 0) {
             let code = match base.get(slot) {
                 Some(before) => i32::from(before.0) + unzigzag(take_change(&mut from, rice)?),
                 None => unzigzag(from.take(16)?),
@@ -198,7 +198,7 @@ const fn unzigzag(x: u32) -> i32 {
 
 /// A snapshot of the members' values, sent with an agent heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Roll {
+pub struct Snapshot {
     /// Snapshot number; never 0.
     pub number: u8,
     /// Number of the snapshot that this one is a delta of, or 0 for a complete one. Omitted values
@@ -212,7 +212,7 @@ pub struct Roll {
     pub columns: Few<(KeyId, Few<u8, COLUMN_BYTES_MAX>), KEYS_MAX>,
 }
 
-packed!(Roll {
+packed!(Snapshot {
     number,
     base,
     keys,
@@ -233,7 +233,7 @@ impl Values {
             return;
         };
         let column = self.columns.get_or_insert_with(key, Column::default);
-        column.seats |= bit;
+        column.occupied |= bit;
         column.codes.push(Code::of(x, spec));
     }
 
@@ -258,7 +258,7 @@ impl Values {
 
 /// The agent's last two snapshots.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Rolls {
+pub(crate) struct SnapshotLog {
     number: u8,
     last: Values,
     before: Values,
@@ -267,7 +267,7 @@ pub(crate) struct Rolls {
     age: Duration,
 }
 
-impl Rolls {
+impl SnapshotLog {
     /// Stores a new snapshot. `keys` is the digest of the key table, and `age` the maximum age of
     /// the values.
     pub(crate) fn take(&mut self, now: Time, values: Values, keys: u16, age: Duration) {
@@ -296,10 +296,10 @@ impl Rolls {
     }
 
     /// Encodes the latest snapshot for a member that holds snapshot `has`, or none if `has` is 0.
-    pub(crate) fn since(&self, now: Time, has: u8) -> Roll {
+    pub(crate) fn since(&self, now: Time, has: u8) -> Snapshot {
         let before = self.number.checked_sub(1).filter(|number| *number > 0);
         let base = before.filter(|before| *before == has);
-        Roll {
+        Snapshot {
             number: self.number,
             base: base.unwrap_or(0),
             keys: self.keys,
@@ -316,7 +316,7 @@ fn after(number: u8) -> u8 {
 
 /// The latest snapshot that a member received.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Told {
+pub(crate) struct ReceivedValues {
     number: u8,
     values: Values,
     at: Time,
@@ -329,7 +329,7 @@ pub(crate) struct Told {
 /// The snapshot that is current when an occupant changes, plus one that may be in transit.
 const OUTDATED: u8 = 2;
 
-impl Told {
+impl ReceivedValues {
     /// Number of the stored snapshot; 0 if there is none.
     pub(crate) const fn number(&self) -> u8 {
         self.number
@@ -337,21 +337,21 @@ impl Told {
 
     /// Applies a snapshot that spent at most `transit` in transit. Returns false if it is malformed
     /// or its base is missing; the agent must then send a complete one.
-    pub(crate) fn take(&mut self, now: Time, roll: &Roll, transit: Duration) -> bool {
-        let known = roll.base == 0 || roll.base == self.number;
-        let values = known.then(|| self.unpacked(roll)).flatten();
-        let Some(values) = values.filter(|_| roll.number != 0) else {
+    pub(crate) fn take(&mut self, now: Time, snapshot: &Snapshot, transit: Duration) -> bool {
+        let known = snapshot.base == 0 || snapshot.base == self.number;
+        let values = known.then(|| self.unpacked(snapshot)).flatten();
+        let Some(values) = values.filter(|_| snapshot.number != 0) else {
             self.miss();
             return false;
         };
-        if roll.number != self.number {
-            self.changed.retain_mut(|(_, rolls)| {
-                *rolls -= 1;
-                *rolls > 0
+        if snapshot.number != self.number {
+            self.changed.retain_mut(|(_, snapshots)| {
+                *snapshots -= 1;
+                *snapshots > 0
             });
         }
-        (self.number, self.values) = (roll.number, values);
-        (self.at, self.age) = (now, roll.age.saturating_add(transit));
+        (self.number, self.values) = (snapshot.number, values);
+        (self.at, self.age) = (now, snapshot.age.saturating_add(transit));
         true
     }
 
@@ -361,16 +361,16 @@ impl Told {
         self.number = 0;
     }
 
-    fn unpacked(&self, roll: &Roll) -> Option<Values> {
+    fn unpacked(&self, snapshot: &Snapshot) -> Option<Values> {
         let nothing = Column::default();
         let mut values = Values::default();
-        if roll.base != 0 {
+        if snapshot.base != 0 {
             values.columns.clone_from(&self.values.columns);
         }
-        for (key, Few(bytes)) in &roll.columns.0 {
+        for (key, Few(bytes)) in &snapshot.columns.0 {
             let base = values.columns.get(key).unwrap_or(&nothing);
             let column = Column::unpack(bytes, base)?;
-            if column.seats == 0 {
+            if column.occupied == 0 {
                 values.columns.remove(key);
             } else if values.columns.len() < KEYS_MAX || values.columns.contains_key(key) {
                 values.columns.insert(*key, column);
@@ -393,7 +393,7 @@ impl Told {
 
     /// Returns the value of `key` for the member at `slot`.
     pub(crate) fn answer(&self, now: Time, key: KeyId, slot: u8, spec: &KeySpec) -> Option<Answer> {
-        if !is_told(spec) || self.changed.iter().any(|(it, _)| *it == slot) {
+        if !is_in_snapshots(spec) || self.changed.iter().any(|(it, _)| *it == slot) {
             return None;
         }
         let code = self.values.columns.get(&key)?.get(slot)?;

@@ -8,11 +8,11 @@ use opus_core::{
 };
 use opus_model::Place;
 
-use crate::{aggregate::Report, label::Marks, track::Echo};
+use crate::{aggregate::Report, collector::Echo, label::MemberFlags};
 
 /// Sent by a member to its agent in every heartbeat interval, and when values are urgent.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Beat {
+pub struct Heartbeat {
     /// Tag of the cluster.
     pub tag: u16,
     /// The sender's slot.
@@ -22,7 +22,7 @@ pub struct Beat {
     /// Nodes below the sender.
     pub size: u32,
     /// The sender's fitness and, for a cluster, its admission policy.
-    pub marks: Marks,
+    pub flags: MemberFlags,
     /// The sender's position if it has changed, otherwise the unknown position.
     pub place: Place,
     /// The cluster that the sender is the agent of, above level 1.
@@ -36,7 +36,7 @@ pub struct Beat {
     /// Whether the agent should acknowledge immediately with a heartbeat.
     pub urgent: bool,
     /// Whether the sender has no base for a snapshot delta.
-    pub lacks_roll: bool,
+    pub lacks_snapshot: bool,
     /// The sender's values, numbered with `seq`. `None` while a new agent awaits its members'
     /// reports.
     pub report: Option<Report>,
@@ -47,22 +47,22 @@ const PLACED: u8 = 1;
 const OF_CLUSTER: u8 = 2;
 const URGENT: u8 = 4;
 const REPORTED: u8 = 8;
-const LACKS_ROLL: u8 = 16;
+const LACKS_SNAPSHOT: u8 = 16;
 
 /// Optional fields come last. A node's heartbeat omits the size.
-impl Pack for Beat {
+impl Pack for Heartbeat {
     fn pack(&self, to: &mut Writer) {
         let bit = |set: bool, bit: u8| if set { bit } else { 0 };
         let placed = bit(self.place.is_known(), PLACED);
         let of_cluster = bit(self.child.is_some(), OF_CLUSTER);
         let reported = bit(self.report.is_some(), REPORTED);
-        let asks = bit(self.urgent, URGENT) | bit(self.lacks_roll, LACKS_ROLL);
+        let asks = bit(self.urgent, URGENT) | bit(self.lacks_snapshot, LACKS_SNAPSHOT);
         let there = placed | of_cluster | asks | reported;
         self.tag.pack(to);
         self.slot.pack(to);
         there.pack(to);
         self.seq.pack(to);
-        self.marks.pack(to);
+        self.flags.pack(to);
         self.keys.pack(to);
         self.echo.pack(to);
         self.pushed.pack(to);
@@ -80,11 +80,11 @@ impl Pack for Beat {
     fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
         let (tag, slot) = <(u16, u8)>::unpack(from)?;
         let there = from.byte()?;
-        if there & !(PLACED | OF_CLUSTER | URGENT | REPORTED | LACKS_ROLL) != 0 {
+        if there & !(PLACED | OF_CLUSTER | URGENT | REPORTED | LACKS_SNAPSHOT) != 0 {
             return Err(Malformed::Invalid("unknown heartbeat flag"));
         }
         let has = |part: u8| there & part != 0;
-        let (seq, marks) = <(u32, Marks)>::unpack(from)?;
+        let (seq, flags) = <(u32, MemberFlags)>::unpack(from)?;
         let keys = u16::unpack(from)?;
         let (echo, pushed) = <(Echo, u32)>::unpack(from)?;
         let place = if has(PLACED) {
@@ -105,14 +105,14 @@ impl Pack for Beat {
             slot,
             seq,
             size: cluster.map_or(1, |(_, size)| size),
-            marks,
+            flags,
             place,
             child: cluster.map(|(child, _)| child),
             keys,
             echo,
             pushed,
             urgent: has(URGENT),
-            lacks_roll: has(LACKS_ROLL),
+            lacks_snapshot: has(LACKS_SNAPSHOT),
             report: report.transpose()?,
         })
     }
@@ -128,12 +128,12 @@ mod tests {
 
     #[test]
     fn rejects_unknown_flags_and_absent_position() {
-        let beat = Beat {
+        let heartbeat = Heartbeat {
             tag: 1,
             slot: 2,
             seq: 3,
             size: 1,
-            marks: Marks::of(true),
+            flags: MemberFlags::of(true),
             place: Place::default(),
             child: None,
             keys: 4,
@@ -143,17 +143,17 @@ mod tests {
             },
             pushed: 6,
             urgent: false,
-            lacks_roll: true,
+            lacks_snapshot: true,
             report: None,
         };
-        let packed = pack::to_bytes(&beat);
-        assert_eq!(pack::from_bytes::<Beat>(&packed), Ok(beat));
+        let packed = pack::to_bytes(&heartbeat);
+        assert_eq!(pack::from_bytes::<Heartbeat>(&packed), Ok(heartbeat));
         // The flag byte follows the tag and the slot.
         for there in [32, 128, PLACED] {
             let mut bytes = packed.clone();
             bytes[3] = there;
             bytes.push(0);
-            assert!(pack::from_bytes::<Beat>(&bytes).is_err(), "{there}");
+            assert!(pack::from_bytes::<Heartbeat>(&bytes).is_err(), "{there}");
         }
     }
 }

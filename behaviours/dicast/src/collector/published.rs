@@ -11,12 +11,12 @@ use crate::aggregate::{Down, KeyId, Origin};
 pub(crate) struct Published {
     /// Number of the latest record.
     pushed: u32,
-    table: BTreeMap<(KeyId, Origin), Told>,
+    table: BTreeMap<(KeyId, Origin), SentRecord>,
     /// First record number after the last removal. A member with an older acknowledgement must
     /// replace all its records.
-    anew: u32,
+    reset_at: u32,
     /// When the sibling records were last refreshed.
-    beside_at: Time,
+    siblings_refreshed_at: Time,
     /// Published siblings that had no record at that time.
     unknown: Vec<(KeyId, Origin)>,
 }
@@ -30,9 +30,9 @@ impl Published {
     /// Whether the sibling records were last refreshed at least `interval` ago. If so, the
     /// interval restarts.
     pub(crate) fn start_sibling_refresh(&mut self, now: Time, interval: Duration) -> bool {
-        let due = now.since(self.beside_at) >= interval;
+        let due = now.since(self.siblings_refreshed_at) >= interval;
         if due {
-            self.beside_at = now;
+            self.siblings_refreshed_at = now;
         }
         due
     }
@@ -43,22 +43,23 @@ impl Published {
     }
 
     /// Returns the last published record for a key and origin, and its publication time.
-    pub(crate) fn told(&self, at: (KeyId, Origin)) -> Option<(&Down, Time)> {
-        self.table.get(&at).map(|told| (&told.down, told.at))
+    pub(crate) fn sent(&self, at: (KeyId, Origin)) -> Option<(&Down, Time)> {
+        self.table.get(&at).map(|sent| (&sent.down, sent.at))
     }
 
     /// Returns the highest record number among the selected keys, or 0.
     pub(crate) fn newest(&self, meant: impl Fn(KeyId) -> bool) -> u32 {
         let of = self.table.iter().filter(|((key, _), _)| meant(*key));
-        of.map(|(_, told)| told.number).max().unwrap_or(0)
+        of.map(|(_, sent)| sent.number).max().unwrap_or(0)
     }
 
     /// Publishes a record to the members.
-    pub(crate) fn tell(&mut self, now: Time, down: Down) {
+    pub(crate) fn publish(&mut self, now: Time, down: Down) {
         self.pushed = self.pushed.saturating_add(1);
         let (at, number) = (now, self.pushed);
-        let whose = (down.key(), down.origin());
-        self.table.insert(whose, Told { number, at, down });
+        let key_and_origin = (down.key(), down.origin());
+        self.table
+            .insert(key_and_origin, SentRecord { number, at, down });
     }
 
     /// Keeps only the selected records. If any is removed, all others are published again.
@@ -69,52 +70,52 @@ impl Published {
             return;
         }
         // New numbers ensure that no member has acknowledged them.
-        self.anew = self.pushed.saturating_add(1);
-        for told in self.table.values_mut() {
+        self.reset_at = self.pushed.saturating_add(1);
+        for sent in self.table.values_mut() {
             self.pushed = self.pushed.saturating_add(1);
-            told.number = self.pushed;
+            sent.number = self.pushed;
         }
     }
 
     /// Returns the base of a push to a member that acknowledged `acked`; base 0 replaces all its
     /// records. Acknowledgements from before the last removal are void.
     pub(crate) const fn base(&self, acked: u32) -> u32 {
-        if acked < self.anew { 0 } else { acked }
+        if acked < self.reset_at { 0 } else { acked }
     }
 
     /// Returns the records after `base`, oldest first, with their current ages.
     pub(crate) fn since(&self, now: Time, base: u32) -> Vec<(u32, Down)> {
         // A complete replacement needs no tombstones.
-        let meant = |told: &&Told| told.number > base && (base > 0 || !told.down.is_gone());
+        let meant = |sent: &&SentRecord| sent.number > base && (base > 0 || !sent.down.is_gone());
         let newer = self.table.values().filter(meant);
-        let mut records: Vec<_> = newer.map(|told| (told.number, told.aged(now))).collect();
+        let mut records: Vec<_> = newer.map(|sent| (sent.number, sent.aged(now))).collect();
         records.sort_unstable_by_key(|(number, _)| *number);
         records
     }
 
     /// Iterates over the published sibling records.
-    pub(crate) fn all_beside(&self) -> impl Iterator<Item = &Down> {
-        let beside = |told: &&Told| told.down.origin().beside;
-        self.table.values().filter(beside).map(|told| &told.down)
+    pub(crate) fn all_siblings(&self) -> impl Iterator<Item = &Down> {
+        let siblings = |sent: &&SentRecord| sent.down.origin().is_sibling;
+        self.table.values().filter(siblings).map(|sent| &sent.down)
     }
 
     /// Iterates over the published records, each with the age that it has without confirmation.
-    pub(crate) fn all_told(&self, now: Time) -> impl Iterator<Item = (&Down, Duration)> {
+    pub(crate) fn all_sent(&self, now: Time) -> impl Iterator<Item = (&Down, Duration)> {
         self.table
             .values()
-            .map(move |told| (&told.down, told.age(now)))
+            .map(move |sent| (&sent.down, sent.age(now)))
     }
 }
 
 /// A record published to the members.
 #[derive(Clone, Debug)]
-struct Told {
+struct SentRecord {
     number: u32,
     at: Time,
     down: Down,
 }
 
-impl Told {
+impl SentRecord {
     fn age(&self, now: Time) -> Duration {
         self.down.age().saturating_add(now.since(self.at))
     }

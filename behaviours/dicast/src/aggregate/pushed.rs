@@ -17,8 +17,9 @@
 //!
 //! Sibling records are numerous and coarse, so they have a compact encoding of 6 to 10 bytes. They
 //! are always numbers, and a count of zero marks a removed sibling. The fields are: key; level,
-//! with [`BESIDE`] and presence flags; slot; upper half of the value's `f32`, unless it equals the
-//! count; half width, unless zero; count; age; missing and duplicate counts, unless both are zero.
+//! with [`IS_SIBLING`] and presence flags; slot; upper half of the value's `f32`, unless it equals
+//! the count; half width, unless zero; count; age; missing and duplicate counts, unless both are
+//! zero.
 
 use std::time::Duration;
 
@@ -27,11 +28,11 @@ use opus_core::{
     pack::{Pack, Reader, Writer},
 };
 
-mod beside;
+mod siblings;
 
-pub(crate) use self::beside::Beside;
+pub(crate) use self::siblings::SiblingRecords;
 use super::{
-    answer::{Answer, Middle, Value, within},
+    answer::{Answer, PointEstimate, Value, within},
     change::{pack_head, unpack_head},
     float::{Up8, Up16, round16, round32},
     key::{Function, KeyId, KeySpec, LEVELS_MAX, NODES_MAX},
@@ -48,12 +49,12 @@ pub struct Origin {
     /// Its slot in the parent cluster, counted from 1; 0 denotes the root.
     pub slot: u8,
     /// Whether it is a sibling instead of an ancestor of the receiver.
-    pub beside: bool,
+    pub is_sibling: bool,
 }
 
 /// Flags in the level byte: sibling record; has a value other than the count; has a half width; has
 /// missing or duplicate counts.
-const BESIDE: u8 = 0x80;
+const IS_SIBLING: u8 = 0x80;
 const VALUE: u8 = 0x40;
 const HALF: u8 = 0x20;
 const NODES: u8 = 0x10;
@@ -76,7 +77,7 @@ fn age_of(age: Up16) -> Duration {
 pub struct Down {
     key: KeyId,
     origin: Origin,
-    body: Body,
+    body: PushedValue,
     half: Up16,
     count: u64,
     age: Up16,
@@ -85,7 +86,7 @@ pub struct Down {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-enum Body {
+enum PushedValue {
     Number(f32),
     /// Boxed, because lists and sketches are rare and every member stores all records.
     Whole(Box<Summary>),
@@ -95,22 +96,25 @@ impl Down {
     /// Encodes the record of `origin` for `key`. Returns `None` if it covers no node, or if it is a
     /// sibling's list or sketch: sibling records carry only numbers.
     pub fn of(key: KeyId, origin: Origin, record: &Record, spec: &KeySpec) -> Option<Self> {
-        let middle = Middle::of(record, spec)?;
+        let middle = PointEstimate::of(record, spec)?;
         let whole = matches!(record.summary, Summary::Quantiles(_) | Summary::Top(_));
-        if whole && origin.beside {
+        if whole && origin.is_sibling {
             return None;
         }
         let (body, half) = if whole {
             // The receiver accounts for duplicates.
-            (Body::Whole(Box::new(record.summary.clone())), record.slack)
+            (
+                PushedValue::Whole(Box::new(record.summary.clone())),
+                record.error_bound,
+            )
         } else {
-            let value = if origin.beside && record.summary != Summary::Count {
+            let value = if origin.is_sibling && record.summary != Summary::Count {
                 round16(middle.number)
             } else {
                 round32(middle.number)
             };
             let rounding = (f64::from(value) - middle.number).abs();
-            (Body::Number(value), middle.half + rounding)
+            (PushedValue::Number(value), middle.half + rounding)
         };
         Some(Self {
             key,
@@ -129,7 +133,7 @@ impl Down {
         Self {
             key,
             origin,
-            body: Body::Number(0.0),
+            body: PushedValue::Number(0.0),
             half: Up16::default(),
             count: 0,
             age: Up16::default(),
@@ -176,8 +180,8 @@ impl Down {
     /// The numeric value, or `None` for a list or sketch.
     pub fn number(&self) -> Option<f64> {
         match self.body {
-            Body::Number(value) => Some(f64::from(value)),
-            Body::Whole(_) => None,
+            PushedValue::Number(value) => Some(f64::from(value)),
+            PushedValue::Whole(_) => None,
         }
     }
 
@@ -200,18 +204,18 @@ impl Down {
         let mut record = Record {
             summary: Summary::Nothing,
             count: self.count,
-            slack: self.half.value(),
+            error_bound: self.half.value(),
             age,
             missing: self.missing.value(),
             double: self.double.value(),
         };
-        let half = record.slack + width;
+        let half = record.error_bound + width;
         match &self.body {
-            Body::Whole(summary) => {
+            PushedValue::Whole(summary) => {
                 record.summary = Summary::clone(summary);
                 Answer::of(&record.admitted(spec)?, width, spec)
             }
-            Body::Number(value) => {
+            PushedValue::Number(value) => {
                 if matches!(spec.function, Function::TopK(_) | Function::Quantiles) {
                     return None;
                 }
@@ -219,7 +223,7 @@ impl Down {
                 let (lo, hi) = within(f64::from(*value), half, record.count, double, spec);
                 let number = Value::Number(f64::from(*value).clamp(lo, hi));
                 let record = Record { double, ..record };
-                let answer = Answer::told(number, (lo, hi), &record, spec);
+                let answer = Answer::with_bounds(number, (lo, hi), &record, spec);
                 Some(Answer { half, ..answer })
             }
         }
@@ -227,25 +231,28 @@ impl Down {
 
     /// Returns the filter width that this record needs to represent the newer `record`, or infinity
     /// if none suffices. The unit is that of `width` in [`Down::answer`].
-    pub fn strays(&self, record: &Record, spec: &KeySpec) -> f64 {
+    pub fn deviation(&self, record: &Record, spec: &KeySpec) -> f64 {
         let Some(newer) = Self::of(self.key, self.origin, record, spec) else {
             return f64::INFINITY;
         };
         if (newer.count, newer.missing, newer.double) != (self.count, self.missing, self.double) {
             return f64::INFINITY;
         }
-        self.strays_in_value(record, spec)
+        self.value_deviation(record, spec)
     }
 
-    /// Like [`Down::strays`], but ignores the node counts.
-    pub fn strays_in_value(&self, record: &Record, spec: &KeySpec) -> f64 {
+    /// Like [`Down::deviation`], but ignores the node counts.
+    pub fn value_deviation(&self, record: &Record, spec: &KeySpec) -> f64 {
         let Some(newer) = Self::of(self.key, self.origin, record, spec) else {
             return f64::INFINITY;
         };
         let gone = match (&newer.body, &self.body) {
-            (Body::Number(a), Body::Number(b)) => (f64::from(*a) - f64::from(*b)).abs(),
-            (Body::Whole(a), Body::Whole(b)) => a.distance(b, spec),
-            (Body::Number(_), Body::Whole(_)) | (Body::Whole(_), Body::Number(_)) => f64::INFINITY,
+            (PushedValue::Number(a), PushedValue::Number(b)) => {
+                (f64::from(*a) - f64::from(*b)).abs()
+            }
+            (PushedValue::Whole(a), PushedValue::Whole(b)) => a.distance(b, spec),
+            (PushedValue::Number(_), PushedValue::Whole(_))
+            | (PushedValue::Whole(_), PushedValue::Number(_)) => f64::INFINITY,
         };
         (gone + newer.half.value() - self.half.value()).max(0.0)
     }
@@ -253,7 +260,7 @@ impl Down {
 
 impl Down {
     /// Packs a sibling record, without its key.
-    fn pack_beside(&self, to: &mut Writer) {
+    fn pack_sibling(&self, to: &mut Writer) {
         let counted = round32(self.count as f64).to_bits();
         let value = self.number().map(round32);
         let value = value.filter(|value| value.to_bits() != counted);
@@ -261,7 +268,7 @@ impl Down {
         let bit = |set: bool, bit: u8| if set { bit } else { 0 };
         let half = self.half.value() > 0.0;
         let there = bit(value.is_some(), VALUE) | bit(half, HALF) | bit(nodes, NODES);
-        (self.origin.level | BESIDE | there).pack(to);
+        (self.origin.level | IS_SIBLING | there).pack(to);
         self.origin.slot.pack(to);
         if let Some(value) = value {
             to.raw(&round16(f64::from(value)).to_le_bytes()[2..]);
@@ -277,12 +284,12 @@ impl Down {
     }
 
     /// `level` is the raw byte, including flags.
-    fn unpack_beside(key: KeyId, level: u8, from: &mut Reader<'_>) -> Result<Self, Malformed> {
+    fn unpack_sibling(key: KeyId, level: u8, from: &mut Reader<'_>) -> Result<Self, Malformed> {
         let has = |part: u8| level & part != 0;
         let origin = Origin {
-            level: level & !(BESIDE | VALUE | HALF | NODES),
+            level: level & !(IS_SIBLING | VALUE | HALF | NODES),
             slot: from.byte()?,
-            beside: true,
+            is_sibling: true,
         };
         let value = if has(VALUE) {
             let [low, high] = Pack::unpack(from)?;
@@ -303,10 +310,10 @@ impl Down {
             <(Up8, Up8)>::default()
         };
         let value = value.unwrap_or_else(|| round32(count as f64));
-        let seat = (1..=LEVELS_MAX).contains(&usize::from(origin.level))
+        let entry = (1..=LEVELS_MAX).contains(&usize::from(origin.level))
             && (1..=SEATS_MAX).contains(&usize::from(origin.slot));
         let old = age.value() > AGE_MAX.as_millis() as f64 * 1.01;
-        if !seat || old || !value.is_finite() {
+        if !entry || old || !value.is_finite() {
             return Err(Malformed::Invalid(
                 "sibling record has an invalid slot, value or age",
             ));
@@ -314,7 +321,7 @@ impl Down {
         Ok(Self {
             key,
             origin,
-            body: Body::Number(value),
+            body: PushedValue::Number(value),
             half,
             count,
             age,
@@ -327,18 +334,18 @@ impl Down {
 impl Pack for Down {
     fn pack(&self, to: &mut Writer) {
         let kind = match self.body {
-            Body::Number(_) => 0,
-            Body::Whole(_) => 3,
+            PushedValue::Number(_) => 0,
+            PushedValue::Whole(_) => 3,
         };
         pack_head(self.key, kind, to);
-        if self.origin.beside {
-            return self.pack_beside(to);
+        if self.origin.is_sibling {
+            return self.pack_sibling(to);
         }
         self.origin.level.pack(to);
         self.origin.slot.pack(to);
         match &self.body {
-            Body::Number(value) => value.pack(to),
-            Body::Whole(summary) => summary.pack(to),
+            PushedValue::Number(value) => value.pack(to),
+            PushedValue::Whole(summary) => summary.pack(to),
         }
         self.half.pack(to);
         to.varint(self.count);
@@ -350,21 +357,21 @@ impl Pack for Down {
     fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
         let (key, kind) = unpack_head(from)?;
         let level = from.byte()?;
-        let beside = level & BESIDE != 0;
-        if beside && kind == 0 {
-            return Self::unpack_beside(key, level, from);
+        let siblings = level & IS_SIBLING != 0;
+        if siblings && kind == 0 {
+            return Self::unpack_sibling(key, level, from);
         }
-        if beside || usize::from(level) > LEVELS_MAX {
+        if siblings || usize::from(level) > LEVELS_MAX {
             return Err(Malformed::Invalid("invalid level"));
         }
         let origin = Origin {
             level,
             slot: from.byte()?,
-            beside: false,
+            is_sibling: false,
         };
         let body = match kind {
-            0 => Body::Number(f32::unpack(from)?),
-            3 => Body::Whole(Pack::unpack(from)?),
+            0 => PushedValue::Number(f32::unpack(from)?),
+            3 => PushedValue::Whole(Pack::unpack(from)?),
             _ => return Err(Malformed::Invalid("unknown record kind")),
         };
         let down = Self {

@@ -8,7 +8,7 @@ use std::{collections::VecDeque, time::Duration};
 use opus_core::{Time, packed};
 
 /// Send times remembered per peer. Overflow: the oldest is dropped.
-const WORDS_MAX: usize = 6;
+const SEND_TIMES_MAX: usize = 6;
 
 /// Transit time assumed without a usable echo. It exceeds a dial with all its retries.
 const TRANSIT_UNKNOWN: Duration = Duration::from_secs(5);
@@ -30,32 +30,32 @@ packed!(Echo { number, dwell });
 
 /// Send times of the last messages to one peer.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Words {
+pub(crate) struct SendTimes {
     /// Number of the last message.
     number: u32,
     /// Send times of consecutive messages, oldest first.
-    said: VecDeque<Time>,
+    send_times: VecDeque<Time>,
 }
 
-impl Words {
+impl SendTimes {
     /// Starts at a time-based number that a recent sequence to the same peer is unlikely to have
     /// used.
     pub(crate) fn new(now: Time) -> Self {
         let millis = now.as_micros() / 1_000;
         Self {
             number: u32::try_from(millis & 0x3fff).unwrap_or_default(),
-            said: VecDeque::new(),
+            send_times: VecDeque::new(),
         }
     }
 
     /// Records a message sent at `now` and returns its number.
-    pub(crate) fn say(&mut self, now: Time) -> u32 {
+    pub(crate) fn record_send(&mut self, now: Time) -> u32 {
         self.number = self.number.saturating_add(1);
-        if self.said.len() >= WORDS_MAX {
-            self.said.pop_front();
+        if self.send_times.len() >= SEND_TIMES_MAX {
+            self.send_times.pop_front();
         }
-        self.said.reserve_exact(1);
-        self.said.push_back(now);
+        self.send_times.reserve_exact(1);
+        self.send_times.push_back(now);
         self.number
     }
 
@@ -64,11 +64,13 @@ impl Words {
     pub(crate) fn round_trip(&self, now: Time, echo: Echo) -> Option<Duration> {
         let since = self.number.checked_sub(echo.number)?;
         let back = usize::try_from(since).ok()?.checked_add(1)?;
-        let said = self.said.get(self.said.len().checked_sub(back)?)?;
+        let sent_at = self
+            .send_times
+            .get(self.send_times.len().checked_sub(back)?)?;
         let dwell = echo.dwell.saturating_sub(echo.dwell / DRIFT);
         // Dwell times are rounded up on the wire.
         let dwell = dwell.saturating_sub(Duration::from_millis(1));
-        Some(now.since(*said).saturating_sub(dwell))
+        Some(now.since(*sent_at).saturating_sub(dwell))
     }
 
     pub(crate) fn transit(&self, now: Time, echo: Echo) -> Duration {

@@ -6,7 +6,7 @@ use opus_core::{ClusterRef, NodeId, Rng, Seed, seed::test_seed};
 use rand::RngExt;
 
 use super::world::World;
-use crate::{Command, Config, MembershipConfig, cluster::Seat};
+use crate::{Command, Config, MembershipConfig, cluster::MemberEntry};
 
 /// Returns the centre and `around` points on a circle of `radius_us`.
 fn ring(middle: (i32, i32), radius_us: f64, around: u32) -> impl Iterator<Item = (i32, i32)> {
@@ -35,7 +35,7 @@ fn config() -> Config {
 }
 
 fn names(world: &World) -> BTreeSet<ClusterRef> {
-    world.posts().into_keys().collect()
+    world.clusters().into_keys().collect()
 }
 
 /// Returns the seconds at which a new cluster name or epoch appeared, as it does with every role
@@ -107,9 +107,9 @@ fn transferred_role_stays_for_one_relocation_interval() {
     });
     let pauses: Vec<u64> = moved.windows(2).map(|at| at[1] - at[0]).collect();
     assert!(pauses.len() >= 2, "transferred at {moved:?} s");
-    let least = config().membership.relocation_interval.as_secs();
+    let lower = config().membership.relocation_interval.as_secs();
     assert!(
-        pauses.iter().all(|&pause| pause >= least),
+        pauses.iter().all(|&pause| pause >= lower),
         "transferred at {moved:?} s"
     );
 }
@@ -154,7 +154,7 @@ fn root_agent_gets_no_lower_role_as_sole_deputy() {
     let deputies = view.deputies.0.iter();
     let deputies: Vec<_> = deputies
         .filter_map(|&slot| view.roster.get(slot))
-        .map(Seat::id)
+        .map(MemberEntry::id)
         .collect();
     assert_eq!(deputies, [World::id(0)]);
     let moved = changes(&mut world, 150, |_, _| {});

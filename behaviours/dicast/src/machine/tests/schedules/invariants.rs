@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use opus_core::{ClusterRef, LEVELS_MAX, NodeId};
 
-use super::scene::{Broken, Scene, id_of, index_of};
+use super::scene::{Scene, Violation, id_of, index_of};
 use crate::{
     Dicast, Scope,
     aggregate::{KeyId, Value},
     cluster::{Roster, SEATS_MAX, View},
-    contacts::FAR_MAX,
-    timer::{ASKED_MAX, CHECKS_MAX},
+    contacts::REMOTE_MAX,
+    timer::{PINGS_MAX, REQUESTS_MAX},
     tree::{
-        FORMERS_MAX,
-        role::{Phase, Post},
+        FORWARDINGS_MAX,
+        role::{AgentRole, Phase},
     },
 };
 
@@ -22,29 +22,29 @@ use crate::{
 const NEXT_MAX: usize = 64;
 
 /// Checks the invariants that hold for one machine at all times.
-pub(super) fn node(machine: &Dicast) -> Result<(), Broken> {
+pub(super) fn node(machine: &Dicast) -> Result<(), Violation> {
     let me = machine.id();
     bounds(machine).map_err(|what| format!("bounds: {what} of {me:?}"))?;
-    seats(machine).map_err(|what| format!("membership: {what} of {me:?}"))
+    entries(machine).map_err(|what| format!("membership: {what} of {me:?}"))
 }
 
 fn bounds(machine: &Dicast) -> Result<(), String> {
     let seeking = machine
         .ctx
         .tree
-        .seeks
+        .searches
         .values()
-        .map(|seek| seek.next.len())
+        .map(|search| search.next.len())
         .max();
     let limits = [
         (
             "posts",
-            machine.ctx.tree.posts.len(),
+            machine.ctx.tree.roles.len(),
             usize::from(LEVELS_MAX),
         ),
         (
             "seeks",
-            machine.ctx.tree.seeks.len(),
+            machine.ctx.tree.searches.len(),
             usize::from(LEVELS_MAX) + 1,
         ),
         ("contacts to ask", seeking.unwrap_or(0), NEXT_MAX),
@@ -53,63 +53,75 @@ fn bounds(machine: &Dicast) -> Result<(), String> {
             machine.ctx.contacts.seeds().len(),
             machine.ctx.config.discovery.seeds_max,
         ),
-        ("far contacts", machine.ctx.contacts.remote().len(), FAR_MAX),
-        ("formers", machine.ctx.tree.formers.len(), FORMERS_MAX),
+        (
+            "far contacts",
+            machine.ctx.contacts.remote().len(),
+            REMOTE_MAX,
+        ),
+        (
+            "formers",
+            machine.ctx.tree.forwardings.len(),
+            FORWARDINGS_MAX,
+        ),
         (
             "handovers",
-            machine.ctx.tree.handovers.len(),
+            machine.ctx.tree.transfers.len(),
             usize::from(LEVELS_MAX),
         ),
-        ("checks", machine.requests.pings().count(), CHECKS_MAX),
+        ("checks", machine.requests.pings().count(), PINGS_MAX),
         (
             "questions",
             machine.requests.indirect_ping_count(),
-            ASKED_MAX,
+            REQUESTS_MAX,
         ),
-        ("measures", machine.requests.measurement_count(), ASKED_MAX),
+        (
+            "measures",
+            machine.requests.measurement_count(),
+            REQUESTS_MAX,
+        ),
         ("outputs left", machine.ctx.output_count(), 0),
     ];
     if let Some(word) = machine.ctx.peek_loopback() {
         return Err(format!("an endless loop of local messages, {word:?},"));
     }
-    match limits.iter().find(|(_, have, most)| have > most) {
-        Some((what, have, most)) => Err(format!("{have} {what}, more than {most}")),
+    match limits.iter().find(|(_, have, upper)| have > upper) {
+        Some((what, have, upper)) => Err(format!("{have} {what}, more than {upper}")),
         None => Ok(()),
     }
 }
 
-fn seats(machine: &Dicast) -> Result<(), String> {
+fn entries(machine: &Dicast) -> Result<(), String> {
     let me = machine.id();
     if let Some(leaf) = &machine.ctx.tree.leaf {
         view(&leaf.view, 1)?;
     }
-    for (&level, post) in &machine.ctx.tree.posts {
-        view(&post.view, level)?;
-        if post.view.agent.id != me {
+    for (&level, role) in &machine.ctx.tree.roles {
+        view(&role.view, level)?;
+        if role.view.agent.id != me {
             return Err(format!(
                 "a role with agent {:?} at level {level}",
-                post.view.agent.id
+                role.view.agent.id
             ));
         }
-        let seated: Vec<u8> = post.view.roster.iter().map(|(slot, _)| slot).collect();
-        let children: Vec<u8> = post.children.keys().copied().collect();
-        if seated != children {
-            return Err(format!("slots {seated:?} but children {children:?}"));
+        let occupied: Vec<u8> = role.view.roster.iter().map(|(slot, _)| slot).collect();
+        let children: Vec<u8> = role.children.keys().copied().collect();
+        if occupied != children {
+            return Err(format!("slots {occupied:?} but children {children:?}"));
         }
-        if let Some(twice) = twice(&post.view.roster) {
+        if let Some(twice) = twice(&role.view.roster) {
             return Err(format!("{twice:?} is listed twice at level {level}"));
         }
-        let Some(up) = &post.up else {
+        let Some(up) = &role.up else {
             continue;
         };
         view(&up.view, level + 1)?;
     }
-    if let Some(post) = machine.ctx.tree.posts.get(&1) {
+    if let Some(role) = machine.ctx.tree.roles.get(&1) {
         let leaf = machine.ctx.tree.leaf.as_ref().map(|leaf| leaf.view.cluster);
-        if leaf != Some(post.view.cluster) {
+        if leaf != Some(role.view.cluster) {
             return Err(format!(
                 "a member of {leaf:?} but the agent of {:?}",
-                post.view
+                role.view
             ));
         }
     }
@@ -119,21 +131,21 @@ fn seats(machine: &Dicast) -> Result<(), String> {
 /// Returns the levels at which a machine may relocate. Agents stay in their cluster, and changing
 /// clusters stay with their parent.
 pub(super) fn movable(machine: &Dicast) -> Vec<u8> {
-    let acting = |post: &Post| matches!(post.phase, Phase::Acting);
-    let posts = machine
+    let acting = |role: &AgentRole| matches!(role.phase, Phase::Acting);
+    let roles = machine
         .ctx
         .tree
-        .posts
+        .roles
         .iter()
-        .filter(|(_, post)| acting(post));
-    let clusters = posts.map(|(level, _)| level + 1);
-    let node = machine.ctx.tree.posts.is_empty().then_some(1);
+        .filter(|(_, role)| acting(role));
+    let clusters = roles.map(|(level, _)| level + 1);
+    let node = machine.ctx.tree.roles.is_empty().then_some(1);
     node.into_iter().chain(clusters).collect()
 }
 
 fn view(view: &View, level: u8) -> Result<(), String> {
-    let lawful = view.level == level && view.cluster.epoch > 0 && view.roster.len() <= SEATS_MAX;
-    if lawful {
+    let valid = view.level == level && view.cluster.epoch > 0 && view.roster.len() <= SEATS_MAX;
+    if valid {
         Ok(())
     } else {
         Err(format!("a view that is not of level {level}: {view:?}"))
@@ -142,33 +154,33 @@ fn view(view: &View, level: u8) -> Result<(), String> {
 
 fn twice(roster: &Roster) -> Option<NodeId> {
     let mut ids = BTreeSet::new();
-    let mut seats = roster.iter().map(|(_, seat)| seat.id());
-    seats.find(|id| !ids.insert(*id))
+    let mut entries = roster.iter().map(|(_, entry)| entry.id());
+    entries.find(|id| !ids.insert(*id))
 }
 
 /// Describes the defects of the tree. The list is empty if each live node has exactly one
 /// membership.
 pub(super) fn tree(scene: &Scene) -> Vec<String> {
     let mut faults = Vec::new();
-    let mut posts: BTreeMap<ClusterRef, (u8, &View)> = BTreeMap::new();
+    let mut roles: BTreeMap<ClusterRef, (u8, &View)> = BTreeMap::new();
     let mut roots = Vec::new();
     for (node, it) in scene.alive() {
         for view in it.machine.posts() {
-            posts.insert(view.cluster, (node, view));
+            roles.insert(view.cluster, (node, view));
         }
     }
     for (node, it) in scene.alive() {
-        if let Some(level) = it.machine.ctx.tree.seeks.keys().next() {
+        if let Some(level) = it.machine.ctx.tree.searches.keys().next() {
             faults.push(format!("node {node} is searching at level {level}"));
         }
         let Some((leaf, slot)) = it.machine.leaf() else {
             faults.push(format!("node {node} is in no cluster"));
             continue;
         };
-        let seat = posts
+        let entry = roles
             .get(&leaf.cluster)
-            .and_then(|(_, post)| post.roster.get(slot));
-        if seat.is_none_or(|seat| seat.id() != id_of(node)) {
+            .and_then(|(_, role)| role.roster.get(slot));
+        if entry.is_none_or(|entry| entry.id() != id_of(node)) {
             faults.push(format!("node {node} is not a member of {:?}", leaf.cluster));
         }
         for view in it.machine.posts() {
@@ -176,11 +188,12 @@ pub(super) fn tree(scene: &Scene) -> Vec<String> {
                 roots.push((node, view.level));
                 continue;
             };
-            let parent = posts.get(&above.cluster);
-            let seat = parent.and_then(|(_, parent)| parent.roster.get(slot));
-            let seated = seat
-                .is_some_and(|seat| seat.child() == Some(view.cluster) && seat.id() == id_of(node));
-            if !seated {
+            let parent = roles.get(&above.cluster);
+            let entry = parent.and_then(|(_, parent)| parent.roster.get(slot));
+            let occupied = entry.is_some_and(|entry| {
+                entry.child() == Some(view.cluster) && entry.id() == id_of(node)
+            });
+            if !occupied {
                 let level = view.level;
                 faults.push(format!(
                     "cluster of node {node} at level {level} is not a member of its parent"
@@ -188,16 +201,17 @@ pub(super) fn tree(scene: &Scene) -> Vec<String> {
             }
         }
     }
-    for (agent, view) in posts.values() {
-        for (slot, seat) in view.roster.iter() {
-            let taken = match seat.child() {
+    for (agent, view) in roles.values() {
+        for (slot, entry) in view.roster.iter() {
+            let taken = match entry.child() {
                 None => scene.alive().any(|(node, it)| {
-                    let sits = |(leaf, at): (&View, u8)| leaf.cluster == view.cluster && at == slot;
-                    id_of(node) == seat.id() && it.machine.leaf().is_some_and(sits)
+                    let is_member =
+                        |(leaf, at): (&View, u8)| leaf.cluster == view.cluster && at == slot;
+                    id_of(node) == entry.id() && it.machine.leaf().is_some_and(is_member)
                 }),
-                Some(child) => posts
+                Some(child) => roles
                     .get(&child)
-                    .is_some_and(|(below, _)| id_of(*below) == seat.id()),
+                    .is_some_and(|(below, _)| id_of(*below) == entry.id()),
             };
             if !taken {
                 let level = view.level;
@@ -218,7 +232,7 @@ pub(super) fn roots(scene: &Scene) -> Vec<u8> {
     let holds = |it: &Dicast| {
         it.ctx
             .tree
-            .posts
+            .roles
             .keys()
             .any(|&level| it.ctx.tree.is_root(level))
     };
@@ -228,12 +242,12 @@ pub(super) fn roots(scene: &Scene) -> Vec<u8> {
 
 /// Whether there are several trees whose agents have no contacts in each other, so that only a
 /// directory can help.
-pub(super) fn strangers(scene: &Scene) -> bool {
+pub(super) fn trees_are_unacquainted(scene: &Scene) -> bool {
     let root = |it: &Dicast| it.root().map(|root| root.cluster.id);
     let agents = || {
         scene
             .alive()
-            .filter(|(_, it)| !it.machine.ctx.tree.posts.is_empty())
+            .filter(|(_, it)| !it.machine.ctx.tree.roles.is_empty())
     };
     let lonely = agents().all(|(_, it)| {
         let known = it.machine.ctx.contacts.iter();

@@ -9,8 +9,8 @@ use opus_model::{Place, Position};
 
 use crate::{
     Command, Config, Dicast, Event, MembershipConfig, Message,
-    cluster::{Ancestor, Roster, Seat, View, tests::seat},
-    wire::{Join, Places, Welcome},
+    cluster::{Ancestor, MemberEntry, Roster, View, tests::entry},
+    wire::{Join, Redirect, Welcome},
 };
 
 const AGENT: u32 = 1;
@@ -22,8 +22,8 @@ fn contact(index: u32) -> Contact {
 
 /// Builds a welcome into this agent's cluster, which has the agent's index as its id and is a child
 /// of the root.
-fn welcome(agent: u32, own: Seat) -> Welcome {
-    let roster: Roster = [(0, seat(agent)), (1, own)].into_iter().collect();
+fn welcome(agent: u32, own: MemberEntry) -> Welcome {
+    let roster: Roster = [(0, entry(agent)), (1, own)].into_iter().collect();
     let id = u64::from(agent);
     let view = View {
         cluster: ClusterRef { id, epoch: 1 },
@@ -51,7 +51,7 @@ fn welcome(agent: u32, own: Seat) -> Welcome {
 struct Bench {
     machine: Dicast,
     now: Time,
-    said: Vec<(NodeId, Message)>,
+    sent: Vec<(NodeId, Message)>,
     measured: Vec<(u64, Vec<Contact>)>,
 }
 
@@ -64,7 +64,7 @@ impl Bench {
     fn with(config: Config) -> Self {
         let mut bench = Self::seeking(config, AGENT);
         let join = bench.wait_for_join(AGENT);
-        bench.hear(AGENT, Message::Welcome(welcome(AGENT, join.seat)));
+        bench.receive(AGENT, Message::Welcome(welcome(AGENT, join.entry)));
         assert!(bench.machine.leaf().is_some());
         bench
     }
@@ -75,7 +75,7 @@ impl Bench {
         let mut bench = Self {
             machine: Dicast::new(config, contact(0), 1, rng),
             now: Time::ZERO,
-            said: Vec::new(),
+            sent: Vec::new(),
             measured: Vec::new(),
         };
         let seeds = vec![contact(seed)];
@@ -88,7 +88,7 @@ impl Bench {
         self.drain();
     }
 
-    fn hear(&mut self, from: u32, message: Message) {
+    fn receive(&mut self, from: u32, message: Message) {
         let from = NodeId::from_index(from);
         self.input(Input::Received { from, message });
     }
@@ -98,7 +98,7 @@ impl Bench {
         let mut dialled = Vec::new();
         while let Some(output) = self.machine.poll_output() {
             match output {
-                Output::Send { to, message, .. } => self.said.push((to, message)),
+                Output::Send { to, message, .. } => self.sent.push((to, message)),
                 Output::Event(Event::Measure { id, targets }) => self.measured.push((id, targets)),
                 Output::Dial(peer) => dialled.push(peer),
                 Output::Event(_) | Output::Release(_) | Output::Penalise(..) => {}
@@ -109,11 +109,11 @@ impl Bench {
         }
     }
 
-    /// Drains the sent messages and returns the join requests to `whom`.
-    fn joins(&mut self, whom: u32) -> Vec<Join> {
-        let whom = NodeId::from_index(whom);
-        let said = std::mem::take(&mut self.said);
-        let asked = said.into_iter().filter(|(to, _)| *to == whom);
+    /// Drains the sent messages and returns the join requests to `peer`.
+    fn joins(&mut self, peer: u32) -> Vec<Join> {
+        let peer = NodeId::from_index(peer);
+        let sent = std::mem::take(&mut self.sent);
+        let asked = sent.into_iter().filter(|(to, _)| *to == peer);
         let joins = asked.filter_map(|(_, message)| {
             if let Message::Join(join) = message {
                 Some(join)
@@ -124,10 +124,10 @@ impl Bench {
         joins.collect()
     }
 
-    /// Runs until the node sends a join request to `whom`.
-    fn wait_for_join(&mut self, whom: u32) -> Join {
+    /// Runs until the node sends a join request to `peer`.
+    fn wait_for_join(&mut self, peer: u32) -> Join {
         for _ in 0..100 {
-            if let Some(join) = self.joins(whom).pop() {
+            if let Some(join) = self.joins(peer).pop() {
                 return join;
             }
             let next = self
@@ -142,12 +142,12 @@ impl Bench {
     }
 
     /// Runs until the node starts a relocation attempt.
-    fn look(&mut self) {
-        self.look_from(AGENT);
+    fn await_attempt(&mut self) {
+        self.await_query_to(AGENT);
     }
 
     /// Runs until the node sends a relocation query to `agent`.
-    fn look_from(&mut self, agent: u32) {
+    fn await_query_to(&mut self, agent: u32) {
         let join = self.wait_for_join(agent);
         assert!(join.moves, "{join:?}");
     }
@@ -163,21 +163,21 @@ impl Bench {
         self.now = end;
     }
 
-    /// Drains the sent messages and counts the leave messages to `whom`.
-    fn leaves(&mut self, whom: u32) -> usize {
-        let whom = NodeId::from_index(whom);
-        let said = std::mem::take(&mut self.said);
+    /// Drains the sent messages and counts the leave messages to `peer`.
+    fn leaves(&mut self, peer: u32) -> usize {
+        let peer = NodeId::from_index(peer);
+        let sent = std::mem::take(&mut self.sent);
         let left =
-            |(to, message): &(NodeId, Message)| *to == whom && matches!(message, Message::Leave(_));
-        said.iter().filter(|it| left(it)).count()
+            |(to, message): &(NodeId, Message)| *to == peer && matches!(message, Message::Leave(_));
+        sent.iter().filter(|it| left(it)).count()
     }
 
     /// Relocates the node to the cluster of node 12.
     fn move_away(&mut self) {
-        self.look();
+        self.await_attempt();
         self.find(50_000, &[(12, 10_000)]);
         let join = self.joins(12).pop().expect("a join request was sent");
-        self.hear(12, Message::Welcome(welcome(12, join.seat)));
+        self.receive(12, Message::Welcome(welcome(12, join.entry)));
     }
 
     /// Replies with the agents in `others` and reports their round-trip times, and `own_us` for the
@@ -190,12 +190,12 @@ impl Bench {
         let agents = others
             .iter()
             .map(|(index, _)| (contact(*index), Place::default()));
-        let places = Places {
+        let redirect = Redirect {
             level: 1,
             same: false,
             agents: Few(agents.collect()),
         };
-        self.hear(agent, Message::Places(places));
+        self.receive(agent, Message::Redirect(redirect));
         let (id, targets) = self.measured.pop().expect("a measurement was requested");
         for target in targets {
             let other = others.iter().find(|it| contact(it.0) == target);
@@ -209,24 +209,24 @@ impl Bench {
 #[test]
 fn refused_node_tries_only_other_nearer_agents() {
     let mut bench = Bench::new();
-    bench.look();
+    bench.await_attempt();
     bench.find(50_000, &[(11, 20_000), (12, 10_000), (13, 60_000)]);
     assert_eq!(bench.joins(12).len(), 1);
-    bench.hear(12, Message::Busy((1, Duration::from_secs(1))));
+    bench.receive(12, Message::Busy((1, Duration::from_secs(1))));
     assert_eq!(bench.joins(11).len(), 1);
-    bench.hear(11, Message::Busy((1, Duration::from_secs(1))));
-    assert_eq!(bench.said, []);
+    bench.receive(11, Message::Busy((1, Duration::from_secs(1))));
+    assert_eq!(bench.sent, []);
 }
 
 #[test]
 fn ignores_unsolicited_refusal() {
     let mut bench = Bench::new();
-    bench.look();
+    bench.await_attempt();
     bench.find(50_000, &[(11, 20_000), (12, 10_000)]);
     assert_eq!(bench.joins(12).len(), 1);
     // Node 13 received no join request.
-    bench.hear(13, Message::Busy((1, Duration::from_secs(1))));
-    assert_eq!(bench.said, []);
+    bench.receive(13, Message::Busy((1, Duration::from_secs(1))));
+    assert_eq!(bench.sent, []);
 }
 
 #[test]
@@ -239,14 +239,14 @@ fn retransmits_leave_unless_node_returns() {
     // A node that returns in time stops retransmitting.
     let mut bench = Bench::new();
     bench.move_away();
-    bench.look_from(ROOT);
+    bench.await_query_to(ROOT);
     bench.find_from(ROOT, 50_000, &[(AGENT, 10_000)]);
     let join = bench
         .joins(AGENT)
         .pop()
         .expect("a join request went to the previous agent");
-    bench.hear(AGENT, Message::Welcome(welcome(AGENT, join.seat)));
-    bench.said.clear();
+    bench.receive(AGENT, Message::Welcome(welcome(AGENT, join.entry)));
+    bench.sent.clear();
     bench.run_for(Duration::from_secs(4));
     assert_eq!(bench.leaves(AGENT), 0);
 }
@@ -257,19 +257,19 @@ fn declines_unsolicited_membership_on_second_offer() {
     let offers = [21, 22];
     let offer = |bench: &mut Bench| {
         for agent in offers {
-            bench.hear(agent, Message::Welcome(welcome(agent, seat(0))));
+            bench.receive(agent, Message::Welcome(welcome(agent, entry(0))));
         }
-        let said = bench.said.clone();
+        let sent = bench.sent.clone();
         offers.map(|agent| {
-            bench.said.clone_from(&said);
+            bench.sent.clone_from(&sent);
             bench.leaves(agent)
         })
     };
-    bench.said.clear();
+    bench.sent.clear();
     // The first offer may be due to a merge that the node has not learnt of yet.
     assert_eq!(offer(&mut bench), [0, 0]);
     bench.run_for(Duration::from_millis(1_500));
-    bench.said.clear();
+    bench.sent.clear();
     assert_eq!(offer(&mut bench), [1, 1]);
     let leaf = bench.machine.leaf().expect("it stays a member");
     assert_eq!(leaf.0.agent, contact(AGENT));
@@ -278,16 +278,16 @@ fn declines_unsolicited_membership_on_second_offer() {
 #[test]
 fn offer_of_another_slot_counts_as_new() {
     let mut bench = Bench::new();
-    let mut offered = welcome(21, seat(0));
-    bench.hear(21, Message::Welcome(offered.clone()));
+    let mut offered = welcome(21, entry(0));
+    bench.receive(21, Message::Welcome(offered.clone()));
     bench.run_for(Duration::from_millis(1_500));
-    let roster = [(0, seat(21)), (7, seat(0))];
+    let roster = [(0, entry(21)), (7, entry(0))];
     offered.view.roster = roster.into_iter().collect();
     offered.slot = 7;
-    bench.hear(21, Message::Welcome(offered.clone()));
+    bench.receive(21, Message::Welcome(offered.clone()));
     assert_eq!(bench.leaves(21), 0);
     bench.run_for(Duration::from_millis(1_500));
-    bench.hear(21, Message::Welcome(offered));
+    bench.receive(21, Message::Welcome(offered));
     assert_eq!(bench.leaves(21), 1);
 }
 
@@ -295,20 +295,20 @@ fn offer_of_another_slot_counts_as_new() {
 fn repeats_join_request_after_getting_a_coordinate() {
     let mut bench = Bench::seeking(Config::default(), ROOT);
     let join = bench.wait_for_join(ROOT);
-    assert_eq!(join.seat.place, Place::default());
+    assert_eq!(join.entry.place, Place::default());
     let at = Position([7_000, 0, 0], 1_000, 300);
     bench.input(Input::Command(Command::Coordinate(at)));
     bench.find_from(ROOT, 0, &[(11, 20_000), (12, 10_000)]);
     let again = bench.joins(ROOT);
     assert_eq!(again.len(), 1);
-    assert_eq!(again[0].seat.place, Place::at(at));
+    assert_eq!(again[0].entry.place, Place::at(at));
     bench.find_from(ROOT, 0, &[(13, 5_000), (12, 10_000)]);
     assert_eq!(bench.joins(13).len(), 1);
 }
 
 #[test]
 fn refusal_by_nearer_cluster_extends_early_relocation() {
-    let looks = |refused: bool| {
+    let attempts = |refused: bool| {
         let mut bench = Bench::with(Config {
             membership: MembershipConfig {
                 early_relocations: 2,
@@ -316,21 +316,21 @@ fn refusal_by_nearer_cluster_extends_early_relocation() {
             },
             ..Config::default()
         });
-        let hear_agent =
-            |bench: &mut Bench| bench.hear(AGENT, Message::Welcome(welcome(AGENT, seat(0))));
-        bench.look();
-        hear_agent(&mut bench);
-        bench.look_from(ROOT);
+        let receive_welcome =
+            |bench: &mut Bench| bench.receive(AGENT, Message::Welcome(welcome(AGENT, entry(0))));
+        bench.await_attempt();
+        receive_welcome(&mut bench);
+        bench.await_query_to(ROOT);
         if refused {
             bench.find_from(ROOT, 50_000, &[(12, 10_000)]);
-            bench.hear(12, Message::Busy((1, Duration::from_secs(1))));
+            bench.receive(12, Message::Busy((1, Duration::from_secs(1))));
         }
-        hear_agent(&mut bench);
-        bench.said.clear();
+        receive_welcome(&mut bench);
+        bench.sent.clear();
         bench.run_for(Duration::from_secs(5));
         bench.joins(AGENT).len()
     };
-    assert_eq!((looks(false), looks(true)), (0, 1));
+    assert_eq!((attempts(false), attempts(true)), (0, 1));
 }
 
 /// The notice of a split was lost, and the agent has forgotten the old name. Leaving the old
@@ -340,7 +340,7 @@ fn rejoining_the_same_agent_sends_no_leave() {
     let mut bench = Bench::new();
     let (view, _) = bench.machine.leaf().unwrap();
     let tag = view.cluster.tag();
-    bench.hear(AGENT, Message::Stranger(tag));
+    bench.receive(AGENT, Message::NotMember(tag));
     let mut back = None;
     for _ in 0..20 {
         let join = bench.wait_for_join(AGENT);
@@ -349,12 +349,12 @@ fn rejoining_the_same_agent_sends_no_leave() {
             break;
         }
     }
-    let mut welcome = welcome(AGENT, back.expect("a join search started").seat);
+    let mut welcome = welcome(AGENT, back.expect("a join search started").entry);
     welcome.view.cluster = ClusterRef { id: 77, epoch: 1 };
-    bench.said.clear();
-    bench.hear(AGENT, Message::Welcome(welcome));
+    bench.sent.clear();
+    bench.receive(AGENT, Message::Welcome(welcome));
     let (view, _) = bench.machine.leaf().unwrap();
     assert_eq!(view.cluster.id, 77);
     let leaves = |(_, message): &(NodeId, Message)| matches!(message, Message::Leave(_));
-    assert!(!bench.said.iter().any(leaves), "{:?}", bench.said);
+    assert!(!bench.sent.iter().any(leaves), "{:?}", bench.sent);
 }

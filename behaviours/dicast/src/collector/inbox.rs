@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use opus_core::Time;
 
-use crate::aggregate::{Beside, Down, KeyId, Origin};
+use crate::aggregate::{Down, KeyId, Origin, SiblingRecords};
 
 /// Capacity: one record per level and key. Overflow: new records are dropped.
 const INBOX_MAX: usize = 64 * 7;
@@ -16,9 +16,9 @@ pub(crate) struct Inbox {
     pub(crate) pushed: u32,
     /// Sorted by key and origin. Every member stores all records, and a list is the most compact
     /// form.
-    records: Vec<Held>,
+    records: Vec<ReceivedRecord>,
     /// Records of the siblings of this node's clusters.
-    pub(crate) beside: Beside,
+    pub(crate) siblings: SiblingRecords,
 }
 
 /// Maximum value ages of the published records: of the own cluster, of its ancestors, and of
@@ -27,12 +27,12 @@ pub(crate) struct Inbox {
 pub(crate) struct Ages {
     pub(crate) own: Duration,
     pub(crate) above: Duration,
-    pub(crate) beside: Duration,
+    pub(crate) siblings: Duration,
 }
 
 /// A received record.
 #[derive(Clone, Debug)]
-pub(crate) struct Held {
+pub(crate) struct ReceivedRecord {
     pub(crate) down: Down,
     /// The time to which the record's age refers.
     pub(crate) at: Time,
@@ -56,85 +56,90 @@ impl Inbox {
         }
         if base == 0 {
             self.records = Vec::new();
-            self.beside.clear();
+            self.siblings.clear();
         }
         self.pushed = number;
         for mut down in records {
             down.freshen(down.age().saturating_add(transit));
-            if down.origin().beside {
-                self.beside.take(now, &down);
+            if down.origin().is_sibling {
+                self.siblings.take(now, &down);
             } else {
-                self.put(Held { down, at: now });
+                self.put(ReceivedRecord { down, at: now });
             }
         }
         true
     }
 
-    fn put(&mut self, held: Held) {
-        match self.position(held.whose()) {
-            Ok(at) => self.records[at] = held,
+    fn put(&mut self, received: ReceivedRecord) {
+        match self.position(received.key_and_origin()) {
+            Ok(at) => self.records[at] = received,
             Err(at) if self.records.len() < INBOX_MAX => {
                 self.records.reserve_exact(1);
-                self.records.insert(at, held);
+                self.records.insert(at, received);
             }
             Err(_) => {}
         }
     }
 
     /// Returns the index of a record, or its insertion point.
-    fn position(&self, whose: (KeyId, Origin)) -> Result<usize, usize> {
-        self.records.binary_search_by_key(&whose, Held::whose)
+    fn position(&self, key_and_origin: (KeyId, Origin)) -> Result<usize, usize> {
+        self.records
+            .binary_search_by_key(&key_and_origin, ReceivedRecord::key_and_origin)
     }
 
     /// Drops the records of redefined keys.
     pub(crate) fn forget(&mut self, keys: &[KeyId]) {
-        self.records.retain(|held| !keys.contains(&held.down.key()));
-        self.beside.forget(keys);
+        self.records
+            .retain(|received| !keys.contains(&received.down.key()));
+        self.siblings.forget(keys);
     }
 
     /// Lowers the ages after the agent of the cluster at `level` confirmed all records up to
     /// `pushed`.
-    pub(crate) fn vouch(&mut self, now: Time, pushed: u32, level: u8, ages: Ages) {
+    pub(crate) fn confirm(&mut self, now: Time, pushed: u32, level: u8, ages: Ages) {
         if pushed != self.pushed || pushed == 0 {
             return;
         }
-        for held in &mut self.records {
-            let age = if held.down.origin().level > level {
+        for received in &mut self.records {
+            let age = if received.down.origin().level > level {
                 ages.above
             } else {
                 ages.own
             };
-            if age < held.age(now) {
-                held.down.freshen(age);
-                held.at = now;
+            if age < received.age(now) {
+                received.down.freshen(age);
+                received.at = now;
             }
         }
-        self.beside.vouch(now, ages.beside);
+        self.siblings.confirm(now, ages.siblings);
     }
 
     /// The record of the cluster at `level`, or of the whole tree.
-    pub(crate) fn get(&self, key: KeyId, level: Option<u8>) -> Option<&Held> {
-        let mut of_key = self.records.iter().filter(|held| held.down.key() == key);
+    pub(crate) fn get(&self, key: KeyId, level: Option<u8>) -> Option<&ReceivedRecord> {
+        let mut of_key = self
+            .records
+            .iter()
+            .filter(|received| received.down.key() == key);
         let is_it = |origin: Origin| match level {
             Some(level) => origin.level == level,
             None => origin.is_root(),
         };
-        of_key.find(|held| is_it(held.down.origin()))
+        of_key.find(|received| is_it(received.down.origin()))
     }
 
-    pub(crate) fn held(&self, whose: (KeyId, Origin)) -> Option<&Held> {
-        let at = self.position(whose).ok()?;
+    pub(crate) fn received(&self, key_and_origin: (KeyId, Origin)) -> Option<&ReceivedRecord> {
+        let at = self.position(key_and_origin).ok()?;
         Some(&self.records[at])
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Held> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &ReceivedRecord> {
         self.records.iter()
     }
 }
 
-impl Held {
+impl ReceivedRecord {
     /// The record's key and origin.
-    pub(crate) fn whose(&self) -> (KeyId, Origin) {
+    pub(crate) fn key_and_origin(&self) -> (KeyId, Origin) {
         (self.down.key(), self.down.origin())
     }
 

@@ -5,9 +5,9 @@ use opus_core::{Machine, Rng, Seed};
 use rand::{RngExt, seq::IndexedRandom};
 
 use super::{
-    calm::{self, Rest},
-    scene::{self, Act, Scene},
-    walk::Found,
+    recovery::{self, Recovery},
+    scene::{self, Scene, Step},
+    walk::Counterexample,
 };
 
 /// With more messages in flight, the next step is always a delivery.
@@ -15,7 +15,7 @@ const FLIGHTS_MAX: usize = 80;
 
 /// Frequency of each kind of step, in thousandths.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Weather {
+pub(super) struct FaultRates {
     pub(super) fire: u32,
     pub(super) lose: u32,
     pub(super) double: u32,
@@ -31,45 +31,45 @@ pub(super) struct Weather {
     pub(super) alive_min: usize,
 }
 
-/// Runs one schedule of `steps` steps and, with `peace`, checks the recovery afterwards.
+/// Runs one schedule of `steps` steps and, with `check_recovery`, checks the recovery afterwards.
 pub(super) fn run(
     start: &Scene,
-    weather: Weather,
-    (steps, peace): (usize, bool),
+    rates: FaultRates,
+    (steps, check_recovery): (usize, bool),
     seed: u64,
-) -> Result<Rest, Found> {
+) -> Result<Recovery, Counterexample> {
     let mut rng = Seed::new(seed).derive("schedule", 0).rng();
     let mut scene = start.clone();
-    let mut acts = Vec::with_capacity(steps);
-    while acts.len() < steps {
-        let Some(act) = draw(&scene, weather, &mut rng) else {
+    let mut schedule = Vec::with_capacity(steps);
+    while schedule.len() < steps {
+        let Some(step) = draw(&scene, rates, &mut rng) else {
             continue;
         };
-        acts.push(act);
-        if let Err(broken) = scene.apply(act) {
-            let in_peace = false;
-            return Err(Found {
-                acts,
-                broken,
-                in_peace,
+        schedule.push(step);
+        if let Err(violation) = scene.apply(step) {
+            let in_recovery = false;
+            return Err(Counterexample {
+                schedule,
+                violation,
+                in_recovery,
             });
         }
     }
-    if !peace {
-        return Ok(Rest {
+    if !check_recovery {
+        return Ok(Recovery {
             moves: scene.moves,
-            ..Rest::default()
+            ..Recovery::default()
         });
     }
-    let in_peace = true;
-    calm::heals(&scene).map_err(|broken| Found {
-        acts,
-        broken,
-        in_peace,
+    let in_recovery = true;
+    recovery::recovers(&scene).map_err(|violation| Counterexample {
+        schedule,
+        violation,
+        in_recovery,
     })
 }
 
-fn draw(scene: &Scene, weather: Weather, rng: &mut Rng) -> Option<Act> {
+fn draw(scene: &Scene, rates: FaultRates, rng: &mut Rng) -> Option<Step> {
     let mut at = rng.random_range(0..1_000_u32);
     let mut is = |share: u32| {
         let hit = at < share;
@@ -81,64 +81,64 @@ fn draw(scene: &Scene, weather: Weather, rng: &mut Rng) -> Option<Act> {
         .filter(|&node| scene.node(node).is_none())
         .collect();
     if scene.flights.len() > FLIGHTS_MAX {
-        return deliver(scene, weather, rng);
+        return deliver(scene, rates, rng);
     }
-    if is(weather.fire) {
+    if is(rates.fire) {
         let slowest = || {
             let due = |node: &u8| scene.node(*node)?.machine.poll_timeout().map(|due| due.at);
             alive.iter().copied().min_by_key(due)
         };
-        let ordered = rng.random_range(0..100) < weather.order;
+        let ordered = rng.random_range(0..100) < rates.order;
         return if ordered {
             slowest()
         } else {
             alive.choose(rng).copied()
         }
-        .map(Act::Fire);
+        .map(Step::Fire);
     }
-    if is(weather.lose) {
-        return scene.flights.choose(rng).map(|it| Act::Lose(it.id));
+    if is(rates.lose) {
+        return scene.flights.choose(rng).map(|it| Step::Lose(it.id));
     }
-    if is(weather.double) {
-        return scene.flights.choose(rng).map(|it| Act::Double(it.id));
+    if is(rates.double) {
+        return scene.flights.choose(rng).map(|it| Step::Double(it.id));
     }
-    if is(weather.crash) {
+    if is(rates.crash) {
         let node = *alive
             .choose(rng)
-            .filter(|_| alive.len() > weather.alive_min)?;
-        return Some(Act::Crash(node));
+            .filter(|_| alive.len() > rates.alive_min)?;
+        return Some(Step::Crash(node));
     }
-    if is(weather.restart) {
+    if is(rates.restart) {
         let (node, seed) = (*dead.choose(rng)?, *alive.choose(rng)?);
-        return Some(Act::Restart { node, seed });
+        return Some(Step::Restart { node, seed });
     }
-    if is(weather.leave) {
+    if is(rates.leave) {
         let node = alive
             .choose(rng)
-            .filter(|_| alive.len() > weather.alive_min)?;
-        return Some(Act::Leave(*node));
+            .filter(|_| alive.len() > rates.alive_min)?;
+        return Some(Step::Leave(*node));
     }
-    if is(weather.travel) {
+    if is(rates.travel) {
         let (node, group) = (*alive.choose(rng)?, rng.random_range(0..scene::GROUPS));
-        return Some(Act::Travel { node, group });
+        return Some(Step::Travel { node, group });
     }
-    if is(weather.cut) {
+    if is(rates.cut) {
         let all = (1_u16 << scene.count()) - 1;
         let side = rng.random_range(1..all);
-        return (scene.side == 0).then(|| Act::Cut(side.to_le_bytes()[0]));
+        return (scene.side == 0).then(|| Step::Cut(side.to_le_bytes()[0]));
     }
-    if is(weather.heal) {
-        return (scene.side != 0).then_some(Act::Heal);
+    if is(rates.heal) {
+        return (scene.side != 0).then_some(Step::Heal);
     }
-    deliver(scene, weather, rng)
+    deliver(scene, rates, rng)
 }
 
-fn deliver(scene: &Scene, weather: Weather, rng: &mut Rng) -> Option<Act> {
-    let ordered = rng.random_range(0..100) < weather.order;
+fn deliver(scene: &Scene, rates: FaultRates, rng: &mut Rng) -> Option<Step> {
+    let ordered = rng.random_range(0..100) < rates.order;
     let flight = if ordered {
         scene.flights.first()
     } else {
         scene.flights.choose(rng)
     };
-    flight.map(|it| Act::Deliver(it.id))
+    flight.map(|it| Step::Deliver(it.id))
 }
