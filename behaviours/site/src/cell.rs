@@ -1,145 +1,250 @@
-//! The cell: the nodes that dicast seats in one cluster of level 1 with us, and what they carry.
+//! Introductions within the cell, which is this node's level 1 cluster in dicast.
 //!
-//! Nodes of one cell are near each other, so those that carry the same overlay belong in each
-//! other's views. Each node tells the agent of its cell which overlays it carries, over the
-//! connection that they have anyway: soon after a change, when the agent is another, and each
-//! minute in case the word was lost. For each overlay that is news the agent names the nearest
-//! members that carry it too; they are introduced to the overlay, and gossip does the rest. The
-//! agent asks itself in the same way.
+//! The nodes of a cell are near each other, so those in the same overlay should know each other.
+//! Each node sends its list of overlays to the cell's agent over their existing connection. It does
+//! so shortly after a change, when the agent changes, and every minute in case of loss. For each
+//! newly listed overlay, the agent replies with the nearest cell members that also carry it. They
+//! are introduced to the overlay machine, and gossip spreads them further. The agent looks up its
+//! own overlays locally.
 //!
-//! A cell believes its members: one that claims an overlay which it does not carry costs who is
-//! told of it a measurement. Only members of the cell are listed, and only answers of the agent are
-//! taken, one for each overlay and telling.
+//! The agent trusts these lists. A false entry costs each node that it is sent to one measurement.
+//! Only cell members are listed, and a node accepts one reply per overlay and list, from its agent
+//! only.
 //!
 //! Source: Opus 3.1 and 3.3 (knowledge of near nodes comes from the hierarchy).
 
 use std::collections::BTreeSet;
 
-use opus_core::{BoundedMap, Contact, Lane, NodeId, OverlayId, Time};
-use opus_dicast::Dicast;
+use opus_core::{BoundedMap, Contact, NodeId, OverlayId, Time};
 use opus_model::Position;
 use rand::RngExt;
 
+pub use self::watcher::Watch;
 use crate::{
-    command::{CellNews, Event},
-    machine::{Name, Site},
-    sync::jitter,
+    command::CellNews,
+    ctx::Ctx,
+    membership::Memberships,
+    timer::{Timer, jitter},
     wire::{CARRIED_MAX, MATES_MAX, Message},
 };
 
-/// What a node's cell is, as the site manager knows it.
+mod watcher;
+
+/// The members of this node's cell and, at the agent, the overlays that each carries.
 #[derive(Debug)]
 pub(crate) struct Cell {
     agent: Option<NodeId>,
-    /// Without this node. Overflow: a further one is in no directory.
-    mates: BoundedMap<NodeId, Mate>,
-    /// What the agent was told last that we carry.
-    told: BTreeSet<OverlayId>,
-    /// Of which of these it may still name members.
+    /// The other members. Overflow: a further one is not listed.
+    members: BoundedMap<NodeId, CellMember>,
+    /// Our overlays, as last sent to the agent.
+    sent: BTreeSet<OverlayId>,
+    /// The overlays in `sent` for which the agent may still reply.
     awaited: BTreeSet<OverlayId>,
 }
 
 /// Another node of the cell.
 #[derive(Debug)]
-struct Mate {
+struct CellMember {
     contact: Contact,
-    place: Option<Position>,
-    /// As it said; empty unless it takes us for the agent.
+    position: Option<Position>,
+    /// The overlays that it reported. Empty unless it regards this node as its agent.
     carried: BTreeSet<OverlayId>,
 }
 
 impl Cell {
-    pub(crate) fn new(mates_max: usize) -> Self {
+    pub(crate) fn new(members_max: usize) -> Self {
         Self {
             agent: None,
-            mates: BoundedMap::new(mates_max),
-            told: BTreeSet::new(),
+            members: BoundedMap::new(members_max),
+            sent: BTreeSet::new(),
             awaited: BTreeSet::new(),
         }
     }
 
-    /// Other nodes of the cell: they are near.
+    pub(crate) fn on_event(&mut self, ctx: &mut Ctx, now: Time, event: CellNews) {
+        match event {
+            CellNews::Agent(agent) => {
+                self.set_agent(agent.id, ctx.me.id);
+                self.schedule_update(ctx, now);
+            }
+            CellNews::Up(contact) if contact.id != ctx.me.id => self.add(contact),
+            CellNews::Up(_) => {}
+            CellNews::Apart(peer) | CellNews::Gone(peer) => {
+                self.members.remove(&peer);
+            }
+            CellNews::Alone => *self = Self::new(ctx.config.cell.members_max),
+        }
+    }
+
+    /// Schedules sending our overlays to the agent. The delay batches simultaneous changes.
+    pub(crate) fn schedule_update(&self, ctx: &mut Ctx, now: Time) {
+        if self.agent.is_some() {
+            let soon = now + ctx.config.members.flush_delay;
+            ctx.timers.set_earliest(Timer::Cell, soon);
+        }
+    }
+
+    /// Sends our overlays to the agent, or looks them up locally if this node is the agent.
+    pub(crate) fn on_timer(&mut self, ctx: &mut Ctx, now: Time, memberships: &Memberships) {
+        let Some(agent) = self.agent else {
+            return;
+        };
+        let carried = advertised(memberships);
+        if carried.is_empty() && self.sent.is_empty() {
+            return;
+        }
+        let interval = jitter(ctx.config.cell.refresh_interval, ctx.rng.random());
+        ctx.timers.set(Timer::Cell, now + interval);
+        if agent == ctx.me.id {
+            let before = std::mem::replace(&mut self.sent, carried);
+            for &overlay in self.sent.difference(&before) {
+                let members = nearest(self.members_in(overlay, agent), ctx.position);
+                introduce(ctx, memberships, overlay, members);
+            }
+        } else if ctx.is_connected(agent) {
+            self.sent.clone_from(&carried);
+            self.awaited.clone_from(&carried);
+            let (place, overlays) = (ctx.position, carried.into_iter().collect());
+            ctx.send(agent, Message::Carry { place, overlays });
+        }
+    }
+
+    /// At the agent: stores a member's overlays, and replies for each newly listed one.
+    pub(crate) fn on_carry(
+        &mut self,
+        ctx: &mut Ctx,
+        memberships: &Memberships,
+        from: NodeId,
+        position: Option<Position>,
+        overlays: Vec<OverlayId>,
+    ) {
+        let Some(added) = self.update(from, position, overlays.into_iter().collect()) else {
+            return;
+        };
+        let own = advertised(memberships);
+        for overlay in added {
+            let us = own.contains(&overlay).then_some((&ctx.me, ctx.position));
+            let members = nearest(self.members_in(overlay, from).chain(us), position);
+            if !members.is_empty() {
+                ctx.send(from, Message::Mates { overlay, members });
+            }
+        }
+    }
+
+    /// Handles the agent's reply, which names cell members that share an overlay with us.
+    pub(crate) fn on_mates(
+        &mut self,
+        ctx: &mut Ctx,
+        memberships: &Memberships,
+        from: NodeId,
+        overlay: OverlayId,
+        members: Vec<Contact>,
+    ) {
+        if self.agent == Some(from) && self.awaited.remove(&overlay) {
+            introduce(ctx, memberships, overlay, members);
+        }
+    }
+
+    /// Returns up to [`MATES_MAX`] other members of the cell, as examples of nearby nodes.
     pub(crate) fn contacts(&self) -> Vec<Contact> {
-        let mates = self.mates.values().take(MATES_MAX);
-        mates.map(|mate| mate.contact.clone()).collect()
+        let members = self.members.values().take(MATES_MAX);
+        members.map(|member| member.contact.clone()).collect()
     }
 
     pub(crate) const fn agent(&self) -> Option<NodeId> {
         self.agent
     }
 
-    pub(crate) fn lists(&self, id: NodeId) -> bool {
-        self.mates.contains_key(&id)
+    pub(crate) fn contains(&self, id: NodeId) -> bool {
+        self.members.contains_key(&id)
     }
 
-    fn up(&mut self, contact: Contact) {
-        let known = self.mates.get_or_insert_with(contact.id, || Mate {
+    /// Returns the total number of entries in all collections.
+    #[cfg(test)]
+    pub(crate) fn len(&self) -> usize {
+        let carried = self.members.values().map(|member| member.carried.len());
+        self.members.len() + carried.sum::<usize>() + self.sent.len() + self.awaited.len()
+    }
+
+    fn add(&mut self, contact: Contact) {
+        let known = self.members.get_or_insert_with(contact.id, || CellMember {
             contact: contact.clone(),
-            place: None,
+            position: None,
             carried: BTreeSet::new(),
         });
-        if let Some(mate) = known {
-            mate.contact = contact;
+        if let Some(member) = known {
+            member.contact = contact;
         }
     }
 
-    /// Takes what a mate carries; gives what it did not carry before. `None`: it is no mate.
-    fn list(
+    /// Replaces a member's overlays. Returns the added ones, or `None` if `from` is not a member.
+    fn update(
         &mut self,
         from: NodeId,
-        place: Option<Position>,
+        position: Option<Position>,
         carried: BTreeSet<OverlayId>,
     ) -> Option<Vec<OverlayId>> {
-        let mate = self.mates.get_mut(&from)?;
-        mate.place = place.or(mate.place);
-        let before = std::mem::replace(&mut mate.carried, carried);
-        Some(mate.carried.difference(&before).copied().collect())
+        let member = self.members.get_mut(&from)?;
+        member.position = position.or(member.position);
+        let before = std::mem::replace(&mut member.carried, carried);
+        Some(member.carried.difference(&before).copied().collect())
     }
 
-    /// Mates but `asker` that carry `overlay`, and their places.
-    fn carriers(
+    /// Returns the members that carry `overlay`, other than `except`, with their positions.
+    fn members_in(
         &self,
         overlay: OverlayId,
-        asker: NodeId,
+        except: NodeId,
     ) -> impl Iterator<Item = (&Contact, Option<Position>)> {
-        let others = self.mates.values();
-        others
-            .filter(move |mate| mate.contact.id != asker && mate.carried.contains(&overlay))
-            .map(|mate| (&mate.contact, mate.place))
+        self.members
+            .values()
+            .filter(move |member| member.contact.id != except && member.carried.contains(&overlay))
+            .map(|member| (&member.contact, member.position))
     }
 
-    /// Another agent keeps another directory.
-    fn lead(&mut self, agent: NodeId, me: NodeId) {
+    /// Sets the agent. A new agent has not received our list, and only the agent stores lists.
+    fn set_agent(&mut self, agent: NodeId, me: NodeId) {
         if self.agent != Some(agent) {
-            self.told.clear();
+            self.sent.clear();
             self.awaited.clear();
         }
         if agent != me {
-            for (_, mate) in &mut self.mates {
-                mate.carried.clear();
+            for (_, member) in &mut self.members {
+                member.carried.clear();
             }
         }
         self.agent = Some(agent);
     }
 }
 
-#[cfg(test)]
-impl Cell {
-    /// Entries in all collections.
-    pub(crate) fn len(&self) -> usize {
-        let carried = self.mates.values().map(|mate| mate.carried.len());
-        self.mates.len() + carried.sum::<usize>() + self.told.len() + self.awaited.len()
+/// Returns the overlays in which other cell members may learn of this node.
+fn advertised(memberships: &Memberships) -> BTreeSet<OverlayId> {
+    memberships
+        .iter()
+        .filter(|membership| membership.is_in_tree() && !membership.share.is_hidden())
+        .map(|membership| membership.overlay)
+        .take(CARRIED_MAX)
+        .collect()
+}
+
+fn introduce(ctx: &mut Ctx, memberships: &Memberships, overlay: OverlayId, members: Vec<Contact>) {
+    if let Some(membership) = memberships.get(overlay)
+        && !members.is_empty()
+    {
+        let what = format!("has {} other members in this cell", members.len());
+        membership.log(ctx, "info", &what);
+        membership.introduce(ctx, members, true);
     }
 }
 
-/// The `MATES_MAX` of `carriers` that are nearest to `place`; those of unknown place come last.
+/// Returns the [`MATES_MAX`] candidates nearest to `position`. Unknown positions rank last.
 fn nearest<'a>(
-    carriers: impl Iterator<Item = (&'a Contact, Option<Position>)>,
-    place: Option<Position>,
+    candidates: impl Iterator<Item = (&'a Contact, Option<Position>)>,
+    position: Option<Position>,
 ) -> Vec<Contact> {
-    let mut ranked: Vec<(u32, &Contact)> = carriers
+    let mut ranked: Vec<(u32, &Contact)> = candidates
         .map(|(contact, theirs)| {
-            let both = theirs.zip(place);
+            let both = theirs.zip(position);
             let delay_us = both.map_or(u32::MAX, |(theirs, ours)| theirs.estimate_us(ours));
             (delay_us, contact)
         })
@@ -150,202 +255,6 @@ fn nearest<'a>(
         .into_iter()
         .map(|(_, contact)| contact.clone())
         .collect()
-}
-
-impl Site {
-    pub(crate) fn on_cell(&mut self, now: Time, news: CellNews) {
-        let me = self.me.id;
-        match news {
-            CellNews::Agent(agent) => {
-                self.cell.lead(agent.id, me);
-                self.plan_cell(now);
-            }
-            CellNews::Up(contact) if contact.id != me => {
-                self.acquit(contact.id);
-                self.cell.up(contact);
-            }
-            CellNews::Up(_) => {}
-            CellNews::Apart(peer) => {
-                self.cell.mates.remove(&peer);
-            }
-            CellNews::Gone(peer) => {
-                self.cell.mates.remove(&peer);
-                self.suspect(peer);
-            }
-            CellNews::Alone => self.cell = Cell::new(self.config.mates_max),
-        }
-    }
-
-    /// Tells the agent soon what we carry; changes of one moment travel together.
-    pub(crate) fn plan_cell(&mut self, now: Time) {
-        if self.cell.agent.is_some() {
-            let soon = now + self.config.flush_delay;
-            self.timers.set_earliest(Name::Cell, soon);
-        }
-    }
-
-    /// The agent may be the one that has just connected.
-    pub(crate) fn continue_cell(&mut self, now: Time, peer: NodeId) {
-        if self.cell.agent == Some(peer) {
-            self.plan_cell(now);
-        }
-    }
-
-    pub(crate) fn on_cell_due(&mut self, now: Time) {
-        let Some(agent) = self.cell.agent else {
-            return;
-        };
-        let carried = self.carried();
-        if carried.is_empty() && self.cell.told.is_empty() {
-            return;
-        }
-        let unit = self.rng.random();
-        let again = now + jitter(self.config.cell_interval, unit);
-        self.timers.set(Name::Cell, again);
-        if agent == self.me.id {
-            let before = std::mem::replace(&mut self.cell.told, carried);
-            let fresh: Vec<OverlayId> = self.cell.told.difference(&before).copied().collect();
-            self.meet_mates(&fresh);
-        } else if self.is_connected(agent) {
-            self.cell.told.clone_from(&carried);
-            self.cell.awaited.clone_from(&carried);
-            let overlays = carried.into_iter().collect();
-            let place = self.place;
-            self.send(agent, Lane::Control, Message::Carry { place, overlays });
-        }
-    }
-
-    /// Overlays in whose trees this node is, or seeks its place.
-    fn carried(&self) -> BTreeSet<OverlayId> {
-        let carried = self.memberships.iter();
-        carried
-            .filter(|(_, membership)| membership.told_root.is_some() && !membership.share.hides())
-            .map(|(&overlay, _)| overlay)
-            .take(CARRIED_MAX)
-            .collect()
-    }
-
-    /// The agent's own overlays: its directory is here.
-    fn meet_mates(&mut self, fresh: &[OverlayId]) {
-        for &overlay in fresh {
-            let mates = nearest(self.cell.carriers(overlay, self.me.id), self.place);
-            self.meet(overlay, mates);
-        }
-    }
-
-    /// A mate takes us for the agent and says what it carries.
-    pub(crate) fn on_carry(
-        &mut self,
-        from: NodeId,
-        place: Option<Position>,
-        overlays: Vec<OverlayId>,
-    ) {
-        let overlays = overlays.into_iter().collect();
-        let Some(fresh) = self.cell.list(from, place, overlays) else {
-            return;
-        };
-        let own = self.carried();
-        for overlay in fresh {
-            let us = own.contains(&overlay).then_some((&self.me, self.place));
-            let carriers = self.cell.carriers(overlay, from).chain(us);
-            let members = nearest(carriers, place);
-            if !members.is_empty() {
-                self.send(from, Lane::Control, Message::Mates { overlay, members });
-            }
-        }
-    }
-
-    /// The agent names mates that carry an overlay with us.
-    pub(crate) fn on_mates(&mut self, from: NodeId, overlay: OverlayId, members: Vec<Contact>) {
-        let asked = self.cell.agent == Some(from) && self.cell.awaited.remove(&overlay);
-        if asked {
-            self.meet(overlay, members);
-        }
-    }
-
-    fn meet(&mut self, overlay: OverlayId, mates: Vec<Contact>) {
-        if !mates.is_empty() {
-            let what = format!("meets {} members of its cell", mates.len());
-            self.tell_of(overlay, "info", &what);
-            self.introduce(overlay, mates, true);
-        }
-    }
-
-    /// Names members of an overlay to its machine, and to the address book. `near`: they are.
-    pub(crate) fn introduce(&mut self, overlay: OverlayId, members: Vec<Contact>, near: bool) {
-        let within = self
-            .memberships
-            .get(&overlay)
-            .is_some_and(|membership| membership.told_root.is_some());
-        if members.is_empty() || !within {
-            return;
-        }
-        for contact in &members {
-            self.emit(Event::Contact(contact.clone()));
-        }
-        let introduce = opus_overlay::Command::Introduce {
-            overlay,
-            members,
-            near,
-        };
-        self.emit(Event::Overlay(introduce));
-    }
-}
-
-/// Turns what dicast says into [`CellNews`].
-#[derive(Clone, Debug, Default)]
-// RENAME-PUB Watch CellWatcher
-pub struct Watch {
-    /// We took a seat, and the rosters of the old and the new cluster are being compared.
-    moving: bool,
-    agent: Option<Contact>,
-}
-
-impl Watch {
-    /// What an event of dicast says about the cell, if anything.
-    pub fn on_event(&mut self, event: &opus_dicast::Event) -> Option<CellNews> {
-        use opus_dicast::Event;
-        match event {
-            Event::Joined(_) => {
-                self.moving = true;
-                None
-            }
-            Event::AgentChanged(agent) => {
-                self.moving = false;
-                self.agent = Some(agent.clone());
-                Some(CellNews::Agent(agent.clone()))
-            }
-            Event::MemberUp(contact) => Some(CellNews::Up(contact.clone())),
-            Event::MemberDown(peer) if self.moving => Some(CellNews::Apart(*peer)),
-            Event::MemberDown(peer) => Some(CellNews::Gone(*peer)),
-            Event::Left => {
-                *self = Self::default();
-                Some(CellNews::Alone)
-            }
-            Event::Refused { .. }
-            | Event::Measure { .. }
-            | Event::Address(_)
-            | Event::WantSeeds
-            | Event::Want(_)
-            | Event::Publish { .. }
-            | Event::Deposed(_)
-            | Event::Unresponsive(_)
-            | Event::RootChanged(_) => None,
-        }
-    }
-
-    /// What no event says: a node that founds a tree is its agent, and a new roster may name
-    /// another one. To be called now and then, when no events wait.
-    // RENAME-PUB look poll
-    pub fn look(&mut self, dicast: &Dicast) -> Option<CellNews> {
-        let (view, _) = dicast.leaf()?;
-        self.moving = false;
-        if self.agent.as_ref() == Some(&view.agent) {
-            return None;
-        }
-        self.agent = Some(view.agent.clone());
-        Some(CellNews::Agent(view.agent.clone()))
-    }
 }
 
 #[cfg(test)]

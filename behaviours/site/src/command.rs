@@ -9,10 +9,11 @@ use opus_model::utility::Curve;
 
 use crate::{
     help,
-    lending::Lending,
     plans::{Job, Planned},
+    policy::Lending,
     routes::{Replica, Serving},
     uplink::Traffic,
+    wire::{MemberState, Role},
 };
 
 /// A request from the node, or an event from another machine.
@@ -203,6 +204,16 @@ pub enum Event {
     Plan(Box<Job>),
 }
 
+impl Job {
+    /// Computes the plan, and wraps it in a command for the site manager.
+    pub fn answer(&self) -> Command {
+        Command::Planned {
+            overlay: self.overlay,
+            planned: self.run().map(Box::new),
+        }
+    }
+}
+
 impl From<opus_probe::Event> for Command {
     fn from(event: opus_probe::Event) -> Self {
         Self::Probe(event)
@@ -241,36 +252,6 @@ pub enum CellNews {
     Gone(NodeId),
     /// This node is in no cell.
     Alone,
-}
-
-/// The role in which a program attaches (`as` in `docs/ipc.md`).
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
-)]
-pub enum Role {
-    /// A sender.
-    Source,
-    /// A receiver.
-    Sink,
-    /// Both sender and receiver, in an application with many senders or as a replica of a service.
-    /// Other nodes see it as a source.
-    #[serde(skip)]
-    Peer,
-}
-
-/// The state of a member of an overlay.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
-)]
-pub enum MemberState {
-    /// Admitted by the root, but not yet attached to the tree.
-    Joining,
-    /// Attached to the tree. Every later frame is due to it.
-    Joined,
-    /// Announced that it is leaving.
-    Leaving,
-    /// Disappeared without notice.
-    Gone,
 }
 
 /// The reason why a command was refused. The messages are shown to users.

@@ -1,63 +1,95 @@
-//! What an operator or a test may set.
+//! Configuration of the site manager.
 
 use std::time::Duration;
 
-/// Capacities, times and identity of a [`crate::Site`].
+/// Identity, limits and intervals of a [`crate::Site`].
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The network's name: specs signed for another one are refused.
+    /// Name of the network. Specs signed for another network are rejected.
     pub network: String,
-    /// A secret of this node that outlives restarts (derive it from the identity key): the tag
-    /// keys of the overlays it roots come from it, so that a restarted root keeps them.
+    /// Secret from which the tag keys of overlays rooted here are derived. Derive it from the
+    /// identity key, so that a restarted root keeps its tag keys.
     pub secret: [u8; 32],
-    /// Applications known. Overflow: a retired one goes, else the new one is refused.
+    /// Maximum number of known applications. Overflow: a retired one is evicted, or else the new
+    /// one is refused.
     pub apps_max: usize,
-    /// Local attachments. Overflow: refused.
+    /// Maximum number of local attachments. Overflow: refused.
     pub attachments_max: usize,
-    /// Overlays this node is a member of. Overflow: the attachment is refused.
+    /// Maximum number of overlays that this node is a member of. Overflow: the attachment is
+    /// refused.
     pub overlays_max: usize,
-    /// Members of an overlay that this node roots. Overflow: the newcomer is refused.
-    pub members_max: usize,
-    /// Connected peers that take part in the exchange of specs. Overflow: further ones do not.
-    pub peers_max: usize,
-    /// Most children per overlay, 1 to 64. 12: at most 3 % over an uncapped tree (overlay.md).
-    pub cap: u8,
-    /// A join that was not answered is repeated after this, doubling.
-    pub join_retry_min: Duration,
-    /// Longest wait between two joins.
-    pub join_retry_max: Duration,
-    /// A root that does not say within this time that it has a live source has none.
-    pub claim_timeout: Duration,
-    /// Time between two reports of a member about itself.
-    pub report_interval: Duration,
-    /// Reports wait this long for others to travel with.
-    pub flush_delay: Duration,
-    /// The root forgets a member unheard of for this long. Three reports.
-    pub member_age_max: Duration,
-    /// A lost child is reported gone when it has not come back after this.
-    pub hold: Duration,
-    /// Time between two exchanges of digests with a random peer.
-    pub sync_interval: Duration,
-    /// Services whose replicas are followed through this node. Overflow: not answered.
+    /// Maximum number of services with subscriptions at this node. Overflow: further subscriptions
+    /// get no reply.
     pub routes_max: usize,
-    /// Other nodes of our cell. 64: the most seats of a cluster. Overflow: a further one is not in
-    /// the directory that its agent keeps.
-    pub mates_max: usize,
-    /// Time between two words to the agent about what we carry, when nothing changed.
-    pub cell_interval: Duration,
-    /// Suspects that the probe is asked for at once. Overflow: left to the silence of their edges.
-    pub suspects_max: usize,
-    /// Keys of dicast that programs of this node have defined, as long as they are there, or have
-    /// values of. 16: four nodes of many programs fill the table of all, which has room for 63.
-    /// Overflow: refused.
+    /// Maximum number of dicast keys that local programs define or set. At 16, it takes four nodes
+    /// to fill the network-wide table of 63. Overflow: refused.
     pub keys_max: usize,
-    /// What a millisecond of an overlay's links has to bring a second, in the unit of specs'
-    /// values; 0: knobs that owners did not set keep their defaults.
+    /// Maximum number of children per overlay, 1 to 64. At 12, a tree costs at most 3 % more than
+    /// an uncapped one.
+    pub cap: u8,
+    /// Price per second of one millisecond of overlay links, in the unit of the specs' utility. At
+    /// 0, knobs that a spec does not set keep their defaults.
     pub cost_price: f64,
-    /// Messages of one peer taken at once after a rest.
+    /// Limits on connected peers.
+    pub peers: PeerConfig,
+    /// Timeouts for joining an overlay and for taking over its root.
+    pub join: JoinConfig,
+    /// Tracking of an overlay's members.
+    pub members: MemberConfig,
+    /// Tracking of this node's cell.
+    pub cell: CellConfig,
+}
+
+/// Limits on connected peers.
+#[derive(Clone, Debug)]
+pub struct PeerConfig {
+    /// Maximum number of connected peers. Overflow: further peers count as not connected.
+    pub peers_max: usize,
+    /// Burst size of the rate limit, in messages per peer.
     pub messages_burst: u32,
-    /// Messages of one peer taken a second. Beyond: dropped, and the peer is penalised.
+    /// Messages per second, per peer. Excess messages are dropped and the peer is penalised.
     pub messages_per_s: u32,
+    /// Interval between two digests to a random peer.
+    pub sync_interval: Duration,
+}
+
+/// Timeouts for joining an overlay and for taking over its root.
+#[derive(Clone, Debug)]
+pub struct JoinConfig {
+    /// Delay before the first retry of an unanswered join. It doubles with each retry.
+    pub retry_min: Duration,
+    /// Maximum delay between two joins.
+    pub retry_max: Duration,
+    /// Time in which a root must confirm that it has a live source.
+    pub claim_timeout: Duration,
+}
+
+/// Tracking of an overlay's members.
+#[derive(Clone, Debug)]
+pub struct MemberConfig {
+    /// Maximum number of members of an overlay rooted here. Overflow: the newcomer is refused.
+    pub members_max: usize,
+    /// Interval between a member's reports.
+    pub report_interval: Duration,
+    /// Time for which reports are batched.
+    pub flush_delay: Duration,
+    /// Time without a report after which the root removes a member: three report intervals.
+    pub age_max: Duration,
+    /// Time for which a lost child may return before it is reported as gone.
+    pub hold: Duration,
+}
+
+/// Tracking of this node's cell.
+#[derive(Clone, Debug)]
+pub struct CellConfig {
+    /// Maximum number of other cell members; a cluster has at most 64. Overflow: the agent does not
+    /// list the newcomer.
+    pub members_max: usize,
+    /// Interval at which an unchanged list of overlays is resent to the agent.
+    pub refresh_interval: Duration,
+    /// Maximum number of concurrent liveness checks. Overflow: the overlay's own timeouts detect
+    /// the failure.
+    pub suspects_max: usize,
 }
 
 impl Default for Config {
@@ -68,25 +100,33 @@ impl Default for Config {
             apps_max: 1_024,
             attachments_max: 1_024,
             overlays_max: 64,
-            members_max: 16_384,
-            peers_max: 16_384,
-            cap: 12,
-            join_retry_min: Duration::from_secs(1),
-            join_retry_max: Duration::from_secs(60),
-            claim_timeout: Duration::from_secs(5),
-            report_interval: Duration::from_secs(30),
-            flush_delay: Duration::from_millis(50),
-            member_age_max: Duration::from_secs(90),
-            hold: Duration::from_secs(30),
-            sync_interval: Duration::from_secs(60),
             routes_max: 256,
-            mates_max: 64,
-            cell_interval: Duration::from_secs(60),
-            suspects_max: 64,
             keys_max: 16,
+            cap: 12,
             cost_price: 0.0,
-            messages_burst: 4_096,
-            messages_per_s: 256,
+            peers: PeerConfig {
+                peers_max: 16_384,
+                messages_burst: 4_096,
+                messages_per_s: 256,
+                sync_interval: Duration::from_secs(60),
+            },
+            join: JoinConfig {
+                retry_min: Duration::from_secs(1),
+                retry_max: Duration::from_secs(60),
+                claim_timeout: Duration::from_secs(5),
+            },
+            members: MemberConfig {
+                members_max: 16_384,
+                report_interval: Duration::from_secs(30),
+                flush_delay: Duration::from_millis(50),
+                age_max: Duration::from_secs(90),
+                hold: Duration::from_secs(30),
+            },
+            cell: CellConfig {
+                members_max: 64,
+                refresh_interval: Duration::from_secs(60),
+                suspects_max: 64,
+            },
         }
     }
 }

@@ -25,14 +25,12 @@ use opus_core::{
 };
 use rand::seq::IteratorRandom;
 
-mod lend;
-mod seek;
 #[cfg(test)]
 mod tests;
 mod wire;
 
-pub use self::wire::{Call, Message, Why};
-pub(crate) use self::{lend::Lending, seek::Seeking};
+pub(crate) use self::wire::MEMBERS_MAX;
+pub use self::wire::{HelpRequest, Message, Refusal};
 
 /// Maximum number of concurrent searches, one for each overlay that a node can be in. Overflow: the
 /// request is dropped, and the site repeats it.
@@ -71,7 +69,7 @@ pub enum Command {
     /// From the site: an overlay needs a helper. The site repeats this command, and each repetition
     /// asks the next candidate unless a reply is pending.
     // RENAME-PUB Seek Search
-    Seek(Box<Call>),
+    Seek(Box<HelpRequest>),
     /// From the site: the overlay no longer needs a helper.
     Stop(OverlayId),
     /// From the site: the reply to [`Event::Asked`].
@@ -82,7 +80,7 @@ pub enum Command {
         overlay: OverlayId,
         /// The reason for a refusal, or `None` if this node is in the tree and has a child slot for
         /// the peer.
-        refusal: Option<Why>,
+        refusal: Option<Refusal>,
     },
 }
 
@@ -94,7 +92,7 @@ pub enum Event {
         /// The peer.
         from: NodeId,
         /// The overlay.
-        call: Box<Call>,
+        call: Box<HelpRequest>,
         /// Maximum number of overlays that this node helps at once.
         overlays_max: usize,
     },
@@ -112,14 +110,14 @@ pub enum Event {
         /// The candidate.
         helper: NodeId,
         /// Its reason.
-        why: Why,
+        why: Refusal,
     },
 }
 
 /// The search for a helper for one overlay.
 #[derive(Debug)]
 struct HelperSearch {
-    call: Box<Call>,
+    call: Box<HelpRequest>,
     /// Remaining candidates of this round, at most [`HELPERS_MAX`] plus [`NAMED_MAX`].
     queue: VecDeque<Contact>,
     tried: BTreeSet<NodeId>,
@@ -200,7 +198,7 @@ impl Help {
         }
     }
 
-    fn on_search(&mut self, now: Time, call: Box<Call>) {
+    fn on_search(&mut self, now: Time, call: Box<HelpRequest>) {
         let overlay = call.overlay;
         let is_needless = self.reach.public && call.root.id == self.me;
         let is_full = self.searches.len() >= SEARCHES_MAX && !self.searches.contains_key(&overlay);
@@ -340,13 +338,13 @@ impl Help {
         }
     }
 
-    fn on_ask(&mut self, from: NodeId, call: Box<Call>) {
+    fn on_ask(&mut self, from: NodeId, call: Box<HelpRequest>) {
         let Reach {
             public,
             overlays_max,
         } = self.reach;
         if !public || overlays_max == 0 {
-            self.answer(from, call.overlay, Some(Why::Private));
+            self.answer(from, call.overlay, Some(Refusal::Private));
             return;
         }
         let asked = Event::Asked {
@@ -362,7 +360,7 @@ impl Help {
         now: Time,
         helper: NodeId,
         overlay: OverlayId,
-        why: Why,
+        why: Refusal,
         others: Vec<Contact>,
     ) {
         self.finish_request(overlay);
@@ -384,7 +382,7 @@ impl Help {
         self.ask_next(now, overlay);
     }
 
-    fn answer(&mut self, to: NodeId, overlay: OverlayId, refusal: Option<Why>) {
+    fn answer(&mut self, to: NodeId, overlay: OverlayId, refusal: Option<Refusal>) {
         let message = match refusal {
             None => Message::Yes { overlay },
             Some(why) => {

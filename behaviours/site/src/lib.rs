@@ -1,96 +1,81 @@
-//! The site manager: every decision that spans two protocols.
+//! The site manager, which makes every decision that spans two protocols.
 //!
 //! A node measures paths (`probe`), negotiates edges (`overlay`) and forwards frames (`relay`).
-//! None of these knows the others, and none knows what an application is. The [`Site`] does: it is
-//! the one machine that hears the news of all three and of the local programs, and tells each what
-//! to do. Its drivers only carry: an event of another machine comes in as a [`Command`], and each
-//! [`Event`] that wraps a command goes on to its machine. [`Peer`] is such a driver in one value.
+//! These machines know neither each other nor applications. The [`Site`] receives the events of all
+//! three and the requests of local programs, and issues their commands. Its driver only delivers:
+//! another machine's event arrives as a [`Command`], and each [`Event`] that wraps a command goes
+//! to its machine.
 //!
-//! **Applications.** An owner signs a [`Spec`]; sites spread signed specs by anti-entropy
-//! (`sync.rs`), the higher version wins (`directory.rs`).
+//! # Design
 //!
-//! **Roots.** A multicast application is an overlay: a tree that hangs on the node of its one
-//! source. That node announces itself by a root note, which spreads like a spec; the higher epoch
-//! wins, and who would override a root asks it first whether it lives (`root.rs`).
+//! An owner signs a spec, and sites replicate it by anti-entropy. Each application has one overlay,
+//! which is rooted at the node of its source. The root announces itself, and the announcement with
+//! the highest epoch wins. A node with a local sink asks the root for admission, and receives the
+//! key of the frame tags and a sample of members. Members report their state up the tree, so the
+//! root knows to which members each frame is due.
 //!
-//! **Members.** A node with a local sink asks the root to be taken in (`join.rs`), and is given the
-//! key of the frame tags and a sample of members to begin with. Members report themselves up the
-//! tree, so that the root knows who is joined: each later frame is due to those (`report.rs`,
-//! `roster.rs`). All local sinks share one membership; without a root they wait.
+//! | module | responsibility |
+//! |---|---|
+//! | `machine` | dispatch, and operations that involve several parts |
+//! | `ctx` | state that all parts share: outputs, timers, connections, applications |
+//! | `apps` | the directory of specs and roots, its replication, local attachments |
+//! | `membership` | this node's state in one overlay: joining, reports, senders, helpers |
+//! | `root` | the root's roster, and its choice of knob and redundancy |
+//! | [`plans`] | redundant paths for timed overlays whose tree misses too many frames |
+//! | [`routes`] | discovery and load balancing of the replicas of services |
+//! | `policy`, `uplink` | the owner's limits, and the number of children that they allow |
+//! | [`help`] | public nodes that forward between members behind routers |
+//! | [`cell`] | introductions between nearby members of an overlay |
+//! | `measurements` | requests to the probe, and liveness checks of suspected peers |
+//! | [`summary`], [`keys`] | built-in and program-defined dicast keys |
 //!
-//! **Edges.** The overlay's edges become the relay's, are watched by the probe, and a new parent
-//! makes a member report again (`siblings.rs`).
+//! The site manager does not start components.
 //!
-//! **Helpers.** Where members cannot reach each other, a public node joins their overlay and
-//! forwards the frames (`help.rs`).
+//! # Limitations
 //!
-//! **Lending.** The owner's policy decides for which applications the node works (`lending.rs`),
-//! and its upload limit how many children it feeds (`uplink.rs`).
-//!
-//! **Cell.** Nodes that dicast seats together tell their agent what they carry, and are introduced
-//! to each other (`cell.rs`). Who goes from the cell is suspected, and retired from every overlay
-//! once the probe misses it too (`suspicion.rs`).
-//!
-//! **Plans.** Where the tree of a timed application brings too little, its root has frames go over
-//! several paths (`plans.rs`). Where many send, the root tells whose frames there are (`many.rs`).
-//!
-//! **Knobs.** Where the owner did not say how much delay an overlay trades for cost, its root finds
-//! out what pays (`knob.rs`).
-//!
-//! **Routes.** Where the replicas of a service are, for nodes whose clients ask (`routes.rs`).
-//!
-//! **Keys.** What a site tells of itself to the whole (`summary.rs`), and keys of programs' own
-//! (`keys.rs`).
-//!
-//! What it deliberately does not do: start components.
-//!
-//! Weaknesses. A root note is believed from anybody: connections are authenticated hop by hop, but
-//! a note names a third party without its signature, so a lying peer can point an overlay at the
-//! wrong node until a live source contests it, and who claims the highest epoch cannot be
-//! overridden. Reports are believed from children: a lying inner node can hide its branch, though
-//! not invent members. Two sources that attach within the time a note needs to spread both begin,
-//! until one yields. A directory holds whatever owners signed, first come first served. The root
-//! lists every member, up to 4,096.
+//! - Root announcements are unsigned and accepted from any peer. A malicious peer can point an
+//!   overlay at the wrong node until a live source contests it. An announcement with the maximum
+//!   epoch cannot be overridden.
+//! - Reports from children are trusted. An inner node can hide its branch, but cannot invent
+//!   members.
+//! - If two sources attach before either announcement has spread, both send until one yields.
+//! - The directory stores any validly signed spec, first come first served.
+//! - The root lists every member, up to [`MemberConfig::members_max`].
 //!
 //! Source: Opus sections 2 and 3.1; `docs/ipc.md`, "Applications" and "Delivery".
 
 #![forbid(unsafe_code)]
 
-mod attach;
+mod apps;
 pub mod cell;
 mod command;
 mod config;
-mod copies;
-mod directory;
+mod ctx;
 pub mod help;
-mod join;
 pub mod keys;
-mod knob;
-mod lending;
 mod machine;
-mod many;
+mod measurements;
 mod membership;
 pub mod plans;
-mod report;
+mod policy;
 mod root;
-mod roster;
 pub mod routes;
-mod senders;
-mod siblings;
 pub mod summary;
-mod suspicion;
-mod sync;
+mod timer;
 mod uplink;
 mod view;
 mod wire;
 
 pub use crate::{
-    command::{CellNews, Command, Event, MemberState, Refusal, Role},
-    config::Config,
-    knob::Weighed,
-    lending::{Carry, Duty, Lending, Restraint},
+    command::{CellNews, Command, Event, Refusal},
+    config::{CellConfig, Config, JoinConfig, MemberConfig, PeerConfig},
     machine::Site,
-    uplink::{Shortage, Traffic, Uplink},
+    policy::{Carry, Duty, Lending, Restraint},
+    root::Weighed,
+    uplink::{Shortage, Traffic},
     view::{AppRow, AppState, AttachmentRow, MemberView},
-    wire::{Entry, Message, Rank, RootNote, Row, Why},
+    wire::{
+        DigestEntry, Edition, JoinRefusal, MemberRow, MemberState, Message, Rank, Role, RootNote,
+        Uplink,
+    },
 };

@@ -1,203 +1,209 @@
-//! One overlay on this node: why we are in it, and how far in.
+//! This node's state in one overlay.
+//!
+//! A [`Membership`] exists while a local program is attached, while this node is the root, or while
+//! it acts as a helper. All local sinks share one membership, and wait in it while the overlay has
+//! no root. Its operations are grouped by topic:
+//!
+//! - `join.rs`: joining, announcing this node as the root, and leaving.
+//! - `report.rs`: member reports on their way to the root.
+//! - `forward.rs`: configuration of the relay, and the list of senders.
+//! - `helper.rs`: requesting a helper, and acting as one.
 
 use std::collections::BTreeSet;
 
 use opus_apps::AppRef;
-use opus_core::{BoundedMap, Contact, NodeId, Time};
+use opus_core::{Contact, NodeId, OverlayId};
 use opus_model::Class;
 
+use self::{
+    helper_state::{HelperLease, HelperSearch},
+    report_queue::ReportQueue,
+    senders::Senders,
+    takeover::Takeover,
+};
+pub(crate) use self::{
+    join::{JoinRequest, Welcome},
+    senders::SenderList,
+    table::Memberships,
+};
 use crate::{
-    command::Role,
-    copies::Copies,
-    help::{Lending, Seeking},
-    knob::Knob,
-    plans::{Planner, Service},
-    roster::Roster,
-    senders::{LISTS_MAX, Senders},
-    uplink::Share,
-    wire::Row,
+    ctx::Ctx,
+    plans::SinkDelivery,
+    root::RootState,
+    uplink::UplinkShare,
+    wire::{Role, Uplink},
 };
 
-/// Rows that wait to travel up. Overflow: a row is dropped; its member reports again.
-const PENDING_MAX: usize = 4_096;
-/// Children whose generation is remembered, present and lost. Overflow: not remembered, and the
-/// root forgets such a child by its silence instead.
-const BELOW_MAX: usize = 256;
+mod forward;
+mod helper;
+mod helper_state;
+mod join;
+mod report;
+mod report_queue;
+pub(crate) mod senders;
+mod table;
+mod takeover;
 
-/// One overlay on this node.
+/// This node's state in one overlay.
 #[derive(Debug)]
 pub(crate) struct Membership {
+    pub(crate) overlay: OverlayId,
     pub(crate) app: AppRef,
-    /// Local sinks, by attachment.
-    pub(crate) sinks: BTreeSet<u32>,
-    /// The local source, once it holds the root.
-    pub(crate) source: Option<u32>,
-    /// The local source, where it is one of many and another node is the root.
-    pub(crate) sender: Option<u32>,
-    /// Who sends, where many do.
-    pub(crate) senders: Senders,
-    /// At the root: how often it may list them before the next sweep.
-    pub(crate) lists_left: u8,
-    /// Since when our parent has an older list than we know, and when it last said so.
-    pub(crate) doubted: Option<(Time, Time)>,
-    /// Whose place we took because it did not answer us, and when.
-    pub(crate) overrode: Option<(NodeId, Time)>,
-    /// Where many send, at a root that took the place of a dead one: who sent before, and until
-    /// when each is heard though it has not joined anew.
-    pub(crate) inherited: Option<(Time, Vec<NodeId>)>,
-    /// When the members below were last told that the root is lost.
-    pub(crate) lost_told: Option<Time>,
-    /// A local source that does not hold the root yet, or whose hold is contested.
-    pub(crate) claim: Option<Claim>,
     pub(crate) phase: Phase,
-    /// Key and class under which the relay carries the overlay, while it does.
-    pub(crate) carried: Option<([u8; 32], Class)>,
-    /// The root that the overlay machine was told, while it is a member.
-    pub(crate) told_root: Option<Contact>,
-    /// Id of the last `Join` to the overlay machine.
-    pub(crate) join_id: u64,
-    pub(crate) edges: Edges,
-    /// Number of the present attachment to the tree.
-    pub(crate) generation: u64,
-    /// Joins of this generation and later ones tell our present role.
-    pub(crate) role_since: u64,
-    /// Reports due soon after an attachment, before the regular ones.
-    pub(crate) reports_early: u8,
-    /// News that travel to the parent with the next report.
-    pub(crate) pending: BoundedMap<NodeId, Row>,
-    /// Last reported row of each child, and when it was lost if it is.
-    pub(crate) below: BoundedMap<NodeId, Below>,
-    /// Members, while this node is the root.
-    pub(crate) roster: Roster,
-    /// While this node is the root: how its frames go, if not by the tree alone.
-    pub(crate) planner: Option<Box<Planner>>,
-    /// While this node is the root: how the knob was found.
-    pub(crate) knob: Knob,
-    /// While this node is the root: whether frames are worth a second way.
-    pub(crate) copies: Copies,
-    /// What local sinks get of the root's frames.
-    pub(crate) service: Service,
-    /// The root that was told that this is too little.
-    pub(crate) complains: Option<NodeId>,
-    /// Search for a helper.
-    pub(crate) seeking: Seeking,
-    /// State as a helper.
-    pub(crate) lending: Lending,
-    /// Its part of the uplink.
-    pub(crate) share: Share,
+    pub(crate) programs: LocalPrograms,
+    pub(crate) takeover: Takeover,
+    /// Used only while this node is the root.
+    pub(crate) root: RootState,
+    pub(crate) delivery: SinkDelivery,
+    pub(crate) share: UplinkShare,
+    edges: Edges,
+    registration: Registration,
+    reports: ReportQueue,
+    senders: Senders,
+    helper_search: HelperSearch,
+    helper_lease: HelperLease,
 }
 
-/// A child as its parent knows it.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Below {
-    pub(crate) row: Row,
-    pub(crate) lost: Option<Time>,
-}
-
-/// How far into the overlay this node is.
+/// This node's relation to the root of an overlay.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
     /// No live root is known.
     Waiting,
-    /// Asking the root to be taken in.
+    /// This node has asked the root for admission.
     Joining {
         root: Contact,
         epoch: u64,
         tries: u32,
     },
-    /// Taken in by the root.
+    /// The root has admitted this node.
     Member { root: Contact, epoch: u64 },
     /// This node is the root.
     Rooted { epoch: u64, draining: bool },
 }
 
-/// A local source that asks the known root whether it still has a live source.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Claim {
-    pub(crate) att: u32,
-    pub(crate) against: NodeId,
+/// The attachment ids of the local programs in an overlay.
+#[derive(Debug, Default)]
+pub(crate) struct LocalPrograms {
+    pub(crate) sinks: BTreeSet<u32>,
+    /// The source, if this node is the root for it.
+    pub(crate) source: Option<u32>,
+    /// The source, if it is one of many senders and another node is the root.
+    pub(crate) sender: Option<u32>,
 }
 
-/// Our edges, as the overlay machine last told them.
+/// This node's edges, as last reported by the overlay machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Edges {
     pub(crate) parent: Option<NodeId>,
     pub(crate) children: Vec<NodeId>,
     pub(crate) path: Vec<NodeId>,
-    /// Of an overlay with many senders.
+    /// Spanner neighbours, in an overlay with many senders.
     pub(crate) mesh: Vec<NodeId>,
 }
 
-impl Edges {
-    /// Parent, children, and the other ends of a spanner's edges: whose delay matters.
-    pub(crate) fn neighbours(&self) -> BTreeSet<NodeId> {
-        let tree = self.parent.iter().chain(&self.children);
-        tree.chain(&self.mesh).copied().collect()
-    }
+/// How the membership is registered with the relay, the overlay machine and the root.
+#[derive(Debug, Default)]
+struct Registration {
+    /// Tag key and class, while the relay has the overlay open.
+    relay: Option<([u8; 32], Class)>,
+    /// The root given to the overlay machine, while that is a member.
+    tree_root: Option<Contact>,
+    /// Id of the last `Join` command to the overlay machine.
+    join_id: u64,
+    /// The first generation whose joins state our current role.
+    role_since: u64,
 }
 
 impl Membership {
-    pub(crate) fn new(app: AppRef, members_max: usize) -> Self {
+    pub(crate) fn new(overlay: OverlayId, app: AppRef, members_max: usize) -> Self {
         Self {
+            overlay,
             app,
-            sinks: BTreeSet::new(),
-            source: None,
-            sender: None,
-            senders: Senders::default(),
-            lists_left: LISTS_MAX,
-            doubted: None,
-            overrode: None,
-            inherited: None,
-            lost_told: None,
-            claim: None,
             phase: Phase::Waiting,
-            carried: None,
-            told_root: None,
-            join_id: 0,
+            programs: LocalPrograms::default(),
+            takeover: Takeover::default(),
+            root: RootState::new(members_max),
+            delivery: SinkDelivery::default(),
+            share: UplinkShare::default(),
             edges: Edges::default(),
-            generation: 0,
-            role_since: 0,
-            reports_early: 0,
-            pending: BoundedMap::new(PENDING_MAX),
-            below: BoundedMap::new(BELOW_MAX),
-            roster: Roster::new(members_max),
-            planner: None,
-            knob: Knob::default(),
-            copies: Copies::default(),
-            service: Service::default(),
-            complains: None,
-            seeking: Seeking::default(),
-            lending: Lending::default(),
-            share: Share::default(),
+            registration: Registration::default(),
+            reports: ReportQueue::default(),
+            senders: Senders::default(),
+            helper_search: HelperSearch::default(),
+            helper_lease: HelperLease::default(),
         }
     }
 
-    /// The plan of an overlay that this node roots; begun now if there is none.
-    pub(crate) fn begin_plan(&mut self, now: Time) -> &mut Planner {
-        self.planner
-            .get_or_insert_with(|| Box::new(Planner::begun(now)))
+    /// Logs a sentence about the overlay, with the application's name as its subject.
+    pub(crate) fn log(&self, ctx: &mut Ctx, level: &'static str, what: &str) {
+        ctx.log(level, "overlay", format!("{} {what}", self.app));
     }
 
-    /// Whether any local program still needs the overlay, or others do while this node helps.
-    pub(crate) fn is_needed(&self) -> bool {
-        let sends = self.source.or(self.sender).is_some();
-        sends || !self.sinks.is_empty() || self.claim.is_some() || self.lending.is_on()
+    pub(crate) const fn edges(&self) -> &Edges {
+        &self.edges
     }
 
-    /// As what this node is a member.
-    pub(crate) fn role(&self) -> Role {
-        match self.sender.or(self.source) {
-            Some(_) => Role::Source,
-            None => Role::Sink,
-        }
+    pub(crate) const fn senders(&self) -> &Senders {
+        &self.senders
+    }
+
+    /// Returns the key of the frame tags, while the relay has the overlay open.
+    pub(crate) fn key(&self) -> Option<[u8; 32]> {
+        self.registration.relay.map(|(key, _)| key)
+    }
+
+    /// Returns whether the overlay machine is in the tree or is searching for a parent.
+    pub(crate) const fn is_in_tree(&self) -> bool {
+        self.registration.tree_root.is_some()
+    }
+
+    /// Returns whether `id` is the id of our last `Join` command to the overlay machine.
+    pub(crate) const fn joined_with(&self, id: u64) -> bool {
+        self.registration.join_id == id
+    }
+
+    /// Returns whether this node is in the overlay only as a helper.
+    pub(crate) const fn is_helper(&self) -> bool {
+        self.helper_lease.is_active()
     }
 
     pub(crate) const fn is_rooted(&self) -> bool {
         matches!(self.phase, Phase::Rooted { .. })
     }
 
-    /// The root and its epoch, as far as this node follows one; `me` when it roots itself.
-    pub(crate) fn follows(&self, me: NodeId) -> Option<(NodeId, u64)> {
+    /// Returns whether this node is the root or has a parent.
+    pub(crate) const fn is_attached(&self) -> bool {
+        match self.phase {
+            Phase::Rooted { .. } => true,
+            Phase::Member { .. } => self.edges.parent.is_some(),
+            Phase::Waiting | Phase::Joining { .. } => false,
+        }
+    }
+
+    /// Returns whether a local program or a helper lease still needs the membership.
+    pub(crate) fn is_needed(&self) -> bool {
+        self.has_source()
+            || !self.programs.sinks.is_empty()
+            || self.takeover.claim().is_some()
+            || self.is_helper()
+    }
+
+    /// Returns whether a local program is attached as a source.
+    pub(crate) const fn has_source(&self) -> bool {
+        self.programs.source.is_some() || self.programs.sender.is_some()
+    }
+
+    /// Returns the role that this node reports to the root.
+    pub(crate) const fn role(&self) -> Role {
+        if self.has_source() {
+            Role::Source
+        } else {
+            Role::Sink
+        }
+    }
+
+    /// Returns the current root, which may be `me`, and its epoch.
+    pub(crate) fn current_root(&self, me: NodeId) -> Option<(NodeId, u64)> {
         match &self.phase {
             Phase::Waiting => None,
             Phase::Joining { root, epoch, .. } | Phase::Member { root, epoch } => {
@@ -207,99 +213,92 @@ impl Membership {
         }
     }
 
-    /// Whether this node hangs on the root, or is it.
-    pub(crate) const fn is_attached(&self) -> bool {
-        match self.phase {
-            Phase::Rooted { .. } => true,
-            Phase::Member { .. } => self.edges.parent.is_some(),
-            Phase::Waiting | Phase::Joining { .. } => false,
+    /// Returns the root that this node is asking for admission.
+    pub(crate) const fn joining_at(&self) -> Option<&Contact> {
+        match &self.phase {
+            Phase::Joining { root, .. } => Some(root),
+            Phase::Waiting | Phase::Member { .. } | Phase::Rooted { .. } => None,
         }
     }
 
-    /// Notes what a child said about itself.
-    pub(crate) fn note_below(&mut self, row: Row) {
-        let newer = self
-            .below
-            .get(&row.member)
-            .is_none_or(|known| row.generation >= known.row.generation);
-        if newer {
-            let lost = self.below.get(&row.member).and_then(|known| known.lost);
-            let below = Below { row, lost };
-            // Overflow as written at the constant.
-            self.below.insert(row.member, below).ok();
+    /// Returns the root that has admitted this node.
+    pub(crate) const fn admitted_by(&self) -> Option<&Contact> {
+        match &self.phase {
+            Phase::Member { root, .. } => Some(root),
+            Phase::Waiting | Phase::Joining { .. } | Phase::Rooted { .. } => None,
         }
     }
 
-    /// Forgets lost children whose hold is over, and gives their last rows.
-    pub(crate) fn take_lost(&mut self, before: Time) -> Vec<Row> {
-        let mut gone = Vec::new();
-        self.below.retain(|_, below| {
-            let over = below.lost.is_some_and(|lost| lost <= before);
-            if over {
-                gone.push(below.row);
+    /// Returns whether the failure of `peer` would affect this membership.
+    pub(crate) fn depends_on(&self, peer: NodeId) -> bool {
+        self.edges.parent == Some(peer)
+            || self.edges.children.contains(&peer)
+            || self.reports.knows_child(peer)
+            || (self.is_rooted() && self.root.roster.lists(peer))
+    }
+
+    /// Returns whether all frames of the tree are this node's own. The owner's policy does not
+    /// restrict sending those.
+    pub(crate) fn feeds_own_tree(&self, ctx: &Ctx) -> bool {
+        self.is_rooted() && !ctx.directory.has_many_senders(self.overlay)
+    }
+
+    /// Returns whether a local program sends, or has sent frames that are still draining.
+    pub(crate) fn is_source(&self, ctx: &Ctx) -> bool {
+        self.feeds_own_tree(ctx) || self.has_source()
+    }
+
+    /// Returns whether the owner's policy lets this node have children.
+    pub(crate) fn may_forward(&self, ctx: &Ctx) -> bool {
+        self.feeds_own_tree(ctx)
+            || if self.is_helper() {
+                ctx.carries(self.overlay)
+            } else {
+                ctx.policy_covers(self.overlay)
             }
-            !over
-        });
-        gone
     }
 
-    /// Follows a change of the children: new ones are no longer lost, missing ones are.
-    pub(crate) fn mark_children(&mut self, now: Time) {
-        let children: BTreeSet<NodeId> = self.edges.children.iter().copied().collect();
-        for (child, below) in &mut self.below {
-            if children.contains(child) {
-                below.lost = None;
-            } else if below.lost.is_none() {
-                below.lost = Some(now);
-            }
+    /// Returns whether a root without a source must stay, because other members may still send.
+    pub(crate) fn stays_for_members(&self, ctx: &Ctx) -> bool {
+        let has_others = self.root.roster.iter().any(|(id, _)| id != ctx.me.id);
+        has_others
+            && ctx.directory.has_many_senders(self.overlay)
+            && !ctx.draining
+            && ctx.carries(self.overlay)
+    }
+
+    /// Returns whether the overlay's traffic counts against the upload limit. It does unless all
+    /// neighbours are exempt.
+    pub(crate) fn is_metered(&self, ctx: &Ctx) -> bool {
+        let neighbours = self.edges.neighbours();
+        let is_exempt = |peer: &NodeId| ctx.policy.exempt.contains(peer);
+        if neighbours.is_empty() {
+            let root = self.current_root(ctx.me.id);
+            return !root.is_some_and(|(root, _)| is_exempt(&root));
         }
+        !neighbours.iter().all(is_exempt)
+    }
+
+    /// Returns this node's restrictions in the overlay, if it has any.
+    pub(crate) fn uplink(&self, ctx: &Ctx) -> Option<Uplink> {
+        if !self.may_forward(ctx) {
+            return Some(Uplink {
+                bytes_per_s: 0,
+                is_default: false,
+            });
+        }
+        let limit = ctx.policy.up_limit.filter(|_| self.is_metered(ctx));
+        limit.map(|limit| Uplink {
+            bytes_per_s: limit.max(1),
+            is_default: ctx.policy.up_is_default,
+        })
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::command::MemberState;
-
-    fn row(child: u32, generation: u64) -> Row {
-        Row {
-            member: NodeId::from_index(child),
-            role: Role::Sink,
-            state: MemberState::Joined,
-            generation,
-            place: None,
-            missed: 0,
-        }
-    }
-
-    fn membership() -> Membership {
-        let app = AppRef::new("a", [0; 32]);
-        Membership::new(app, 8)
-    }
-
-    #[test]
-    fn a_child_that_comes_back_in_the_hold_is_not_lost() {
-        let mut membership = membership();
-        let child = NodeId::from_index(1);
-        membership.edges.children = vec![child];
-        membership.note_below(row(1, 1));
-        membership.edges.children.clear();
-        membership.mark_children(Time::from_secs(1));
-        membership.edges.children.push(child);
-        membership.mark_children(Time::from_secs(2));
-        assert_eq!(membership.take_lost(Time::from_secs(60)), []);
-    }
-
-    #[test]
-    fn a_child_that_stays_away_is_told_once_with_its_last_generation() {
-        let mut membership = membership();
-        membership.edges.children = vec![NodeId::from_index(1)];
-        membership.note_below(row(1, 4));
-        membership.note_below(row(1, 3));
-        membership.edges.children.clear();
-        membership.mark_children(Time::from_secs(1));
-        assert_eq!(membership.take_lost(Time(0)), []);
-        assert_eq!(membership.take_lost(Time::from_secs(1)), [row(1, 4)]);
-        assert_eq!(membership.take_lost(Time::from_secs(9)), []);
+impl Edges {
+    /// Returns the parent, the children and the spanner neighbours.
+    pub(crate) fn neighbours(&self) -> BTreeSet<NodeId> {
+        let tree = self.parent.iter().chain(&self.children);
+        tree.chain(&self.mesh).copied().collect()
     }
 }

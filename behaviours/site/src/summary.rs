@@ -24,9 +24,6 @@ use opus_dicast::{
     Command, Dicast,
     aggregate::{Function, KeyId, KeySpec, Sample},
 };
-use opus_relay::FlowStats;
-
-use crate::machine::Site;
 
 /// A built-in key.
 #[derive(Clone, Copy, Debug)]
@@ -127,22 +124,6 @@ pub struct Trade {
     pub free: u32,
     /// Price of a slot per second.
     pub price: f64,
-}
-
-impl Site {
-    /// Returns the status of this site. `flows` are the relay's counters.
-    pub fn summary<'a>(&self, flows: impl IntoIterator<Item = &'a FlowStats>) -> Summary {
-        let mut summary = Summary {
-            slots_offered: self.config.overlays_max as u64,
-            slots_used: self.memberships.len() as u64,
-            ..Summary::default()
-        };
-        for flow in flows {
-            summary.on_time += flow.on_time;
-            summary.due += flow.on_time + flow.late + flow.lost;
-        }
-        summary
-    }
 }
 
 /// Publishes a site's status in dicast, sending only the values that changed.

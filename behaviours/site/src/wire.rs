@@ -9,13 +9,10 @@ use opus_relay::FlowId;
 use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteArray, ByteBuf};
 
-use crate::{
-    command::{MemberState, Role},
-    plans::PEERS_MAX,
-    routes::RouteWord,
-    senders::Edition,
-    uplink::Uplink,
-};
+pub use self::member::{Edition, MemberRow, MemberState, Role, Uplink};
+use crate::routes::RouteMessage;
+
+mod member;
 
 /// Maximum entries in a digest page, and applications in a pull. Each is answered with a message of
 /// up to 8 KiB, and 16 of these fit into a send queue.
@@ -32,6 +29,8 @@ pub(crate) const MATES_MAX: usize = 8;
 pub(crate) const SENDERS_MAX: usize = opus_relay::Config::SENDERS;
 /// Maximum cell members in an `Enlisted`.
 pub(crate) const NAMED_MAX: usize = 4;
+/// Maximum peers in an `Enlist`: the links of the mesh, and those that plans use.
+pub(crate) const PEERS_MAX: usize = 48;
 /// Maximum frames in a `Served`, which is more than a node forwards in a minute.
 const SERVED_MAX: u64 = 1 << 30;
 /// Maximum of `missed`, which counts per ten thousand frames.
@@ -45,7 +44,7 @@ pub enum Message {
     /// A page of the sender's directory, ordered by overlay.
     Digest {
         /// At most `PAGE_MAX`.
-        entries: Vec<Entry>,
+        entries: Vec<DigestEntry>,
         /// Whether further pages can be pulled.
         more: bool,
     },
@@ -114,7 +113,7 @@ pub enum Message {
         /// The overlay.
         overlay: OverlayId,
         /// The reason.
-        why: Why,
+        why: JoinRefusal,
         /// The root announcement that the sender knows.
         root: Option<RootNote>,
     },
@@ -125,7 +124,7 @@ pub enum Message {
         /// Edition of the sender list that the child holds, in overlays with many senders.
         senders: Edition,
         /// At most `ROWS_MAX`.
-        rows: Vec<Row>,
+        rows: Vec<MemberRow>,
     },
     /// To the cell's agent: all overlays that the sender carries.
     Carry {
@@ -209,7 +208,7 @@ pub enum Message {
         /// The service's overlay.
         overlay: OverlayId,
         /// The message.
-        word: RouteWord,
+        word: RouteMessage,
     },
 }
 
@@ -230,7 +229,7 @@ pub struct Enlistment {
 
 /// One application in a digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
+pub struct DigestEntry {
     /// Its overlay.
     pub overlay: OverlayId,
     /// The spec's version.
@@ -259,36 +258,9 @@ pub struct RootNote {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Rank(pub u64, pub NodeId, pub bool, pub u32);
 
-/// The reported state of one member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Row {
-    /// The member.
-    pub member: NodeId,
-    /// Its role.
-    pub role: Role,
-    /// Its state.
-    pub state: MemberState,
-    /// The attachment to the tree that the row refers to. Rows of older generations are ignored.
-    pub generation: u64,
-    /// Its position, if known.
-    #[serde(rename = "p", default, skip_serializing_if = "Option::is_none")]
-    pub place: Option<Position>,
-    /// Frames that its sinks recently missed, per ten thousand.
-    #[serde(rename = "m", default, skip_serializing_if = "is_zero")]
-    pub missed: u16,
-}
-
-#[expect(
-    clippy::trivially_copy_pass_by_ref,
-    reason = "serde passes a reference"
-)]
-const fn is_zero(count: &u16) -> bool {
-    *count == 0
-}
-
 /// The reason why a `Join` was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Why {
+pub enum JoinRefusal {
     /// The node does not root this overlay.
     NotRoot,
     /// The root's roster is full.
@@ -427,7 +399,7 @@ impl Wire for Message {
     }
 }
 
-fn check_rows(rows: &mut [Row]) -> Result<(), Malformed> {
+fn check_rows(rows: &mut [MemberRow]) -> Result<(), Malformed> {
     for row in rows.iter_mut() {
         row.place = row.place.map(Position::clamped);
         row.missed = row.missed.min(MISSED_MAX);

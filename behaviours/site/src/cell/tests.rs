@@ -2,6 +2,8 @@
 
 use opus_core::{ClusterRef, Seed};
 
+use opus_dicast::Dicast;
+
 use super::*;
 
 fn node(index: u32) -> NodeId {
@@ -25,11 +27,11 @@ fn overlays(of: &[u64]) -> BTreeSet<OverlayId> {
 fn ranks_by_distance_with_unknown_positions_last() {
     let far: Vec<Contact> = (0..7).map(contact).collect();
     let (near, unknown) = (contact(8), contact(7));
-    let carriers = [(&unknown, None)]
+    let candidates = [(&unknown, None)]
         .into_iter()
         .chain(far.iter().map(|contact| (contact, Some(place(80)))))
         .chain([(&near, Some(place(11)))]);
-    let named = nearest(carriers, Some(place(10)));
+    let named = nearest(candidates, Some(place(10)));
     assert_eq!(named.len(), MATES_MAX);
     assert_eq!(named[0], near);
     assert!(!named.contains(&unknown));
@@ -38,26 +40,26 @@ fn ranks_by_distance_with_unknown_positions_last() {
 #[test]
 fn update_returns_only_added_overlays() {
     let mut cell = Cell::new(4);
-    cell.up(contact(1));
-    let added = |cell: &mut Cell, of| cell.list(node(1), None, overlays(of));
+    cell.add(contact(1));
+    let added = |cell: &mut Cell, of| cell.update(node(1), None, overlays(of));
     assert_eq!(
         added(&mut cell, &[1, 2]),
         Some(vec![OverlayId(1), OverlayId(2)])
     );
     assert_eq!(added(&mut cell, &[2, 3]), Some(vec![OverlayId(3)]));
-    assert_eq!(cell.carriers(OverlayId(1), node(9)).count(), 0);
-    assert_eq!(cell.carriers(OverlayId(3), node(9)).count(), 1);
-    assert_eq!(cell.carriers(OverlayId(3), node(1)).count(), 0);
-    assert_eq!(cell.list(node(2), None, overlays(&[1])), None);
+    assert_eq!(cell.members_in(OverlayId(1), node(9)).count(), 0);
+    assert_eq!(cell.members_in(OverlayId(3), node(9)).count(), 1);
+    assert_eq!(cell.members_in(OverlayId(3), node(1)).count(), 0);
+    assert_eq!(cell.update(node(2), None, overlays(&[1])), None);
 }
 
 #[test]
 fn full_cell_keeps_members_and_ignores_newcomers() {
     let mut cell = Cell::new(2);
     for index in 1..=3 {
-        cell.up(contact(index));
+        cell.add(contact(index));
     }
-    let listed = |cell: &mut Cell, of| cell.list(node(of), None, overlays(&[1])).is_some();
+    let listed = |cell: &mut Cell, of| cell.update(node(of), None, overlays(&[1])).is_some();
     assert!(listed(&mut cell, 1) && listed(&mut cell, 2));
     assert!(!listed(&mut cell, 3));
 }
@@ -65,11 +67,11 @@ fn full_cell_keeps_members_and_ignores_newcomers() {
 #[test]
 fn former_agent_clears_its_directory() {
     let mut cell = Cell::new(4);
-    cell.up(contact(1));
-    cell.lead(node(0), node(0));
-    cell.list(node(1), None, overlays(&[1]));
-    cell.lead(node(2), node(0));
-    assert_eq!(cell.carriers(OverlayId(1), node(9)).count(), 0);
+    cell.add(contact(1));
+    cell.set_agent(node(0), node(0));
+    cell.update(node(1), None, overlays(&[1]));
+    cell.set_agent(node(2), node(0));
+    assert_eq!(cell.members_in(OverlayId(1), node(9)).count(), 0);
 }
 
 #[test]

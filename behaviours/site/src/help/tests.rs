@@ -36,8 +36,8 @@ fn helpers(net: &mut Net<Help>, at: u32, helpers: &[u32]) {
     net.command(node(at), Command::Helpers(helpers.collect()));
 }
 
-fn call(root: u32) -> Call {
-    Call {
+fn call(root: u32) -> HelpRequest {
+    HelpRequest {
         overlay: OVERLAY,
         root: Contact::bare(node(root)),
         epoch: 1,
@@ -55,7 +55,7 @@ fn asked(net: &Net<Help>) -> Vec<NodeId> {
     asked.collect()
 }
 
-fn answer(net: &mut Net<Help>, at: u32, refusal: Option<Why>) {
+fn answer(net: &mut Net<Help>, at: u32, refusal: Option<Refusal>) {
     let answer = Command::Answer {
         to: node(0),
         overlay: OVERLAY,
@@ -75,7 +75,7 @@ fn asks_helpers_in_order_until_one_agrees() {
     net.command(node(0), Command::Seek(Box::new(call(0))));
     net.run_for(Duration::from_secs(1));
     assert_eq!(asked(&net), [node(2)]);
-    answer(&mut net, 2, Some(Why::Busy));
+    answer(&mut net, 2, Some(Refusal::Busy));
     assert_eq!(asked(&net), [node(2), node(1)]);
     answer(&mut net, 1, None);
     let (_, at, found) = net.events.last().unwrap();
@@ -97,7 +97,7 @@ fn private_nodes_refuse_and_name_others() {
     let refused = Event::Refused {
         overlay: OVERLAY,
         helper: node(1),
-        why: Why::Private,
+        why: Refusal::Private,
     };
     assert!(net.events.iter().any(|(_, _, event)| *event == refused));
     assert_eq!(asked(&net), [node(2)]);
@@ -160,7 +160,7 @@ fn rejects_long_lists() {
     let contacts = |count: u32| (0..count).map(|at| Contact::bare(node(at))).collect();
     let no = |count| Message::No {
         overlay: OVERLAY,
-        why: Why::Full,
+        why: Refusal::Full,
         others: contacts(count),
     };
     let read = |message: &Message| codec::decode_wire::<Message>(&codec::encode(message));

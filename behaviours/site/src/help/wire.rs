@@ -17,7 +17,7 @@ pub enum Message {
     /// Asks the receiver to forward the frames of an overlay.
     Ask {
         /// The overlay and how to join it.
-        call: Box<Call>,
+        call: Box<HelpRequest>,
     },
     /// The sender is in the tree and has a child slot for the receiver.
     Yes {
@@ -29,7 +29,7 @@ pub enum Message {
         /// The overlay.
         overlay: OverlayId,
         /// Its reason.
-        why: Why,
+        why: Refusal,
         /// Nodes that may help, at most `OTHERS_MAX`.
         others: Vec<Contact>,
     },
@@ -37,7 +37,7 @@ pub enum Message {
 
 /// Describes an overlay that needs a helper.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Call {
+pub struct HelpRequest {
     /// Its identity.
     pub overlay: OverlayId,
     /// Its root.
@@ -52,7 +52,7 @@ pub struct Call {
 
 /// The reason why a node refuses to help.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum Why {
+pub enum Refusal {
     /// It is not confirmed public, or its owner's policy forbids helping.
     #[error("it is not publicly reachable, or its owner does not allow it")]
     Private,

@@ -20,12 +20,12 @@ use std::time::Duration;
 
 use opus_apps::{AppRef, Kind, SignedApp, Spec, owner_of};
 use opus_core::{
-    Contact, Input, NodeId, OverlayId, Seed, Time,
+    Contact, Input, NodeId, Offence, OverlayId, Rng, Seed, Time,
     testing::{Net, contract},
 };
 
 use super::*;
-use crate::{AppState, MemberState, Refusal, Role};
+use crate::{AppState, MemberState, Refusal, Role, ctx::Interest};
 
 const OWNER: [u8; 32] = [9; 32];
 

@@ -20,8 +20,7 @@ use opus_probe::{
 };
 use opus_relay::{FlowId, Install, Terms, parts};
 
-use super::aim::{Aim, Stake};
-use crate::command::Command;
+use super::target::{Aim, TargetSearch};
 
 /// Minimum safety margin on the deadline, for queues and timers at the nodes.
 const MARGIN: Duration = Duration::from_millis(2);
@@ -51,9 +50,9 @@ pub struct Job {
     /// Fraction of frames that each sink should receive in time.
     pub(crate) target: f64,
     /// Inputs for choosing a higher target, or `None` if links have no price.
-    pub(crate) stake: Option<Stake>,
+    pub(crate) search: Option<TargetSearch>,
     /// The previous plan, which is revised if possible.
-    pub(crate) ways: Option<Ways>,
+    pub(crate) paths: Option<PlannedPaths>,
     /// Frames per second, and burst size.
     pub(crate) rate: (u32, u32),
 }
@@ -64,7 +63,7 @@ pub struct Planned {
     pub(crate) number: u64,
     /// Each node's part of the plan. The epoch is filled in later.
     pub(crate) parts: BTreeMap<NodeId, Install>,
-    pub(crate) ways: Ways,
+    pub(crate) paths: PlannedPaths,
     pub(crate) forecasts: Vec<Forecast>,
     /// The target, if it exceeds the promise.
     pub(crate) aim: Option<Aim>,
@@ -95,7 +94,7 @@ impl Forecast {
 
 /// A plan in terms of node ids, which stay valid when the indices of the link map change.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Ways {
+pub(crate) struct PlannedPaths {
     /// The primary links, each with the miss probability that the plan assumed.
     hot: Vec<(Link, Mode, f64)>,
     standby: Vec<(NodeId, Vec<Link>)>,
@@ -104,16 +103,8 @@ pub(crate) struct Ways {
 }
 
 impl Job {
-    /// Computes the plan, and wraps it in a command for the site manager.
-    pub fn answer(&self) -> Command {
-        Command::Planned {
-            overlay: self.overlay,
-            planned: self.run().map(Box::new),
-        }
-    }
-
     /// Computes the plan. Returns `None` if no link from the source, or none to any sink, is known.
-    fn run(&self) -> Option<Planned> {
+    pub(crate) fn run(&self) -> Option<Planned> {
         let overlay = self.map.overlay(self.slot);
         let index = |node: &NodeId| overlay.nodes.binary_search(node).ok();
         let source = index(&self.source)?;
@@ -128,7 +119,7 @@ impl Job {
             sinks: &sinks,
             deadline_ms: deadline.as_secs_f64() * 1e3,
         };
-        let old = self.ways.as_ref().and_then(|ways| ways.on(&overlay));
+        let old = self.paths.as_ref().and_then(|paths| paths.on(&overlay));
         let plan = |target: f64| {
             let recovery = true;
             let goal = Goal { target, recovery };
@@ -137,12 +128,12 @@ impl Job {
                 None => plan_many(&overlay.network, &flow, goal, &[]),
             }
         };
-        let Some(stake) = &self.stake else {
+        let Some(search) = &self.search else {
             return Some(self.result(&overlay, &flow, &plan(self.target)));
         };
-        let (aim, many) = stake.choose(self.target, |target| {
+        let (aim, many) = search.choose(self.target, |target| {
             let many = plan(target);
-            let choice = stake.weigh(&overlay.network, &flow, &many);
+            let choice = search.weigh(&overlay.network, &flow, &many);
             (many, choice)
         });
         Some(Planned {
@@ -165,10 +156,11 @@ impl Job {
         let reach = flow.reach(&overlay.network, &many.plan);
         // A sink for which the plan misses the target also stays in the tree.
         let served = many.sinks.iter().filter(|sink| {
-            let was_served = |ways: &Ways| ways.served.contains(&overlay.nodes[sink.sink]);
+            let was_served =
+                |paths: &PlannedPaths| paths.served.contains(&overlay.nodes[sink.sink]);
             let miss_max = (1.0 - self.target) * MISS_HYSTERESIS;
             let is_tolerable =
-                self.ways.as_ref().is_some_and(was_served) && 1.0 - sink.predicted <= miss_max;
+                self.paths.as_ref().is_some_and(was_served) && 1.0 - sink.predicted <= miss_max;
             sink.predicted >= self.target || is_tolerable
         });
         let served: BTreeSet<NodeId> = served.map(|sink| overlay.nodes[sink.sink]).collect();
@@ -188,14 +180,14 @@ impl Job {
         Planned {
             number: self.number,
             parts: installs,
-            ways: Ways::of(overlay, &many.plan, served),
+            paths: PlannedPaths::of(overlay, &many.plan, served),
             forecasts: forecast.collect(),
             aim: None,
         }
     }
 }
 
-impl Ways {
+impl PlannedPaths {
     fn of(overlay: &Overlay, plan: &Plan, served: BTreeSet<NodeId>) -> Self {
         let name = |link: usize| overlay.links[link];
         let hot = plan.hot.iter().map(|hot| {

@@ -7,7 +7,7 @@
 //! the replicas would then be overloaded in turn. Instead, the root adjusts each pull slightly in
 //! every refresh interval, until no replica is much busier than the mean.
 
-use super::{Replica, Served};
+use super::replica::{PULL_MIN, Replica};
 
 /// Load up to which near replicas fill regardless of the others. Queues grow long above it.
 const ENOUGH: f32 = 0.75;
@@ -20,12 +20,9 @@ const FULL: f32 = 0.98;
 const OVERRUN: f32 = 1.5;
 /// Assumed load of a replica that reports none.
 const LOAD_UNKNOWN: f32 = 0.5;
-/// Minimum pull. A saturated replica keeps a few clients, because its report may be outdated.
-pub(super) const PULL_MIN: f32 = 0.005;
 
 /// Runs one balancing step over all replicas of a service.
-pub(super) fn balance<'a>(table: impl Iterator<Item = &'a mut Served>) {
-    let mut replicas: Vec<&mut Replica> = table.map(|served| &mut served.replica).collect();
+pub(super) fn balance(mut replicas: Vec<&mut Replica>) {
     let known = replicas.iter().map(|replica| {
         let load = replica.load().unwrap_or(LOAD_UNKNOWN);
         (replica.pull(), load, replica.capacity())

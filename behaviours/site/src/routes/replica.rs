@@ -5,8 +5,10 @@ use opus_model::Position;
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
-use super::balance::PULL_MIN;
-
+/// Maximum number of replicas in one list.
+pub const REPLICAS_MAX: usize = 16;
+/// Minimum pull. A saturated replica keeps a few clients, because its report may be outdated.
+pub(super) const PULL_MIN: f32 = 0.005;
 /// Maximum number of ports of a replica, which is the most that a program may register.
 pub const PORTS_MAX: usize = 16;
 /// Maximum number of slots of a replica. No node offers this many.

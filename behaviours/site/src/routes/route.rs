@@ -1,93 +1,273 @@
-//! What a node knows of one service: who serves, who asks, and how often.
+//! One node's state of one service: its replicas and its subscribers.
+
+use std::time::Duration;
 
 use opus_core::{BoundedMap, NodeId, Time};
 use opus_model::Position;
 
-use super::{REPLICAS_MAX, Replica, SPREADS, measured::Measured, meet::WISHES, weigh};
+use super::{
+    balance::balance,
+    estimate::DemandEstimate,
+    replica::{REPLICAS_MAX, Replica, weigh},
+};
 
-/// Who follows a service through this node. Overflow: a further one is answered, and told no news.
-const ASKERS_MAX: usize = 1_024;
-/// Replicas in a root's table. Overflow: a further one gets no clients.
+/// Maximum number of subscribers. Overflow: a further one gets replies, but no pushed updates.
+const SUBSCRIBERS_MAX: usize = 1_024;
+/// Maximum number of replicas in the root's table. Overflow: a further one gets no clients.
 const TABLE_MAX: usize = 512;
+/// Time without a refresh after which a replica or a subscriber expires.
+const EXPIRY: Duration = Duration::from_secs(7);
+/// Time after the last local lookup for which this node stays subscribed.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum updates pushed per refresh interval. Later changes wait, so that a flapping replica
+/// cannot overload the root.
+const PUSHES_MAX: u8 = 4;
+/// Maximum dial-back requests forwarded per refresh interval, in total and for one subscriber.
+const DIAL_BACKS_MAX: u8 = 32;
+const DIAL_BACKS_PER_SUBSCRIBER: u8 = 4;
+/// Relative change of the demand estimate from which subscribers are updated.
+const NEED_TOLERANCE: f32 = 0.05;
 
-/// One service that somebody follows through this node, or that it roots.
+/// A service that this node roots, subscribes to, or has subscribers for.
 #[derive(Debug)]
-pub(crate) struct Route {
-    /// When a client of ours asked last, and how often they do, a second.
-    pub(super) used: Option<(Time, f32)>,
-    /// Others who follow it through us.
-    pub(super) askers: BoundedMap<NodeId, Asker>,
-    /// At the root: who serves.
-    pub(super) table: BoundedMap<NodeId, Served>,
-    /// Elsewhere: what was heard last, and when. A new root knows it from before.
-    pub(super) heard: Vec<Replica>,
-    pub(super) fresh: Time,
-    /// When the first of the table came.
-    pub(super) began: Time,
-    /// See [`SPREADS`], and whether news wait.
-    pub(super) spreads_left: u8,
-    pub(super) waits: bool,
-    /// See [`WISHES`].
-    pub(super) wishes_left: u8,
-    /// Whom we asked.
-    pub(super) asked: Option<NodeId>,
-    /// The root to which a connection is kept for that.
-    pub(super) kept: Option<NodeId>,
-    /// Slots that one ask a second needs.
-    pub(super) need: f32,
-    /// At the root: what it comes from.
-    pub(super) measured: Measured,
+pub(crate) struct ServiceRoute {
+    /// The time of the latest local subscription, and its lookups per second.
+    local: Option<(Time, f32)>,
+    subscribers: BoundedMap<NodeId, Subscriber>,
+    /// At the root: the registered replicas.
+    table: BoundedMap<NodeId, RegisteredReplica>,
+    /// When the first replica in `table` registered.
+    table_started: Time,
+    /// The list last received from upstream, and when. A new root keeps it for a while.
+    cache: Vec<Replica>,
+    cached_at: Time,
+    pushes_left: u8,
+    /// Whether an update is waiting for the next refresh.
+    push_deferred: bool,
+    dial_backs_left: u8,
+    /// The agent or root at which this node has subscribed.
+    pub(super) upstream: Option<NodeId>,
+    /// The root, while a connection to it is kept for the subscription.
+    pub(super) dialled: Option<NodeId>,
+    /// Slots needed for one lookup per second.
+    need: f32,
+    /// At the root: the estimate from which `need` is updated.
+    estimate: DemandEstimate,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Asker {
-    pub(super) place: Option<Position>,
-    pub(super) asks: f32,
-    pub(super) heard: Time,
-    /// See [`super::meet::WISHES_OF_ONE`].
-    pub(super) wishes_left: u8,
+struct Subscriber {
+    position: Option<Position>,
+    lookups_per_s: f32,
+    refreshed: Time,
+    dial_backs_left: u8,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Served {
-    pub(super) replica: Replica,
-    pub(super) rate: Option<f32>,
-    pub(super) heard: Time,
+struct RegisteredReplica {
+    replica: Replica,
+    requests_per_s: Option<f32>,
+    refreshed: Time,
 }
 
-impl Route {
+impl ServiceRoute {
     pub(super) fn new(now: Time) -> Self {
         Self {
-            used: None,
-            fresh: now,
-            began: now,
-            spreads_left: SPREADS,
-            wishes_left: WISHES,
-            waits: false,
-            askers: BoundedMap::new(ASKERS_MAX),
+            local: None,
+            subscribers: BoundedMap::new(SUBSCRIBERS_MAX),
             table: BoundedMap::new(TABLE_MAX),
-            heard: Vec::new(),
-            asked: None,
-            kept: None,
-            need: Measured::default().need(),
-            measured: Measured::default(),
+            table_started: now,
+            cache: Vec::new(),
+            cached_at: now,
+            pushes_left: PUSHES_MAX,
+            push_deferred: false,
+            dial_backs_left: DIAL_BACKS_MAX,
+            upstream: None,
+            dialled: None,
+            need: DemandEstimate::default().need(),
+            estimate: DemandEstimate::default(),
         }
     }
 
-    /// How often clients ask, here and at all who follow through us, a second.
-    pub(crate) fn asks(&self) -> f32 {
-        let others: f32 = self.askers.values().map(|asker| asker.asks).sum();
-        others + self.used.map_or(0.0, |(_, asks)| asks)
+    /// Records the lookup rate of local clients. Returns whether the subscription is new.
+    pub(super) fn subscribe_local(&mut self, now: Time, lookups_per_s: f32) -> bool {
+        self.local.replace((now, lookups_per_s)).is_none()
     }
 
-    /// The replicas that serve somebody at `place` best.
-    pub(super) fn best(&self, place: Option<Position>) -> Vec<Replica> {
-        let table = self.table.values().map(|served| &served.replica);
-        let all: Vec<&Replica> = table.chain(&self.heard).collect();
+    /// Adds or refreshes a subscriber.
+    pub(super) fn subscribe(
+        &mut self,
+        now: Time,
+        id: NodeId,
+        position: Option<Position>,
+        lookups_per_s: f32,
+    ) {
+        let known = self.subscribers.get(&id);
+        let dial_backs_left = known.map_or(DIAL_BACKS_PER_SUBSCRIBER, |it| it.dial_backs_left);
+        let subscriber = Subscriber {
+            position,
+            lookups_per_s,
+            refreshed: now,
+            dial_backs_left,
+        };
+        self.subscribers.insert(id, subscriber).ok();
+    }
+
+    pub(super) fn unsubscribe(&mut self, id: NodeId) {
+        self.subscribers.remove(&id);
+    }
+
+    /// At the root: adds or refreshes a replica. Returns whether subscribers need an update.
+    pub(super) fn register(
+        &mut self,
+        now: Time,
+        mut replica: Replica,
+        requests_per_s: Option<f32>,
+    ) -> bool {
+        let id = replica.contact.id;
+        let before = self.table.get(&id).map(|it| &it.replica);
+        let cached = self.cache.iter().find(|it| it.contact.id == id);
+        // Only the root sets the pull, and a new root continues from its predecessor's value. A new
+        // replica starts at the lowest pull, because a pull rises faster than a queue drains.
+        let lowest = self
+            .table
+            .values()
+            .map(|it| it.replica.pull())
+            .fold(1.0, f32::min);
+        replica.set_pull(before.or(cached).map_or(lowest, Replica::pull));
+        let has_changed = before.is_none_or(|before| before.differs(&replica));
+        if self.table.is_empty() {
+            self.table_started = now;
+        }
+        let entry = RegisteredReplica {
+            replica,
+            requests_per_s,
+            refreshed: now,
+        };
+        let is_stored = self.table.insert(id, entry).is_ok();
+        self.remove_cached(id);
+        has_changed && is_stored
+    }
+
+    /// At the root: removes a replica. Returns whether it was registered.
+    pub(super) fn deregister(&mut self, id: NodeId) -> bool {
+        self.table.remove(&id).is_some()
+    }
+
+    /// Stores a list from upstream, unless this node has its own table. Returns whether anything
+    /// changed.
+    ///
+    /// A new root does not know all replicas yet, so a list that is not `settled` is merged with
+    /// the cache.
+    pub(super) fn update_cache(
+        &mut self,
+        now: Time,
+        mut replicas: Vec<Replica>,
+        need: f32,
+        settled: bool,
+    ) -> bool {
+        if !self.table.is_empty() {
+            return false;
+        }
+        if !settled {
+            let mut missing = std::mem::take(&mut self.cache);
+            missing.retain(|known| replicas.iter().all(|it| it.contact.id != known.contact.id));
+            replicas.extend(missing);
+            replicas.truncate(REPLICAS_MAX);
+        }
+        let has_changed = self.cache != replicas || (self.need - need).abs() > f32::EPSILON;
+        (self.cache, self.need, self.cached_at) = (replicas, need, now);
+        has_changed
+    }
+
+    /// Removes a node's replica from the cache. Returns whether it was there.
+    pub(super) fn remove_cached(&mut self, id: NodeId) -> bool {
+        let before = self.cache.len();
+        self.cache.retain(|it| it.contact.id != id);
+        self.cache.len() < before
+    }
+
+    /// Clears a cache that is at least `age_max` old. Returns whether it removed any replica.
+    pub(super) fn expire_cache(&mut self, now: Time, age_max: Duration) -> bool {
+        let is_stale = !self.cache.is_empty() && now.since(self.cached_at) >= age_max;
+        if is_stale {
+            self.cache.clear();
+        }
+        is_stale
+    }
+
+    /// Expires entries and refills the rate limits. A root also balances the load and updates its
+    /// estimate. Returns whether subscribers need an update.
+    pub(super) fn refresh(&mut self, now: Time, is_root: bool, settled: bool) -> bool {
+        self.local = self.local.filter(|&(at, _)| now.since(at) < IDLE_TIMEOUT);
+        self.subscribers
+            .retain(|_, it| now.since(it.refreshed) < EXPIRY);
+        let mut has_changed = std::mem::take(&mut self.push_deferred);
+        (self.pushes_left, self.dial_backs_left) = (PUSHES_MAX, DIAL_BACKS_MAX);
+        for (_, subscriber) in &mut self.subscribers {
+            subscriber.dial_backs_left = DIAL_BACKS_PER_SUBSCRIBER;
+        }
+        // A former root drops its table silently, and leaves the updates to its successor.
+        let before = self.table.len();
+        self.table
+            .retain(|_, it| is_root && now.since(it.refreshed) < EXPIRY);
+        if !is_root {
+            return has_changed;
+        }
+        has_changed |= self.table.len() != before;
+        if settled {
+            has_changed |= !std::mem::take(&mut self.cache).is_empty();
+            let replicas = self
+                .table
+                .values()
+                .map(|it| (&it.replica, it.requests_per_s));
+            self.estimate.learn(self.lookups_per_s(), replicas);
+        }
+        balance(
+            self.table
+                .iter_mut()
+                .map(|(_, it)| &mut it.replica)
+                .collect(),
+        );
+        let need = self.estimate.need();
+        if (need - self.need).abs() > NEED_TOLERANCE * self.need {
+            self.need = need;
+            has_changed = true;
+        }
+        has_changed
+    }
+
+    /// Charges one push to the rate limit. Returns `false` if it must wait for the next refresh.
+    pub(super) fn take_push(&mut self) -> bool {
+        self.push_deferred = !take_one(&mut self.pushes_left);
+        !self.push_deferred
+    }
+
+    /// Charges a dial-back request to the service's rate limit. Returns whether it is allowed.
+    pub(super) fn take_dial_back(&mut self) -> bool {
+        take_one(&mut self.dial_backs_left)
+    }
+
+    /// Charges a dial-back request to a subscriber's rate limit. Returns whether it is allowed.
+    pub(super) fn take_dial_back_of(&mut self, subscriber: NodeId) -> bool {
+        let subscriber = self.subscribers.get_mut(&subscriber);
+        subscriber.is_some_and(|it| take_one(&mut it.dial_backs_left))
+    }
+
+    /// Returns the lookups per second of the local clients and all subscribers.
+    pub(crate) fn lookups_per_s(&self) -> f32 {
+        let others: f32 = self.subscribers.values().map(|it| it.lookups_per_s).sum();
+        others + self.local.map_or(0.0, |(_, lookups_per_s)| lookups_per_s)
+    }
+
+    /// Returns the [`REPLICAS_MAX`] best replicas for clients at `position`.
+    pub(super) fn best(&self, position: Option<Position>) -> Vec<Replica> {
+        let table = self.table.values().map(|it| &it.replica);
+        let all: Vec<&Replica> = table.chain(&self.cache).collect();
         if all.len() <= REPLICAS_MAX {
             return all.into_iter().cloned().collect();
         }
-        let weights = weigh(all.iter().copied(), place, u32::MAX);
+        let weights = weigh(all.iter().copied(), position, u32::MAX);
         let mut ranked: Vec<_> = weights.into_iter().zip(all).collect();
         ranked.sort_by(|(one, a), (other, b)| {
             let heavier = other.total_cmp(one);
@@ -97,12 +277,49 @@ impl Route {
         ranked.map(|(_, replica)| replica.clone()).collect()
     }
 
-    #[cfg(test)]
-    pub(crate) fn followers(&self) -> Vec<NodeId> {
-        self.askers.keys().copied().collect()
+    /// Returns the subscribers with their positions.
+    pub(crate) fn subscribers(&self) -> impl Iterator<Item = (NodeId, Option<Position>)> {
+        self.subscribers.iter().map(|(&id, it)| (id, it.position))
+    }
+
+    pub(super) const fn need(&self) -> f32 {
+        self.need
+    }
+
+    pub(super) const fn table_started(&self) -> Time {
+        self.table_started
+    }
+
+    pub(super) fn is_registered(&self, id: NodeId) -> bool {
+        self.table.contains_key(&id)
+    }
+
+    pub(super) fn has_cache(&self) -> bool {
+        !self.cache.is_empty()
+    }
+
+    pub(super) const fn has_local_clients(&self) -> bool {
+        self.local.is_some()
+    }
+
+    /// Returns whether local clients or subscribers need the replica list.
+    pub(super) fn is_wanted(&self) -> bool {
+        self.has_local_clients() || !self.subscribers.is_empty()
+    }
+
+    /// Returns whether the route exists only for the sake of other nodes' clients.
+    pub(super) fn is_evictable(&self) -> bool {
+        !self.has_local_clients() && self.table.is_empty()
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.used.is_none() && self.askers.is_empty() && self.table.is_empty()
+        !self.is_wanted() && self.table.is_empty()
     }
+}
+
+/// Decrements a budget, and returns `false` if it is exhausted.
+fn take_one(left: &mut u8) -> bool {
+    let is_allowed = *left > 0;
+    *left = left.saturating_sub(1);
+    is_allowed
 }

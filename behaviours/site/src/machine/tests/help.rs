@@ -1,11 +1,11 @@
 //! Tests of a helper's decisions, with the test in the role of the other machines.
 
 use super::*;
-use crate::help::{self, Call, Why};
+use crate::help::{self, HelpRequest, Refusal};
 
 /// Node 1 asks node 2 for help with an overlay that node 0 roots.
 fn ask(net: &mut Net<Site>, overlay: OverlayId) {
-    let call = Call {
+    let call = HelpRequest {
         overlay,
         root: Contact::bare(node(0)),
         epoch: 1,
@@ -21,7 +21,7 @@ fn ask(net: &mut Net<Site>, overlay: OverlayId) {
 }
 
 /// Returns the replies of node 2.
-fn answers(net: &Net<Site>) -> Vec<Option<Why>> {
+fn answers(net: &Net<Site>) -> Vec<Option<Refusal>> {
     said(net, 2, |event| match event {
         Event::Help(help::Command::Answer { refusal, .. }) => Some(*refusal),
         _ => None,
@@ -46,7 +46,7 @@ fn helper_answers_once_attached_and_refuses_beyond_its_limit() {
     edges(&mut net, overlay, 2, Some(0), &[]);
     assert_eq!(answers(&net), [None]);
     ask(&mut net, opus_apps::overlay_of("b", &owner_of(&OWNER)));
-    assert_eq!(answers(&net), [None, Some(Why::Busy)]);
+    assert_eq!(answers(&net), [None, Some(Refusal::Busy)]);
     assert!(net.machine(node(0)).members(overlay).is_empty());
 }
 
@@ -59,7 +59,7 @@ fn helper_without_parent_refuses_after_20_seconds() {
     net.run_for(Duration::from_secs(19));
     assert_eq!(answers(&net), []);
     net.run_for(Duration::from_secs(7));
-    assert_eq!(answers(&net), [Some(Why::NoWay)]);
+    assert_eq!(answers(&net), [Some(Refusal::NoWay)]);
 }
 
 #[test]

@@ -7,9 +7,11 @@ use serde_bytes::ByteBuf;
 
 use super::*;
 use crate::CellNews;
-use crate::routes::{PORTS_MAX, Port, REPLICAS_MAX, Replica, RouteWord, Serving};
-use crate::senders::Edition;
-use crate::wire::{CARRIED_MAX, EPOCH_MAX, Entry, MATES_MAX, Rank, RootNote, Row, Why};
+use crate::routes::{PORTS_MAX, Port, REPLICAS_MAX, Replica, RouteMessage, Serving};
+use crate::wire::Edition;
+use crate::wire::{
+    CARRIED_MAX, DigestEntry, EPOCH_MAX, JoinRefusal, MATES_MAX, MemberRow, Rank, RootNote,
+};
 
 fn pick<T: Copy>(rng: &mut Rng, from: &[T]) -> T {
     from[rng.random_range(0..from.len())]
@@ -48,7 +50,7 @@ fn wild_note(rng: &mut Rng, overlay: OverlayId) -> RootNote {
     }
 }
 
-fn wild_rows(rng: &mut Rng) -> Vec<Row> {
+fn wild_rows(rng: &mut Rng) -> Vec<MemberRow> {
     let states = [
         MemberState::Joining,
         MemberState::Joined,
@@ -56,7 +58,7 @@ fn wild_rows(rng: &mut Rng) -> Vec<Row> {
         MemberState::Gone,
     ];
     let count = rng.random_range(0..80);
-    let row = |rng: &mut Rng| Row {
+    let row = |rng: &mut Rng| MemberRow {
         member: node(rng.random_range(0..6)),
         role: pick(rng, &[Role::Source, Role::Sink]),
         state: pick(rng, &states),
@@ -88,19 +90,19 @@ fn wild_replica(rng: &mut Rng) -> Replica {
     Replica::new(wild_contact(rng), place, &serving)
 }
 
-fn wild_route_message(rng: &mut Rng) -> RouteWord {
+fn wild_route_message(rng: &mut Rng) -> RouteMessage {
     match rng.random_range(0..5) {
-        0 => RouteWord::Serve(None),
-        3 => RouteWord::Meet {
+        0 => RouteMessage::Serve(None),
+        3 => RouteMessage::Meet {
             replica: wild_contact(rng).id,
             guest: wild_contact(rng),
         },
-        1 => RouteWord::Serve(Some((wild_replica(rng), Some(pick(rng, &WILD_RATES))))),
-        2 => RouteWord::Find {
+        1 => RouteMessage::Serve(Some((wild_replica(rng), Some(pick(rng, &WILD_RATES))))),
+        2 => RouteMessage::Find {
             place: Some(wild_place(rng)),
             asks: pick(rng, &WILD_RATES),
         },
-        _ => RouteWord::Found {
+        _ => RouteMessage::Found {
             replicas: (0..rng.random_range(0..20))
                 .map(|_| wild_replica(rng))
                 .collect(),
@@ -112,7 +114,7 @@ fn wild_route_message(rng: &mut Rng) -> RouteWord {
 
 fn wild_digest(rng: &mut Rng, overlay: OverlayId) -> Message {
     let count = rng.random_range(0..20);
-    let entry = |rng: &mut Rng, index: u64| Entry {
+    let entry = |rng: &mut Rng, index: u64| DigestEntry {
         overlay: OverlayId(overlay.0.wrapping_add(index)),
         version: wild_number(rng),
         root: rng
@@ -189,7 +191,10 @@ fn wild_message(rng: &mut Rng, overlay: OverlayId, spec: &[u8]) -> Message {
         6 => wild_welcome(rng, overlay),
         7 => Message::Refuse {
             overlay,
-            why: pick(rng, &[Why::NotRoot, Why::Full, Why::Taken]),
+            why: pick(
+                rng,
+                &[JoinRefusal::NotRoot, JoinRefusal::Full, JoinRefusal::Taken],
+            ),
             root: Some(wild_note(rng, overlay)),
         },
         8 => Message::Carry {
@@ -282,11 +287,15 @@ fn random_messages_cause_no_panic_or_growth() {
             let site = net.machine(id);
             assert!(site.apps().count() <= 1);
             assert!(site.memberships.len() <= 1);
-            assert!(site.watches.len() <= 12, "{:?}", site.watches);
-            assert!(site.routes.len() <= site.config.routes_max);
+            assert!(
+                site.measurements.watches().len() <= 12,
+                "{:?}",
+                site.measurements.watches()
+            );
+            assert!(site.services.routes().len() <= site.ctx.config.routes_max);
             assert!(site.cell.len() <= 1 + 64 + 2, "{:?}", site.cell);
-            for membership in site.memberships.values() {
-                assert!(membership.roster.len() <= 10);
+            for membership in site.memberships.iter() {
+                assert!(membership.root.roster.len() <= 10);
             }
         }
     }
@@ -295,7 +304,7 @@ fn random_messages_cause_no_panic_or_growth() {
 #[test]
 fn validation_rejects_oversized_lists_and_numbers() {
     let overlay = OverlayId(1);
-    let row = Row {
+    let row = MemberRow {
         member: node(1),
         role: Role::Sink,
         state: MemberState::Joined,
@@ -340,7 +349,7 @@ fn validation_rejects_oversized_lists_and_numbers() {
     };
     assert!(mates(MATES_MAX).check().is_ok());
     assert!(mates(MATES_MAX + 1).check().is_err());
-    let entry = Entry {
+    let entry = DigestEntry {
         overlay,
         version: 1,
         root: None,
@@ -378,7 +387,7 @@ fn largest_valid_messages_fit_limits() {
         id: NodeId([255; 32]),
         hint: Hint(vec![255; Hint::BYTES_MAX].into()),
     };
-    let row = Row {
+    let row = MemberRow {
         member: contact.id,
         role: Role::Source,
         state: MemberState::Joining,
@@ -414,7 +423,7 @@ fn largest_valid_messages_fit_limits() {
         },
         Message::Route {
             overlay,
-            word: RouteWord::Found {
+            word: RouteMessage::Found {
                 replicas: vec![largest_replica(); REPLICAS_MAX],
                 need: 1.0,
                 settled: true,

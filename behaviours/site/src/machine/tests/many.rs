@@ -15,14 +15,14 @@ use super::{
     *,
 };
 use crate::{
-    senders::{Edition, LISTS_MAX},
-    wire::{EPOCH_MAX, SENDERS_MAX},
+    membership::senders::EDITIONS_PER_SWEEP,
+    wire::{EPOCH_MAX, Edition, SENDERS_MAX},
 };
 
 /// Delivers a forged sender list from node `from` to node `at`, in the name of the current root.
 fn forge_list(net: &mut Net<Site>, (at, from): (u32, u32), overlay: OverlayId, number: u64) {
-    let membership = net.machine(node(at)).memberships.get(&overlay).unwrap();
-    let (root, epoch) = membership.follows(node(at)).unwrap();
+    let membership = net.machine(node(at)).memberships.get(overlay).unwrap();
+    let (root, epoch) = membership.current_root(node(at)).unwrap();
     let edition = Edition {
         epoch,
         root: root.folded(),
@@ -41,8 +41,13 @@ fn forge_list(net: &mut Net<Site>, (at, from): (u32, u32), overlay: OverlayId, n
 
 /// Returns the sender list of node `at`.
 fn senders(net: &Net<Site>, at: u32, overlay: OverlayId) -> Vec<NodeId> {
-    let membership = net.machine(node(at)).memberships.get(&overlay);
-    membership.expect("a member").senders.list.clone()
+    let membership = net.machine(node(at)).memberships.get(overlay);
+    membership
+        .expect("a member")
+        .senders()
+        .list()
+        .ids()
+        .to_vec()
 }
 
 /// Builds a chain of sinks below source 0.
@@ -172,8 +177,8 @@ fn accepts_older_list_only_if_parent_repeats_it() {
         _ => LinkFault::Deliver,
     });
     let number = |net: &Net<Site>| {
-        let member = net.machine(node(2)).memberships.get(&overlay).unwrap();
-        member.senders.edition.number
+        let member = net.machine(node(2)).memberships.get(overlay).unwrap();
+        member.senders().list().edition().number
     };
     forge_list(&mut net, (2, 1), overlay, 9);
     forge_list(&mut net, (2, 1), overlay, 8);
@@ -272,7 +277,7 @@ fn sender_lists_are_rate_limited_under_repeated_joins() {
         net.run_for(Duration::from_millis(5));
     }
     // The loop covers ten seconds, and each list crosses two edges.
-    let limit = 2 * 3 * u32::from(LISTS_MAX);
+    let limit = 2 * 3 * u32::from(EDITIONS_PER_SWEEP);
     assert!(lists.get() <= limit, "{}", lists.get());
     assert_eq!(
         senders(&net, 0, overlay).len(),
@@ -290,7 +295,7 @@ fn late_sender_replaces_crashed_root() {
     net.run_for(Duration::from_secs(60));
     attach(&mut net, 2, 2, Role::Source);
     net.run_for(Duration::from_secs(30));
-    let member = net.machine(node(2)).memberships.get(&overlay);
+    let member = net.machine(node(2)).memberships.get(overlay);
     assert!(member.unwrap().is_rooted());
 }
 
@@ -346,7 +351,7 @@ fn descendant_sender_replaces_lost_root() {
     let lost = opus_overlay::Event::RootLost { overlay };
     net.command(node(1), Command::Overlay(lost));
     net.run_for(Duration::from_secs(10));
-    let member = net.machine(node(3)).memberships.get(&overlay);
+    let member = net.machine(node(3)).memberships.get(overlay);
     assert!(member.unwrap().is_rooted());
 }
 
@@ -395,8 +400,11 @@ fn reordered_join_does_not_demote_sender() {
             generation,
         };
         hear(&mut net, 0, 7, message);
-        let membership = net.machine(node(0)).memberships.get(&overlay).unwrap();
-        assert!(membership.senders.list.contains(&node(7)), "{role:?}");
+        let membership = net.machine(node(0)).memberships.get(overlay).unwrap();
+        assert!(
+            membership.senders().list().ids().contains(&node(7)),
+            "{role:?}"
+        );
     }
 }
 
@@ -422,16 +430,16 @@ fn many_senders_use_no_plan() {
     flowed(&mut net, overlay, 0, (1_000, 0));
     flowed(&mut net, overlay, 1, (1_000, 500));
     net.run_for(Duration::from_secs(1));
-    let root = net.machine(node(0)).memberships.get(&overlay).unwrap();
-    assert!(root.planner.is_none());
-    let sink = net.machine(node(1)).memberships.get(&overlay).unwrap();
-    assert_eq!(sink.complains, None);
+    let root = net.machine(node(0)).memberships.get(overlay).unwrap();
+    assert!(root.root.planner.is_none());
+    let sink = net.machine(node(1)).memberships.get(overlay).unwrap();
+    assert_eq!(sink.delivery.complaint(), None);
 }
 
 #[test]
 fn low_bits_of_plan_epochs_differ_across_restarts() {
     let low = |boots| {
-        let epoch = site(0, boots).fresh_epoch();
+        let epoch = site(0, boots).ctx.next_plan_epoch();
         assert!(epoch >> 32 >= boots, "epochs increase across restarts");
         epoch & 0xffff
     };

@@ -1,8 +1,7 @@
 //! Tests of how members join, are listed, and expire.
 
 use super::*;
-use crate::senders::Edition;
-use crate::wire::Row;
+use crate::wire::{Edition, MemberRow};
 
 fn listed(net: &Net<Site>, overlay: OverlayId) -> Vec<(NodeId, MemberState)> {
     let members = net.machine(node(0)).members(overlay);
@@ -154,7 +153,7 @@ fn last_detach_leaves_overlay_and_notifies_parent() {
         _ => None,
     });
     assert_eq!(left.len(), 1);
-    assert!(net.machine(node(2)).watches.is_empty());
+    assert!(net.machine(node(2)).measurements.watches().is_empty());
 }
 
 #[test]
@@ -199,7 +198,7 @@ fn rejects_forged_join_and_report_from_non_child() {
     let received = |from, message| Input::Received { from, message };
     net.input(node(0), received(node(2), join));
     assert_eq!(net.penalties.last().unwrap().3, Offence::Forged);
-    let gone = Row {
+    let gone = MemberRow {
         member: node(1),
         role: Role::Sink,
         state: MemberState::Gone,
@@ -219,10 +218,8 @@ fn rejects_forged_join_and_report_from_non_child() {
 #[test]
 fn full_root_refuses_join_and_attachment_ends() {
     let mut net = Net::new((0..3).map(|index| {
-        let config = Config {
-            members_max: 1,
-            ..config()
-        };
+        let mut config = config();
+        config.members.members_max = 1;
         let seed = Seed::new(u64::from(index));
         let site = Site::new(config, Contact::bare(node(index)), 1, seed);
         (node(index), site)
@@ -323,5 +320,5 @@ fn forwards_measurements_between_overlay_and_probe() {
         _ => None,
     });
     assert_eq!(answers, ["ask", "ask", "answer"]);
-    assert!(net.machine(node(0)).measuring.is_empty());
+    assert!(net.machine(node(0)).measurements.is_idle());
 }

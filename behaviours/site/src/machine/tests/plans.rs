@@ -118,8 +118,8 @@ fn unresponsive_relay_node_is_excluded() {
     }
     let present = |net: &Net<Site>| {
         let site = net.machine(node(0));
-        let planner = site.memberships.get(&overlay).unwrap().planner.as_ref();
-        let present = planner.unwrap().present().map(|(id, _)| id);
+        let planner = site.memberships.get(overlay).unwrap().root.planner.as_ref();
+        let present = planner.unwrap().nodes().active();
         present.collect::<Vec<_>>()
     };
     let stream = |net: &mut Net<Site>, secs| {
@@ -142,7 +142,7 @@ fn complaining_sink_releases_root_when_frames_end() {
     net.run_for(Duration::from_secs(1));
     flowed(&mut net, overlay, 1, (1_000, 500));
     let complains = |net: &Net<Site>| {
-        let mut wanted = net.machine(node(1)).interests.values().flatten();
+        let mut wanted = net.machine(node(1)).ctx.interests().values().flatten();
         wanted.any(|&(_, why)| why == Interest::Complaint)
     };
     assert!(complains(&net));
@@ -382,9 +382,9 @@ fn keeps_complaint_between_frames_of_slow_flow() {
     net.run_for(Duration::from_secs(3));
     flowed(&mut net, overlay, 0, (1, 0));
     net.run_for(Duration::from_secs(2));
-    let root = net.machine(node(0)).memberships.get(&overlay).unwrap();
-    let planner = root.planner.as_ref().expect("the root has a planner");
-    assert_eq!(planner.present().count(), 2);
+    let root = net.machine(node(0)).memberships.get(overlay).unwrap();
+    let planner = root.root.planner.as_ref().expect("the root has a planner");
+    assert_eq!(planner.nodes().active().count(), 2);
 }
 
 #[test]

@@ -71,7 +71,7 @@ fn unresponsive_root_is_overridden_after_timeout() {
         }
     });
     attach(&mut net, 2, 2, Role::Source);
-    net.run_for(config().claim_timeout + Duration::from_secs(1));
+    net.run_for(config().join.claim_timeout + Duration::from_secs(1));
     assert_eq!(state(&net, 2, overlay), AppState::Rooted);
 }
 

@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     CellNews,
-    routes::{Port, RouteWord, Serving},
+    routes::{Port, RouteMessage, Serving},
 };
 
 const PORT: Port = Port {
@@ -86,9 +86,14 @@ fn agent_subscribes_for_cell_and_forwards_departures() {
     subscribe(&mut net, overlay, 4, 1.0);
     net.run_for(Duration::from_secs(1));
     assert_eq!(replicas(&net, 4), [node(0), node(1)]);
-    let root = net.machine(node(0)).routes.get(&overlay).unwrap();
+    let root = net
+        .machine(node(0))
+        .services
+        .routes()
+        .get(&overlay)
+        .unwrap();
     assert_eq!(
-        root.followers(),
+        root.subscribers().map(|(id, _)| id).collect::<Vec<_>>(),
         [node(3)],
         "only the agent subscribes at the root"
     );
@@ -187,7 +192,14 @@ fn lookups_count_once_after_agent_change() {
         }
         net.run_for(Duration::from_secs(5));
     };
-    let asks = |net: &Net<Site>| net.machine(node(0)).routes.get(&overlay).unwrap().asks();
+    let asks = |net: &Net<Site>| {
+        net.machine(node(0))
+            .services
+            .routes()
+            .get(&overlay)
+            .unwrap()
+            .lookups_per_s()
+    };
     subscribe(&mut net, overlay, 3, 10.0);
     subscribe(&mut net, overlay, 4, 5.0);
     for agent in [3, 4, 3] {
@@ -201,15 +213,23 @@ fn idle_subscription_expires() {
     let (mut net, overlay) = service(3, &[0]);
     subscribe(&mut net, overlay, 2, 1.0);
     net.run_for(Duration::from_secs(1));
-    assert!(net.machine(node(2)).routes.contains_key(&overlay));
+    assert!(
+        net.machine(node(2))
+            .services
+            .routes()
+            .contains_key(&overlay)
+    );
     net.run_for(Duration::from_secs(120));
-    assert!(net.machine(node(2)).routes.is_empty());
+    assert!(net.machine(node(2)).services.routes().is_empty());
     assert_eq!(
         net.machine(node(0))
-            .routes
+            .services
+            .routes()
             .get(&overlay)
             .unwrap()
-            .followers(),
+            .subscribers()
+            .map(|(id, _)| id)
+            .collect::<Vec<_>>(),
         []
     );
 }
@@ -224,7 +244,7 @@ fn replica_dials_back_to_subscriber() {
     net.command(node(3), Command::Cell(CellNews::Up(Contact::bare(node(4)))));
     net.command(node(3), Command::Cell(CellNews::Agent(other)));
     let has_dialled = |net: &Net<Site>, replica, guest| {
-        let meetings = &net.machine(replica).meetings;
+        let meetings = net.machine(replica).services.dial_backs();
         meetings.contains_key(&(overlay, node(guest)))
     };
     for asks in [4, 5] {
@@ -247,7 +267,7 @@ fn replica_dials_back_to_subscriber() {
 fn ignores_dial_back_request_from_non_subscriber() {
     let (mut net, overlay) = service(5, &[0, 1]);
     for (to, replica) in [(0, 0), (0, 1), (1, 1)] {
-        let word = RouteWord::Meet {
+        let word = RouteMessage::Meet {
             replica: node(replica),
             guest: Contact::bare(node(3)),
         };
@@ -255,6 +275,10 @@ fn ignores_dial_back_request_from_non_subscriber() {
         let from = node(2);
         net.input(node(to), Input::Received { from, message });
         net.run_for(Duration::from_secs(1));
-        assert_eq!(net.machine(node(replica)).meetings.len(), 0, "{to}");
+        assert_eq!(
+            net.machine(node(replica)).services.dial_backs().len(),
+            0,
+            "{to}"
+        );
     }
 }

@@ -231,7 +231,7 @@ fn penalises_forged_spec_and_flood() {
             .collect()
     };
     assert_eq!(penalties(&net), [Offence::Forged]);
-    for _ in 0..=config().messages_burst {
+    for _ in 0..=config().peers.messages_burst {
         net.input(node(0), have(signed(&spec("a", 1))));
     }
     assert!(penalties(&net).contains(&Offence::Flood));
@@ -258,7 +258,13 @@ fn drops_root_announcement_of_unknown_app() {
             message,
         },
     );
-    assert!(net.machine(node(0)).directory.root(OverlayId(99)).is_none());
+    assert!(
+        net.machine(node(0))
+            .ctx
+            .directory
+            .root(OverlayId(99))
+            .is_none()
+    );
 }
 
 fn knob_changes(net: &Net<Site>, at: u32) -> Vec<u32> {

@@ -186,10 +186,8 @@ fn no_suspicion_after_own_move_or_without_overlays() {
 
 #[test]
 fn limits_concurrent_checks() {
-    let config = Config {
-        suspects_max: 1,
-        ..config()
-    };
+    let mut config = config();
+    config.cell.suspects_max = 1;
     let mut net = net(4);
     net.crash(node(0));
     let seed = Seed::new(0);

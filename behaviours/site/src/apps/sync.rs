@@ -1,0 +1,176 @@
+//! Anti-entropy, which replicates specs and root announcements to every node.
+//!
+//! Newly connected peers send each other the first page of a digest. The receiver pulls the entries
+//! that it lacks together with the next page, so it controls the pace. A change is pushed
+//! immediately to all connected peers except its sender, and each forwards it if it is new there. A
+//! digest to a random peer every minute recovers pushes that a full queue dropped.
+
+use opus_apps::{App, SignedApp, SignedError};
+use opus_core::{NodeId, Offence, OverlayId, Time};
+use rand::RngExt;
+use serde_bytes::ByteBuf;
+
+use super::directory::{Offered, Rejected};
+use crate::{
+    command::{Event, Refusal},
+    ctx::Ctx,
+    timer::{Timer, jitter},
+    wire::{DigestEntry, Message, RootNote},
+};
+
+/// The effects of a new spec version on this node's part in the application.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SpecChange {
+    pub(crate) overlay: OverlayId,
+    pub(crate) retired: bool,
+    /// The new knob in thousandths, if the owner changed its setting.
+    pub(crate) knob_milli: Option<u32>,
+    pub(crate) class_changed: bool,
+}
+
+/// Handles a local deployment and emits its result. Returns the change if the spec is new.
+pub(crate) fn deploy(ctx: &mut Ctx, id: u64, signed: &[u8], dry_run: bool) -> Option<SpecChange> {
+    match ctx.directory.offer(signed, dry_run) {
+        Ok(_) if dry_run => confirm_dry_run(ctx, id, signed),
+        Ok(Offered::Known(overlay)) => confirm(ctx, id, overlay),
+        Ok(Offered::Fresh { overlay, replaced }) => {
+            confirm(ctx, id, overlay);
+            return Some(spread_spec(ctx, overlay, replaced.as_deref(), None));
+        }
+        Err(rejected) => {
+            let reason = Refusal::from(rejected);
+            ctx.emit(Event::Refused { id, reason });
+        }
+    }
+    None
+}
+
+fn confirm(ctx: &mut Ctx, id: u64, overlay: OverlayId) {
+    let known = ctx.directory.get(overlay).expect("the spec was stored");
+    let (app, version) = (known.app.app.clone(), known.app.spec.version);
+    ctx.emit(Event::Deployed { id, app, version });
+}
+
+/// Answers a dry run from the spec's own bytes, because the directory did not store it.
+fn confirm_dry_run(ctx: &mut Ctx, id: u64, signed: &[u8]) {
+    match SignedApp::decode(signed).and_then(|signed| signed.verify(&ctx.config.network)) {
+        Ok(App { app, spec, .. }) => ctx.emit(Event::Deployed {
+            id,
+            app,
+            version: spec.version,
+        }),
+        Err(error) => {
+            let reason = Refusal::Spec(error.to_string());
+            ctx.emit(Event::Refused { id, reason });
+        }
+    }
+}
+
+/// Handles a spec from a peer. Returns the change if the spec is new.
+pub(crate) fn on_spec(ctx: &mut Ctx, from: NodeId, signed: &[u8]) -> Option<SpecChange> {
+    match ctx.directory.offer(signed, false) {
+        Ok(Offered::Fresh { overlay, replaced }) => {
+            return Some(spread_spec(ctx, overlay, replaced.as_deref(), Some(from)));
+        }
+        Err(Rejected::Bad(SignedError::Malformed(_))) => ctx.penalise(from, Offence::Malformed),
+        Err(Rejected::Bad(SignedError::Signature)) => ctx.penalise(from, Offence::Forged),
+        // A spec that fails validation here may be valid in a newer release, so it is no offence.
+        Ok(Offered::Known(_))
+        | Err(Rejected::Bad(SignedError::Spec(_)) | Rejected::Stale { .. } | Rejected::Full) => {}
+    }
+    None
+}
+
+/// Pushes and logs a newly stored spec, and compares it with the version that it replaced.
+fn spread_spec(
+    ctx: &mut Ctx,
+    overlay: OverlayId,
+    replaced: Option<&App>,
+    from: Option<NodeId>,
+) -> SpecChange {
+    if let Some(message) = have(ctx, overlay) {
+        push(ctx, from, &message);
+    }
+    let known = ctx.directory.get(overlay).expect("the spec was stored");
+    let App { app, spec, .. } = &known.app;
+    let knob_changed = replaced.is_some_and(|old| old.spec.sla.knob_milli != spec.sla.knob_milli);
+    let change = SpecChange {
+        overlay,
+        retired: spec.retired,
+        knob_milli: knob_changed.then(|| spec.knob_milli()),
+        class_changed: replaced.is_some_and(|old| old.spec.class() != spec.class()),
+    };
+    let state = if spec.retired { "retired" } else { "known" };
+    let msg = format!("{app} version {} is {state}", spec.version);
+    ctx.log("info", "app", msg);
+    change
+}
+
+/// Stores and pushes a root announcement if it outranks the known one. Returns whether it did.
+pub(crate) fn spread_root(ctx: &mut Ctx, from: Option<NodeId>, announcement: &RootNote) -> bool {
+    if !ctx.directory.learn_root(announcement) {
+        return false;
+    }
+    let message = Message::Have {
+        signed: None,
+        root: Some(announcement.clone()),
+    };
+    push(ctx, from, &message);
+    true
+}
+
+/// Sends the first digest page, unless the directory is empty.
+pub(crate) fn send_digest(ctx: &mut Ctx, peer: NodeId) {
+    if !ctx.directory.is_empty() {
+        send_page(ctx, peer, None);
+    }
+}
+
+/// Sends the periodic digest to a random peer.
+pub(crate) fn on_timer(ctx: &mut Ctx, now: Time) {
+    let Some(peer) = ctx.random_peer() else {
+        return;
+    };
+    send_digest(ctx, peer);
+    let interval = jitter(ctx.config.peers.sync_interval, ctx.rng.random());
+    ctx.timers.set(Timer::Sync, now + interval);
+}
+
+pub(crate) fn on_digest(ctx: &mut Ctx, from: NodeId, entries: &[DigestEntry], more: bool) {
+    let items = ctx.directory.lacks(entries);
+    let after = entries.last().map(|entry| entry.overlay).filter(|_| more);
+    if !items.is_empty() || after.is_some() {
+        ctx.send_bulk(from, Message::Pull { items, after });
+    }
+}
+
+pub(crate) fn on_pull(ctx: &mut Ctx, from: NodeId, items: &[OverlayId], after: Option<OverlayId>) {
+    for &overlay in items {
+        if let Some(message) = have(ctx, overlay) {
+            ctx.send_bulk(from, message);
+        }
+    }
+    if after.is_some() {
+        send_page(ctx, from, after);
+    }
+}
+
+fn send_page(ctx: &mut Ctx, peer: NodeId, after: Option<OverlayId>) {
+    let (entries, more) = ctx.directory.page(after);
+    ctx.send_bulk(peer, Message::Digest { entries, more });
+}
+
+fn have(ctx: &Ctx, overlay: OverlayId) -> Option<Message> {
+    ctx.directory.get(overlay).map(|known| Message::Have {
+        signed: Some(ByteBuf::from(known.app.signed.encode())),
+        root: known.root.clone(),
+    })
+}
+
+fn push(ctx: &mut Ctx, except: Option<NodeId>, message: &Message) {
+    for peer in ctx.peers() {
+        if Some(peer) != except {
+            ctx.send_bulk(peer, message.clone());
+        }
+    }
+}

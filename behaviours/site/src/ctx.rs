@@ -1,0 +1,267 @@
+//! The state that all parts of the site manager share.
+//!
+//! Every part draws from the one random generator and pushes to the one output queue here, which
+//! keeps runs deterministic.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use opus_core::{
+    BoundedMap, Bucket, Contact, Lane, NodeId, Offence, Output, OverlayId, Rng, Seed, Time, Timers,
+};
+use opus_model::Position;
+use rand::RngExt;
+
+use crate::{
+    apps::{Attachments, Directory},
+    command::Event,
+    config::Config,
+    policy::{Carry, Lending, Restraint},
+    timer::Timer,
+    wire::Message,
+};
+
+/// Bits of a root epoch below the boot count.
+const EPOCH_SHIFT: u32 = 16;
+/// Bits of a sequence number below the boot count (`docs/ipc.md`, "Delivery").
+const SEQUENCE_SHIFT: u32 = 40;
+
+/// The local node: its identity, connections, applications and outputs.
+#[derive(Debug)]
+pub(crate) struct Ctx {
+    pub(crate) config: Config,
+    pub(crate) rng: Rng,
+    pub(crate) timers: Timers<Timer>,
+    outputs: VecDeque<Output<Message, Event>>,
+    pub(crate) me: Contact,
+    /// This node's position, as the probe estimates it.
+    pub(crate) position: Option<Position>,
+    pub(crate) draining: bool,
+    pub(crate) directory: Directory,
+    pub(crate) attachments: Attachments,
+    /// The owner's policy and limits, as the driver last reported them.
+    pub(crate) policy: Lending,
+    /// The rate limit of each connected peer. Overflow: a further peer counts as not connected.
+    links: BoundedMap<NodeId, Bucket>,
+    /// The reasons for keeping each dialled peer. Bounded by the parts that hold them.
+    interests: BTreeMap<NodeId, BTreeSet<(OverlayId, Interest)>>,
+    /// Number of times that this node has started.
+    boots: u64,
+    /// The last id used in a command to another machine.
+    last_id: u64,
+    /// Number of epochs and generations issued since the start.
+    counter: u64,
+}
+
+/// A reason to keep a connection to a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Interest {
+    /// We are joining its overlay.
+    Join,
+    /// We are asking whether it has a live source.
+    Claim,
+    /// It is a relay node in our plan.
+    RelayNode,
+    /// A plan may use our link to it.
+    Link,
+    /// It roots an overlay in which our sinks miss too many frames.
+    Complaint,
+    /// It roots a service of which we run a replica.
+    Serve,
+    /// It roots a service that we subscribe to.
+    Route,
+    /// It has clients for our replica, and cannot dial us.
+    DialBack,
+    /// It roots an overlay, and must learn that our limits changed.
+    Uplink,
+}
+
+impl Ctx {
+    pub(crate) fn new(config: Config, me: Contact, boots: u64, seed: Seed) -> Self {
+        Self {
+            rng: seed.derive("site", 0).rng(),
+            timers: Timers::new(Timer::capacity(config.overlays_max)),
+            outputs: VecDeque::new(),
+            me,
+            position: None,
+            draining: false,
+            directory: Directory::new(&config.network, config.apps_max),
+            attachments: Attachments::new(config.attachments_max),
+            policy: Lending::default(),
+            links: BoundedMap::new(config.peers.peers_max),
+            interests: BTreeMap::new(),
+            boots,
+            last_id: 0,
+            counter: 0,
+            config,
+        }
+    }
+
+    pub(crate) fn poll_output(&mut self) -> Option<Output<Message, Event>> {
+        self.outputs.pop_front()
+    }
+
+    pub(crate) fn emit(&mut self, event: Event) {
+        self.outputs.push_back(Output::Event(event));
+    }
+
+    pub(crate) fn probe(&mut self, command: opus_probe::Command) {
+        self.emit(Event::Probe(command));
+    }
+
+    pub(crate) fn overlay(&mut self, command: opus_overlay::Command) {
+        self.emit(Event::Overlay(command));
+    }
+
+    pub(crate) fn relay(&mut self, command: opus_relay::Command) {
+        self.emit(Event::Relay(command));
+    }
+
+    /// Adds an entry to the operator's event log.
+    pub(crate) fn log(&mut self, level: &'static str, kind: &'static str, msg: String) {
+        self.emit(Event::Told { level, kind, msg });
+    }
+
+    /// Sends a message with control priority.
+    pub(crate) fn send(&mut self, to: NodeId, message: Message) {
+        let lane = Lane::Control;
+        self.outputs.push_back(Output::Send { to, message, lane });
+    }
+
+    /// Sends a message with bulk priority.
+    pub(crate) fn send_bulk(&mut self, to: NodeId, message: Message) {
+        let lane = Lane::Bulk;
+        self.outputs.push_back(Output::Send { to, message, lane });
+    }
+
+    pub(crate) fn penalise(&mut self, peer: NodeId, offence: Offence) {
+        self.outputs.push_back(Output::Penalise(peer, offence));
+    }
+
+    /// Registers a connection. Returns `false` if it was already known or the table is full.
+    pub(crate) fn connect(&mut self, peer: NodeId) -> bool {
+        let limits = &self.config.peers;
+        let allowance = Bucket::new(limits.messages_per_s, limits.messages_burst);
+        // A dial of a peer that is already connected also reports a connection.
+        !self.is_connected(peer) && self.links.insert(peer, allowance).is_ok()
+    }
+
+    pub(crate) fn disconnect(&mut self, peer: NodeId) {
+        self.links.remove(&peer);
+    }
+
+    /// Charges a message to its sender's rate limit. Returns whether to handle the message.
+    pub(crate) fn admit(&mut self, now: Time, from: NodeId, message: &Message) -> bool {
+        // Peers beyond `peers_max` are ignored without a penalty.
+        let Some(allowance) = self.links.get_mut(&from) else {
+            return false;
+        };
+        let admitted = allowance.take_many(now, message.cost());
+        if !admitted {
+            self.penalise(from, Offence::Flood);
+        }
+        admitted
+    }
+
+    pub(crate) fn is_connected(&self, peer: NodeId) -> bool {
+        self.links.contains_key(&peer)
+    }
+
+    /// Returns all connected peers.
+    pub(crate) fn peers(&self) -> Vec<NodeId> {
+        self.links.keys().copied().collect()
+    }
+
+    /// Returns a random connected peer.
+    pub(crate) fn random_peer(&mut self) -> Option<NodeId> {
+        let count = self.links.len();
+        (count > 0)
+            .then(|| self.rng.random_range(0..count))
+            .and_then(|index| self.links.keys().nth(index).copied())
+    }
+
+    /// Adds an interest in a peer, and dials it if the interest is new or the peer is not
+    /// connected.
+    pub(crate) fn want(&mut self, peer: &Contact, overlay: OverlayId, interest: Interest) {
+        let new = self
+            .interests
+            .entry(peer.id)
+            .or_default()
+            .insert((overlay, interest));
+        if new || !self.is_connected(peer.id) {
+            self.emit(Event::Contact(peer.clone()));
+            self.outputs.push_back(Output::Dial(peer.id));
+        }
+    }
+
+    /// Removes an interest in a peer, and releases the connection after the last one.
+    pub(crate) fn unwant(&mut self, peer: NodeId, overlay: OverlayId, interest: Interest) {
+        let Some(kept) = self.interests.get_mut(&peer) else {
+            return;
+        };
+        if kept.remove(&(overlay, interest)) && kept.is_empty() {
+            self.interests.remove(&peer);
+            self.outputs.push_back(Output::Release(peer));
+        }
+    }
+
+    pub(crate) const fn interests(&self) -> &BTreeMap<NodeId, BTreeSet<(OverlayId, Interest)>> {
+        &self.interests
+    }
+
+    /// Returns a new id for a command to another machine.
+    pub(crate) fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
+    }
+
+    /// Returns a new generation. Generations increase across restarts.
+    pub(crate) fn next_generation(&mut self) -> u64 {
+        self.counter += 1;
+        (self.boots << 32) | self.counter
+    }
+
+    /// Returns a new root epoch. Epochs increase across restarts.
+    pub(crate) fn next_root_epoch(&mut self) -> u64 {
+        self.counter += 1;
+        (self.boots << EPOCH_SHIFT) | self.counter
+    }
+
+    /// Returns a new plan epoch. Epochs increase across restarts.
+    ///
+    /// Frames carry the low 16 bits, where 0 means no plan. These bits start at a different value
+    /// after each restart, because other nodes still hold the previous plans.
+    pub(crate) fn next_plan_epoch(&mut self) -> u64 {
+        let first = self.boots.wrapping_mul(0x9e37) & 0xffff;
+        loop {
+            let epoch = self.next_generation() + first;
+            if epoch & 0xffff != 0 {
+                return epoch;
+            }
+        }
+    }
+
+    /// Returns the first sequence number of local sources, which exceeds those of earlier runs.
+    pub(crate) const fn first_sequence(&self) -> u64 {
+        (self.boots << SEQUENCE_SHIFT) | 1
+    }
+
+    /// Returns whether the owner's policy lets this node work for other nodes in `overlay`.
+    pub(crate) fn carries(&self, overlay: OverlayId) -> bool {
+        self.policy_covers(overlay)
+            && (self.policy.carry == Carry::All || self.attachments.has_own_program(overlay))
+    }
+
+    /// Returns whether the policy allows any work for the application of `overlay`.
+    pub(crate) fn policy_covers(&self, overlay: OverlayId) -> bool {
+        let is_own = || {
+            let known = self.directory.get(overlay);
+            known.is_some_and(|known| self.policy.owners.contains(known.app.signed.owner()))
+        };
+        self.policy.restraint != Restraint::Shed
+            && match self.policy.carry {
+                Carry::Nothing => false,
+                Carry::Own => is_own(),
+                Carry::Attached | Carry::All => true,
+            }
+    }
+}

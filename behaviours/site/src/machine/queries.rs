@@ -1,0 +1,189 @@
+//! Read-only access to the site manager, for the node and the simulator.
+
+use opus_apps::{AppRef, Spec};
+use opus_core::{NodeId, OverlayId, Time};
+use opus_model::audience::Choice;
+use opus_relay::FlowStats;
+
+use super::Site;
+use crate::{
+    apps::KnownApp,
+    command::Refusal,
+    membership::{Membership, Phase},
+    plans::PlanView,
+    policy::{Carry, Duty, Restraint},
+    root::Weighed,
+    summary::Summary,
+    uplink::Shortage,
+    view::{AppRow, AppState, AttachmentRow, MemberView},
+};
+
+impl Site {
+    /// Returns all known applications, ordered by overlay.
+    pub fn apps(&self) -> impl Iterator<Item = AppRow<'_>> {
+        self.ctx.directory.iter().map(|known| self.row(known))
+    }
+
+    /// Finds the application that `app` refers to. The owner may be omitted if the name is unique.
+    ///
+    /// Errors: [`Refusal::NotFound`], [`Refusal::Ambiguous`].
+    pub fn app(&self, app: &AppRef) -> Result<AppRow<'_>, Refusal> {
+        self.ctx.directory.find(app).map(|known| self.row(known))
+    }
+
+    /// Returns the overlay of the application that `app` refers to. Errors: as for [`Site::app`].
+    pub fn overlay_of(&self, app: &AppRef) -> Result<OverlayId, Refusal> {
+        self.ctx.directory.find(app).map(|known| known.app.overlay)
+    }
+
+    /// Returns the spec in force for `overlay`.
+    pub fn spec(&self, overlay: OverlayId) -> Option<&Spec> {
+        self.ctx.directory.spec(overlay)
+    }
+
+    /// Returns the members of `overlay`, ordered by id. Empty unless this node is the root.
+    pub fn members(&self, overlay: OverlayId) -> Vec<MemberView> {
+        let Some(membership) = self.memberships.rooted(overlay) else {
+            return Vec::new();
+        };
+        let members = membership.root.roster.iter().map(|(_, member)| MemberView {
+            contact: member.contact.clone(),
+            role: member.role,
+            state: member.state,
+        });
+        members.collect()
+    }
+
+    /// Returns all local attachments, ordered by id.
+    pub fn attachments(&self) -> Vec<AttachmentRow> {
+        let rows = self
+            .ctx
+            .attachments
+            .iter()
+            .map(|(att, attachment)| AttachmentRow {
+                att,
+                app: attachment.app.clone(),
+                overlay: attachment.overlay,
+                role: attachment.role,
+                state: self.state(attachment.overlay),
+            });
+        rows.collect()
+    }
+
+    /// Returns the state of the application of `overlay` at this node.
+    pub fn state(&self, overlay: OverlayId) -> AppState {
+        let retired = self.spec(overlay).is_some_and(|spec| spec.retired);
+        match self.memberships.get(overlay) {
+            _ if retired => AppState::Retired,
+            Some(membership) if !membership.is_helper() => membership_state(membership),
+            Some(_) | None => AppState::Unattached,
+        }
+    }
+
+    /// Returns this node's parent and children in `overlay`.
+    pub fn edges(&self, overlay: OverlayId) -> Option<(Option<NodeId>, &[NodeId])> {
+        let edges = self.memberships.get(overlay)?.edges();
+        Some((edges.parent, &edges.children))
+    }
+
+    /// Returns why this node takes part in `overlay`, or `None` if it does not.
+    ///
+    /// A root whose source has left counts as [`Duty::Attached`] until it leaves the overlay.
+    // RENAME-PUB duty participation
+    pub fn duty(&self, overlay: OverlayId) -> Option<Duty> {
+        let by_attachment = self.ctx.attachments.participation(overlay);
+        by_attachment.or_else(|| match self.memberships.get(overlay) {
+            Some(membership) if membership.is_helper() => Some(Duty::Plan),
+            Some(_) => Some(Duty::Attached),
+            None => self.assignments.contains(overlay).then_some(Duty::Plan),
+        })
+    }
+
+    /// Returns whether a local program sends into `overlay`, or has sent frames that are still
+    /// draining.
+    pub fn is_source(&self, overlay: OverlayId) -> bool {
+        let membership = self.memberships.get(overlay);
+        membership.is_some_and(|it| it.is_source(&self.ctx))
+    }
+
+    /// Returns whether the owner's policy lets this node work for other nodes in `overlay`: in
+    /// plans, as a helper, and with market slots.
+    pub fn carries(&self, overlay: OverlayId) -> bool {
+        self.ctx.carries(overlay)
+    }
+
+    /// Returns whether applications that this node does not know yet may lease its slots.
+    pub fn carries_any(&self) -> bool {
+        self.ctx.policy.carry == Carry::All && self.restraint() == Restraint::None
+    }
+
+    /// Returns the last reported restriction due to the monthly volume and the memory limit.
+    pub const fn restraint(&self) -> Restraint {
+        self.ctx.policy.restraint
+    }
+
+    /// Returns the trees rooted here in which members lack a parent because of upload limits.
+    pub fn shortages(&self, now: Time) -> Vec<Shortage> {
+        let rooted = self.memberships.iter().filter(|it| it.is_rooted());
+        let shortages = rooted.filter_map(|it| Shortage::of(&self.ctx, now, it, &self.upload));
+        shortages.collect()
+    }
+
+    /// Returns the plan of an overlay rooted here, if it has one.
+    pub fn plan(&self, overlay: OverlayId) -> Option<PlanView> {
+        self.memberships.get(overlay)?.root.planner.as_ref()?.view()
+    }
+
+    /// Returns the latest automatic knob choice for an overlay rooted here.
+    // RENAME-PUB weighed knob_choice
+    pub fn weighed(&self, overlay: OverlayId) -> Option<Weighed> {
+        self.memberships.get(overlay)?.root.knob_choice()
+    }
+
+    /// Returns the utility and cost per second of the second copy, if this node roots an overlay
+    /// with many senders and has enabled it.
+    pub fn second_copy(&self, overlay: OverlayId) -> Option<Choice> {
+        self.memberships.rooted(overlay)?.root.second_copy()
+    }
+
+    /// Returns the status of this site. `flows` are the relay's counters.
+    pub fn summary<'a>(&self, flows: impl IntoIterator<Item = &'a FlowStats>) -> Summary {
+        let mut summary = Summary {
+            slots_offered: self.ctx.config.overlays_max as u64,
+            slots_used: self.memberships.len() as u64,
+            ..Summary::default()
+        };
+        for flow in flows {
+            summary.on_time += flow.on_time;
+            summary.due += flow.on_time + flow.late + flow.lost;
+        }
+        summary
+    }
+
+    fn row<'a>(&self, known: &'a KnownApp) -> AppRow<'a> {
+        let overlay = known.app.overlay;
+        let live = known.root.as_ref().filter(|it| !it.gone);
+        AppRow {
+            app: &known.app,
+            state: self.state(overlay),
+            root: live.map(|it| &it.root),
+            epoch: known.root.as_ref().map_or(0, |it| it.epoch),
+            members: self
+                .memberships
+                .rooted(overlay)
+                .map(|it| it.root.roster.len()),
+        }
+    }
+}
+
+fn membership_state(membership: &Membership) -> AppState {
+    match &membership.phase {
+        Phase::Rooted { draining: true, .. } => AppState::Draining,
+        Phase::Rooted { .. } => AppState::Rooted,
+        _ if membership.takeover.claim().is_some() => AppState::Claiming,
+        Phase::Member { .. } if membership.is_attached() => AppState::Joined,
+        Phase::Member { .. } => AppState::Searching,
+        Phase::Joining { .. } => AppState::Joining,
+        Phase::Waiting => AppState::Waiting,
+    }
+}

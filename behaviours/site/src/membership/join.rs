@@ -1,0 +1,319 @@
+//! Joining an overlay, admitting others as its root, and leaving it.
+
+use opus_apps::{KNOB_MILLI_DEFAULT, Kind, Spec};
+use opus_core::{Contact, NodeId, Time};
+use opus_overlay::{Command, Rate};
+use rand::RngExt;
+
+use super::{Edges, Membership, Phase};
+use crate::{
+    apps::sync,
+    command::Event,
+    ctx::{Ctx, Interest},
+    root,
+    timer::{Timer, backoff, jitter},
+    uplink::UplinkShare,
+    wire::{EPOCH_MAX, JoinRefusal, MemberState, Message, Role, RootNote, SAMPLE_MAX, Uplink},
+};
+
+/// Unanswered joins after which a sender suspects that the root is dead, and starts a claim.
+const UNANSWERED_MAX: u32 = 2;
+
+/// The contents of a [`Message::Join`].
+#[derive(Debug)]
+pub(crate) struct JoinRequest {
+    pub(crate) role: Role,
+    pub(crate) contact: Contact,
+    pub(crate) generation: u64,
+    pub(crate) uplink: Option<Uplink>,
+    pub(crate) stranded: bool,
+}
+
+/// The contents of a [`Message::Welcome`].
+#[derive(Debug)]
+pub(crate) struct Welcome {
+    /// Generation of the join that it answers.
+    pub(crate) generation: u64,
+    pub(crate) epoch: u64,
+    pub(crate) key: [u8; 32],
+    pub(crate) members: Vec<Contact>,
+    pub(crate) rate: Option<Rate>,
+}
+
+impl Membership {
+    /// Asks the root for admission, and schedules a retry with exponential backoff. Returns whether
+    /// so many joins went unanswered that the root may be dead.
+    pub(crate) fn request_admission(&mut self, ctx: &mut Ctx, now: Time) -> bool {
+        let unit = ctx.rng.random();
+        let Phase::Joining { root, tries, .. } = &mut self.phase else {
+            return false;
+        };
+        // The root may have announced a new address under the same epoch.
+        if let Some(known) = ctx.directory.root(self.overlay)
+            && known.root.id == root.id
+        {
+            root.clone_from(&known.root);
+        }
+        let wait = backoff(ctx.config.join.retry_min, ctx.config.join.retry_max, *tries);
+        *tries = tries.saturating_add(1);
+        let is_unanswered = *tries > UNANSWERED_MAX && !self.takeover.has_overridden(now, root.id);
+        ctx.timers
+            .set(Timer::Join(self.overlay), now + jitter(wait, unit));
+        ctx.want(root, self.overlay, Interest::Join);
+        let root = root.id;
+        if ctx.is_connected(root) {
+            self.send_join(ctx, root);
+        }
+        is_unanswered
+    }
+
+    /// Sends a join with a new generation.
+    pub(crate) fn send_join(&mut self, ctx: &mut Ctx, root: NodeId) {
+        self.reports.set_generation(ctx.next_generation());
+        self.repeat_join(ctx, root);
+    }
+
+    /// Sends a join with the current generation, so the root keeps this member's state.
+    fn repeat_join(&mut self, ctx: &mut Ctx, root: NodeId) {
+        let uplink = self.uplink(ctx);
+        self.share.reports.mark_reported(uplink);
+        let join = Message::Join {
+            overlay: self.overlay,
+            role: self.role(),
+            contact: ctx.me.clone(),
+            generation: self.reports.generation(),
+            uplink,
+            stranded: self.share.reports.is_stranded(),
+        };
+        ctx.send(root, join);
+    }
+
+    /// Returns to the joining phase after a change of role, keeping the edges. Returns `false` if
+    /// there is no other root to ask.
+    pub(crate) fn restart_join(&mut self, ctx: &mut Ctx) -> bool {
+        self.registration.role_since = ctx.next_generation();
+        match &self.phase {
+            Phase::Member { root, epoch } | Phase::Joining { root, epoch, .. } => {
+                self.phase = Phase::Joining {
+                    root: root.clone(),
+                    epoch: *epoch,
+                    tries: 0,
+                };
+                true
+            }
+            Phase::Waiting | Phase::Rooted { .. } => false,
+        }
+    }
+
+    /// Returns whether the join with `generation` stated our current role.
+    pub(crate) const fn is_current_join(&self, generation: u64) -> bool {
+        generation >= self.registration.role_since
+    }
+
+    /// Cancels the retries of a join, and releases the connection to the root.
+    pub(crate) fn stop_joining(&self, ctx: &mut Ctx) {
+        ctx.timers.clear(Timer::Join(self.overlay));
+        if let Some(root) = self.joining_at() {
+            ctx.unwant(root.id, self.overlay, Interest::Join);
+        }
+    }
+
+    /// Reports changed restrictions to the root, which is dialled if necessary.
+    pub(crate) fn report_uplink(&mut self, ctx: &mut Ctx) {
+        let is_due = self.share.reports.is_outdated(self.uplink(ctx))
+            && self.is_attached()
+            && !self.is_helper();
+        let Some(root) = self.admitted_by().filter(|_| is_due).cloned() else {
+            self.share.reports.release_root(ctx, self.overlay);
+            return;
+        };
+        self.share.reports.dial_root(ctx, self.overlay, &root);
+        if ctx.is_connected(root.id) {
+            self.repeat_join(ctx, root.id);
+        }
+    }
+
+    /// Handles a parent search that failed because of the members' limits.
+    pub(crate) fn on_no_child_slot(&mut self, ctx: &mut Ctx) {
+        let Some(root) = self.admitted_by().map(|root| root.id) else {
+            return;
+        };
+        self.share.reports.on_search_failed();
+        if !self.share.reports.is_stranded() || self.is_helper() {
+            return;
+        }
+        if self.share.reports.is_newly_stranded() {
+            let what = "finds no parent: the limits of the members leave no free child slot";
+            self.log(ctx, "warn", what);
+        }
+        if ctx.is_connected(root) {
+            self.send_join(ctx, root);
+        }
+    }
+
+    /// At the root: adds a node to the roster. The caller completes the welcome with the rate.
+    pub(crate) fn admit(
+        &mut self,
+        ctx: &mut Ctx,
+        now: Time,
+        join: JoinRequest,
+    ) -> Result<Welcome, JoinRefusal> {
+        let (&Phase::Rooted { epoch, .. }, Some(key)) = (&self.phase, self.key()) else {
+            return Err(JoinRefusal::NotRoot);
+        };
+        let (id, role, generation) = (join.contact.id, join.role, join.generation);
+        let spec = ctx.directory.spec(self.overlay);
+        let is_unicast = spec.is_some_and(|spec| spec.kind == Kind::Unicast);
+        let roster = &mut self.root.roster;
+        if is_unicast && roster.iter().any(|(other, _)| other != id) {
+            return Err(JoinRefusal::Taken);
+        }
+        let changed = roster
+            .enter(join.contact, role, generation, now)
+            .ok_or(JoinRefusal::Full)?;
+        roster.note_uplink(now, id, join.uplink, join.stranded);
+        if is_unicast {
+            // A report must not restore the previous sink next to the new one.
+            roster.forget_missing();
+        }
+        let mut members = roster.sample(id, &mut ctx.rng);
+        // Helpers come first, because a newcomer behind a router may reach no other member.
+        members.splice(
+            0..0,
+            self.helper_search
+                .helpers_among(&self.edges.children)
+                .cloned(),
+        );
+        members.truncate(SAMPLE_MAX);
+        self.request_root_helper(ctx);
+        if changed {
+            self.emit_member(ctx, id, role, MemberState::Joining);
+        }
+        // A member may have started or stopped sending without a change of state.
+        self.update_senders(ctx);
+        Ok(Welcome {
+            generation,
+            epoch,
+            key,
+            members,
+            rate: None,
+        })
+    }
+
+    /// Announces this node as the root, with an epoch above all known ones.
+    pub(crate) fn announce_root(&mut self, ctx: &mut Ctx) {
+        let known = ctx.directory.root(self.overlay).map_or(0, |it| it.epoch);
+        let epoch = ctx.next_root_epoch().max(known + 1).min(EPOCH_MAX);
+        self.phase = Phase::Rooted {
+            epoch,
+            draining: false,
+        };
+        self.spread_own_root(ctx, epoch, false);
+        let msg = format!("this node roots {}, epoch {epoch}", self.app);
+        ctx.log("info", "overlay", msg);
+    }
+
+    /// Announces that this root has withdrawn. Returns `false` if this node is not the root.
+    pub(crate) fn announce_withdrawal(&self, ctx: &mut Ctx) -> bool {
+        let Phase::Rooted { epoch, .. } = self.phase else {
+            return false;
+        };
+        self.spread_own_root(ctx, epoch, true);
+        true
+    }
+
+    /// At the root: announces this node's new address.
+    pub(crate) fn announce_address(&self, ctx: &mut Ctx) {
+        let known = ctx.directory.root(self.overlay);
+        if let Some(mut announcement) = known.filter(|it| it.root.id == ctx.me.id).cloned() {
+            announcement.root = ctx.me.clone();
+            announcement.revision = announcement.revision.saturating_add(1);
+            sync::spread_root(ctx, None, &announcement);
+        }
+    }
+
+    fn spread_own_root(&self, ctx: &mut Ctx, epoch: u64, gone: bool) {
+        let announcement = RootNote {
+            overlay: self.overlay,
+            root: ctx.me.clone(),
+            epoch,
+            gone,
+            revision: 0,
+        };
+        sync::spread_root(ctx, None, &announcement);
+    }
+
+    /// Records the root of the tree. Returns the command that makes the overlay machine join the
+    /// tree or switch to that root.
+    pub(crate) fn set_tree_root(&mut self, ctx: &mut Ctx, root: &Contact) -> Command {
+        let (id, overlay, root) = (ctx.next_id(), self.overlay, root.clone());
+        if self.registration.tree_root.replace(root.clone()).is_some() {
+            return Command::Reroot { overlay, root };
+        }
+        self.registration.join_id = id;
+        Command::Join {
+            id,
+            overlay,
+            root,
+            kind: overlay_kind(ctx.directory.spec(overlay)),
+            cap: ctx.config.cap,
+        }
+    }
+
+    /// Passes members to the overlay machine and the address book. `near` marks them as nearby.
+    pub(crate) fn introduce(&self, ctx: &mut Ctx, members: Vec<Contact>, near: bool) {
+        if members.is_empty() || !self.is_in_tree() {
+            return;
+        }
+        for contact in &members {
+            ctx.emit(Event::Contact(contact.clone()));
+        }
+        ctx.overlay(Command::Introduce {
+            overlay: self.overlay,
+            members,
+            near,
+        });
+    }
+
+    /// Sets the overlay's knob if this node is the root. Attachments are not affected.
+    pub(crate) fn set_knob(&self, ctx: &mut Ctx, knob_milli: u32) {
+        if self.is_rooted() {
+            root::set_knob(ctx, self.overlay, knob_milli);
+        }
+    }
+
+    /// Leaves the tree and closes the overlay in the relay. Returns the former edges.
+    ///
+    /// The membership remains, so that local programs can wait for the next root.
+    pub(crate) fn leave_tree(&mut self, ctx: &mut Ctx) -> Edges {
+        let overlay = self.overlay;
+        self.report_leaving(ctx);
+        self.root.end_plan(ctx, overlay);
+        self.helper_search.stop(ctx, overlay);
+        self.share.reports.release_root(ctx, overlay);
+        self.share = UplinkShare::default();
+        self.delivery.reset(ctx, overlay);
+        self.reports.clear();
+        ctx.timers.clear(Timer::Report(overlay));
+        ctx.timers.clear(Timer::Flush(overlay));
+        let id = ctx.next_id();
+        if self.registration.tree_root.take().is_some() {
+            ctx.overlay(Command::Leave { id, overlay });
+        }
+        if self.registration.relay.take().is_some() {
+            ctx.relay(opus_relay::Command::Close { overlay });
+        }
+        std::mem::take(&mut self.edges)
+    }
+}
+
+/// Returns the topology that an application needs, or a tree if its spec is unknown.
+fn overlay_kind(spec: Option<&Spec>) -> opus_overlay::Kind {
+    let alpha_milli = spec.map_or(KNOB_MILLI_DEFAULT, Spec::knob_milli);
+    match spec.map(|spec| spec.kind) {
+        Some(Kind::MultiSender | Kind::Service) => opus_overlay::Kind::Spanner {
+            k_milli: alpha_milli,
+        },
+        Some(Kind::Multicast | Kind::Unicast) | None => opus_overlay::Kind::Last { alpha_milli },
+    }
+}

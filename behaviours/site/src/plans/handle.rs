@@ -1,0 +1,97 @@
+//! The parts of the site manager that plans work on.
+
+use std::time::Duration;
+
+use opus_core::{NodeId, OverlayId};
+use opus_model::Class;
+
+use super::assignments::Assignments;
+use crate::{cell::Cell, ctx::Ctx, membership::Memberships, policy::Restraint, uplink::Upload};
+
+/// Handles the inputs that concern plans, borrowing the parts that they involve.
+///
+/// A root is also a relay node of its own plan, so both roles share this handle.
+#[derive(Debug)]
+pub(crate) struct Plans<'a> {
+    pub(super) ctx: &'a mut Ctx,
+    pub(super) memberships: &'a mut Memberships,
+    pub(super) assignments: &'a mut Assignments,
+    pub(super) upload: &'a Upload,
+    pub(super) cell: &'a Cell,
+}
+
+impl<'a> Plans<'a> {
+    pub(crate) fn new(
+        ctx: &'a mut Ctx,
+        memberships: &'a mut Memberships,
+        assignments: &'a mut Assignments,
+        upload: &'a Upload,
+        cell: &'a Cell,
+    ) -> Self {
+        Self {
+            ctx,
+            memberships,
+            assignments,
+            upload,
+            cell,
+        }
+    }
+
+    /// Returns the promised reliability and the deadline of an overlay that a plan can improve.
+    pub(super) fn promise(&self, overlay: OverlayId) -> Option<(f64, Duration)> {
+        // With many senders, each node chooses its own eager peers instead.
+        let spec = self
+            .ctx
+            .directory
+            .spec(overlay)
+            .filter(|spec| !spec.has_many())?;
+        let Class::Timed { deadline } = spec.class() else {
+            return None;
+        };
+        // A source whose tree uses its whole uplink has no capacity for a plan.
+        let is_own = self
+            .memberships
+            .get(overlay)
+            .is_some_and(|it| it.feeds_own_tree(self.ctx));
+        let is_saturated = is_own && self.link_budget(overlay, self.ctx.me.id, None) == 0;
+        (spec.sla.reliability > 0.0 && !is_saturated).then_some((spec.sla.reliability, deadline))
+    }
+
+    /// Returns the number of links on which this node may send the frames of a plan.
+    ///
+    /// `rate` is the stream's bytes per second as the root reports them.
+    pub(super) fn link_budget(&self, overlay: OverlayId, root: NodeId, rate: Option<u64>) -> usize {
+        let is_new_work = !self.assignments.contains(overlay);
+        let is_restrained = is_new_work && self.ctx.policy.restraint == Restraint::NoNewWork;
+        if root != self.ctx.me.id && (is_restrained || !self.ctx.carries(overlay)) {
+            return 0;
+        }
+        let Some(spare) = self
+            .upload
+            .spare()
+            .filter(|_| self.is_metered(overlay, root))
+        else {
+            return usize::MAX;
+        };
+        let others = self
+            .assignments
+            .active()
+            .filter(|&(other, it)| other != overlay && self.is_metered(other, it.root));
+        let taken = others.map(|(other, it)| {
+            it.rate.unwrap_or(0).max(self.upload.rate(other)) * it.primary_links as u64
+        });
+        let spare = spare.saturating_sub(taken.sum());
+        let links = spare.checked_div(rate.unwrap_or(0).max(self.upload.rate(overlay)));
+        links.map_or(usize::MAX, |links| {
+            usize::try_from(links).unwrap_or(usize::MAX)
+        })
+    }
+
+    /// Returns whether the frames of a plan count against the upload limit.
+    fn is_metered(&self, overlay: OverlayId, root: NodeId) -> bool {
+        match self.memberships.get(overlay) {
+            Some(membership) => membership.is_metered(self.ctx),
+            None => !self.ctx.policy.exempt.contains(&root),
+        }
+    }
+}

@@ -1,0 +1,248 @@
+//! The inputs of a relay node, which may be the root itself, and of a sink.
+//!
+//! A node takes part in a plan only as far as its owner's policy and limits allow. It reports only
+//! as many links as it can feed, so no plan gives it more. A node that can feed none replies with a
+//! refusal. Roots of earlier releases would read any reply as consent, and make all their relay
+//! nodes probe this one. They get no reply, and give up after 5 s.
+
+use std::time::Duration;
+
+use opus_core::{NodeId, Offence, OverlayId, Time};
+use opus_probe::{
+    outage::Prior,
+    state::{Chance, LinkStates},
+};
+use opus_relay::{Command, FlowId, Install, InstallError};
+
+use super::handle::Plans;
+use crate::wire::{Enlistment, Message, NAMED_MAX, PEERS_MAX};
+
+/// Maximum prior loss and outage probability that a root may set. The probe applies the prior to
+/// the links that it reports to all roots.
+const PRIOR_MAX: f64 = 0.05;
+/// Maximum number of monitored links for an overlay that this node is not a member of. The probe
+/// monitors 64 in total.
+const EXTERNAL_LINKS_MAX: usize = 8;
+
+impl Plans<'_> {
+    /// Handles a root's request to relay its frames.
+    pub(crate) fn on_enlist(
+        &mut self,
+        now: Time,
+        from: NodeId,
+        overlay: OverlayId,
+        enlistment: &Enlistment,
+    ) {
+        let directory = &self.ctx.directory;
+        let is_root = directory
+            .live_root(overlay)
+            .is_some_and(|it| it.root.id == from);
+        let Some(spec) = directory
+            .spec(overlay)
+            .filter(|_| is_root && !self.ctx.draining)
+        else {
+            return;
+        };
+        let class = spec.class();
+        let is_external = !self.is_open_as_member(overlay);
+        let rate = enlistment.rate.map(u64::from);
+        let links = self.link_budget(overlay, from, rate);
+        if !self.assignments.accepts(overlay, is_external) || links == 0 {
+            self.refuse(now, overlay, from, rate.is_some());
+            return;
+        }
+        if is_external {
+            self.ctx.relay(Command::Open {
+                overlay,
+                class,
+                key: *enlistment.key,
+            });
+            self.ctx.relay(Command::Root {
+                overlay,
+                source: from,
+            });
+        }
+        if let Some([loss, outage]) = enlistment.prior {
+            let chance = |billionths| Chance::of_billionths(billionths).get().min(PRIOR_MAX);
+            let prior = Prior {
+                loss: chance(loss),
+                outage: chance(outage),
+            };
+            self.ctx.probe(opus_probe::Command::Prior(prior));
+        }
+        let links_max = if is_external {
+            EXTERNAL_LINKS_MAX
+        } else {
+            PEERS_MAX
+        };
+        let peers = &enlistment.peers[..links_max.min(links).min(enlistment.peers.len())];
+        self.assignments
+            .renew(self.ctx, now, overlay, from, rate, is_external);
+        self.assignments.monitor(self.ctx, now, overlay, peers);
+
+        // Only a member suggests nodes of its cell. The root knows which of them are members too.
+        let is_member = self.memberships.get(overlay).is_some();
+        let mut mates = self.cell.contacts();
+        mates.truncate(if is_member { NAMED_MAX } else { 0 });
+        let place = self.ctx.position;
+        if from == self.ctx.me.id {
+            self.on_enlisted(from, overlay, place, mates);
+        } else {
+            let reply = Message::Enlisted {
+                overlay,
+                place,
+                mates,
+                refused: false,
+            };
+            self.ctx.send(from, reply);
+        }
+    }
+
+    /// Installs this node's part of a plan, or sends a refusal if it exceeds the link budget.
+    pub(crate) fn on_install(&mut self, now: Time, from: NodeId, part: Box<Install>) {
+        if part.flow.source != from {
+            // The relay would refuse it too, but would fill the log with warnings.
+            self.ctx.penalise(from, Offence::Forged);
+            return;
+        }
+        let (overlay, primary_links) = (part.flow.overlay, part.hot.0.len());
+        let rate = self.assignments.rate(overlay);
+        if self.link_budget(overlay, from, rate) < primary_links.max(1) {
+            self.refuse(now, overlay, from, rate.is_some());
+            return;
+        }
+        self.assignments.set_primary_links(overlay, primary_links);
+        self.ctx.relay(Command::Install { signer: from, part });
+    }
+
+    /// Handles the local relay's result of installing a part.
+    pub(crate) fn on_own_install(
+        &mut self,
+        flow: FlowId,
+        epoch: u64,
+        refused: Option<&InstallError>,
+    ) {
+        let is_own = flow.source == self.ctx.me.id;
+        if let Some(why) = refused {
+            if let Some(membership) = self.memberships.get(flow.overlay) {
+                membership.log(
+                    self.ctx,
+                    "warn",
+                    &format!("does not follow its plan here: {why}"),
+                );
+            }
+            if is_own {
+                self.if_planning(flow.overlay, |it, _| it.on_own_part_lost(epoch));
+            }
+        } else if is_own {
+            self.on_installed(flow.source, flow, epoch);
+        } else {
+            self.ctx
+                .send(flow.source, Message::Installed { flow, epoch });
+        }
+    }
+
+    /// Passes the probe's link states to the relay, which needs the delays, and to the roots.
+    pub(crate) fn on_own_links(&mut self, now: Time, states: &LinkStates) {
+        self.assignments.set_slot(now, states.slot);
+        for link in &states.links.0 {
+            let (peer, one_way) = (link.to, Duration::from_micros(link.delay.mean_us.into()));
+            self.ctx.relay(Command::Delay { peer, one_way });
+        }
+        for root in self.assignments.roots() {
+            if root == self.ctx.me.id {
+                self.on_links(now, root, states);
+            } else if self.ctx.is_connected(root) {
+                let states = Box::new(states.clone());
+                self.ctx.send(root, Message::Links { states });
+            }
+        }
+    }
+
+    /// Records the delivery to local sinks. The root receives the counts if this node is in its
+    /// plan, or misses too many frames.
+    pub(super) fn on_received(&mut self, now: Time, overlay: OverlayId, due: u64, on_time: u64) {
+        let promise = self.promise(overlay);
+        let Some(membership) = self.memberships.get_mut(overlay) else {
+            return;
+        };
+        let Some(root) = membership.admitted_by().cloned() else {
+            return;
+        };
+        let delivery = &mut membership.delivery;
+        delivery.record(now, due, on_time);
+        let Some((target, _)) = promise else {
+            return;
+        };
+        let is_planned = self.assignments.contains(overlay);
+        let complains = !is_planned && delivery.is_below(target);
+        delivery.set_complaint(self.ctx, overlay, complains.then_some(&root));
+        if (is_planned || complains) && self.ctx.is_connected(root.id) {
+            self.ctx.send(
+                root.id,
+                Message::Served {
+                    overlay,
+                    due,
+                    on_time,
+                },
+            );
+        }
+    }
+
+    /// Resigns from the plans that the policy or the limits no longer allow.
+    pub(crate) fn review_assignments(&mut self, now: Time) {
+        let others = self
+            .assignments
+            .active()
+            .filter(|(_, it)| it.root != self.ctx.me.id);
+        let others: Vec<_> = others
+            .map(|(overlay, it)| (overlay, it.root, it.rate, it.primary_links))
+            .collect();
+        for (overlay, root, rate, primary_links) in others {
+            if self.link_budget(overlay, root, rate) < primary_links.max(1) {
+                self.refuse(now, overlay, root, rate.is_some());
+            }
+        }
+    }
+
+    /// Resigns from an assignment, and sends a refusal if the root `understands` it.
+    fn refuse(&mut self, now: Time, overlay: OverlayId, root: NodeId, understands: bool) {
+        self.assignments.resign(self.ctx, now, overlay, root);
+        if understands && self.ctx.is_connected(root) {
+            let refusal = Message::Enlisted {
+                overlay,
+                place: None,
+                mates: Vec::new(),
+                refused: true,
+            };
+            self.ctx.send(root, refusal);
+        }
+    }
+
+    /// Ends the assignments whose lease has expired.
+    pub(crate) fn expire_assignments(&mut self, now: Time) {
+        for overlay in self.assignments.expired(now) {
+            self.end_assignment(overlay);
+        }
+        self.assignments.schedule_expiry(self.ctx);
+    }
+
+    /// Ends all assignments, because the node is about to stop.
+    pub(crate) fn end_assignments(&mut self) {
+        for overlay in self.assignments.overlays() {
+            self.end_assignment(overlay);
+        }
+    }
+
+    pub(crate) fn end_assignment(&mut self, overlay: OverlayId) {
+        let is_member = self.is_open_as_member(overlay);
+        self.assignments.end(self.ctx, overlay, is_member);
+    }
+
+    /// Returns whether a membership keeps the overlay open in the relay.
+    fn is_open_as_member(&self, overlay: OverlayId) -> bool {
+        self.memberships
+            .get(overlay)
+            .is_some_and(|it| it.key().is_some())
+    }
+}

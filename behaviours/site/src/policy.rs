@@ -1,0 +1,85 @@
+//! The owner's policy and limits on work for other nodes.
+
+use std::collections::BTreeSet;
+
+use opus_core::NodeId;
+
+/// The applications that a node works for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Carry {
+    /// Forwards for no other node.
+    Nothing,
+    /// As [`Carry::Attached`], for the applications of [`Lending::owners`] only.
+    Own,
+    /// Forwards for applications that have a local program.
+    Attached,
+    /// Forwards for any application.
+    #[default]
+    All,
+}
+
+impl Carry {
+    /// The names in the configuration, from the most generous policy to the least.
+    pub const NAMES: [&'static str; 4] = ["all", "attached", "own", "nothing"];
+
+    /// The policy with this name.
+    pub fn parse(name: &str) -> Option<Self> {
+        let all = [Self::All, Self::Attached, Self::Own, Self::Nothing];
+        all.into_iter().find(|carry| carry.name() == name)
+    }
+
+    /// The name in the configuration.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::All => "all",
+            Self::Attached => "attached",
+            Self::Own => "own",
+            Self::Nothing => "nothing",
+        }
+    }
+}
+
+/// Restriction on work for other nodes when the monthly volume or the memory is nearly exhausted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Restraint {
+    /// No restriction.
+    #[default]
+    None,
+    /// Current work continues; new work for others is refused.
+    NoNewWork,
+    /// Children are handed over, and all other work for others ends.
+    Shed,
+}
+
+/// The owner's policy and the node's spare capacity. The driver reports it about once a second.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Lending {
+    /// The applications that the node works for.
+    pub carry: Carry,
+    /// Public keys of the owners that [`Carry::Own`] covers.
+    pub owners: BTreeSet<[u8; 32]>,
+    /// Upload limit in bytes per second, headers included; `None`: no limit.
+    pub up_limit: Option<u64>,
+    /// Whether `up_limit` is only the default of the node's profile. The owner chose no limit then,
+    /// and the node applies it only to streams that flow.
+    pub up_is_default: bool,
+    /// Connected peers whose traffic does not count against `up_limit`: on loopback, or in the
+    /// local network under a default limit.
+    pub exempt: BTreeSet<NodeId>,
+    /// Recent upload that counts against the limit, bytes per second.
+    pub up_used: u64,
+    /// Restriction due to the monthly volume and the memory limit.
+    pub restraint: Restraint,
+}
+
+/// The reason why a node takes part in an overlay.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+// RENAME-PUB Duty Participation
+pub enum Duty {
+    /// A program of the node's owner is attached.
+    Attached,
+    /// The node relays for a plan of another node, or is a helper.
+    Plan,
+    /// A component that runs in a slot of the market is attached.
+    Slots,
+}

@@ -1,0 +1,171 @@
+//! Subscriptions to the replica list: from a node to its agent, and from the agent to the root.
+
+use std::time::Duration;
+
+use opus_apps::Kind;
+use opus_core::{NodeId, OverlayId, Time};
+use opus_model::Position;
+
+use super::{
+    router::{Router, SETTLE_TIME},
+    wire::RouteMessage,
+};
+use crate::{command::Event, ctx::Interest};
+
+/// Lifetime of a cached list without a reply from upstream. A root can fail together with all its
+/// possible successors, and no message reports that.
+const CACHE_TTL: Duration = Duration::from_secs(20);
+
+impl Router<'_> {
+    /// Subscribes to a service for this node's clients.
+    pub(crate) fn subscribe(&mut self, now: Time, overlay: OverlayId, lookups_per_s: f32) {
+        let rate = if lookups_per_s.is_finite() {
+            lookups_per_s.max(0.0)
+        } else {
+            0.0
+        };
+        let Some(route) = self.route(now, overlay, true) else {
+            return;
+        };
+        if route.subscribe_local(now, rate) {
+            self.subscribe_upstream(now, overlay);
+            self.emit_replicas(overlay);
+        }
+        self.schedule_refresh(now);
+    }
+
+    /// Subscribes at the cell's agent, or at the root if this node is the agent or cannot reach it.
+    pub(super) fn subscribe_upstream(&mut self, now: Time, overlay: OverlayId) {
+        let (me, place) = (self.ctx.me.id, self.ctx.position);
+        let root = self
+            .ctx
+            .directory
+            .live_root(overlay)
+            .map(|it| it.root.clone());
+        let agent = self
+            .cell
+            .agent()
+            .filter(|&agent| agent != me && self.ctx.is_connected(agent));
+        let Some(route) = self.services.routes.get_mut(&overlay) else {
+            return;
+        };
+        let root_id = root.as_ref().map(|root| root.id);
+        let is_root = root_id == Some(me);
+        let upstream = agent.or(root_id).filter(|_| !is_root);
+        if let Some(upstream) = upstream {
+            // Lookups would be counted in a loop if two nodes subscribed to each other.
+            route.unsubscribe(upstream);
+        }
+        if !route.is_wanted() {
+            return;
+        }
+        let asks = route.lookups_per_s();
+        // Without a root, either no replica is left or a successor will appear shortly.
+        let ttl = if root.is_some() {
+            CACHE_TTL
+        } else {
+            SETTLE_TIME
+        };
+        if route.expire_cache(now, ttl) {
+            self.push_replicas(now, overlay);
+        }
+        let (Some(root), Some(route)) = (root, self.services.routes.get_mut(&overlay)) else {
+            return;
+        };
+        let former_upstream = std::mem::replace(&mut route.upstream, upstream);
+        let dialled = (agent.is_none() && !is_root).then_some(root.id);
+        let before = std::mem::replace(&mut route.dialled, dialled);
+        if let Some(before) = before.filter(|_| before != dialled) {
+            self.ctx.unwant(before, overlay, Interest::Route);
+        }
+        if dialled.is_some() {
+            self.ctx.want(&root, overlay, Interest::Route);
+        }
+        if let Some(former) = former_upstream
+            && former_upstream != upstream
+            && self.ctx.is_connected(former)
+        {
+            // Reset our rate there, or the root would count our lookups twice.
+            self.send(former, overlay, RouteMessage::Find { place, asks: 0.0 });
+        }
+        if let Some(upstream) = upstream.filter(|&it| self.ctx.is_connected(it)) {
+            self.send(upstream, overlay, RouteMessage::Find { place, asks });
+        }
+    }
+
+    /// Handles a subscription. The root accepts any node, and other nodes accept their cell.
+    pub(super) fn on_subscription(
+        &mut self,
+        now: Time,
+        from: NodeId,
+        overlay: OverlayId,
+        position: Option<Position>,
+        lookups_per_s: f32,
+    ) {
+        let (is_root, settled) = (self.is_root(overlay), self.is_settled(now, overlay));
+        let spec = self.ctx.directory.spec(overlay);
+        let is_service = spec.is_some_and(|spec| spec.kind == Kind::Service && !spec.retired);
+        if !is_service || (!is_root && !self.cell.contains(from)) {
+            if let Some(route) = self.services.routes.get_mut(&overlay) {
+                route.unsubscribe(from);
+            }
+            return;
+        }
+        let Some(route) = self.route(now, overlay, false) else {
+            return;
+        };
+        route.subscribe(now, from, position, lookups_per_s);
+        if is_root || (route.upstream.is_some() && route.has_cache()) {
+            let reply = RouteMessage::Found {
+                replicas: route.best(position),
+                need: route.need(),
+                settled,
+            };
+            self.send(from, overlay, reply);
+        } else if route.upstream.is_none() {
+            self.subscribe_upstream(now, overlay);
+        }
+        self.schedule_refresh(now);
+    }
+
+    /// Pushes the replica list to all subscribers and to this node, within the rate limit.
+    pub(super) fn push_replicas(&mut self, now: Time, overlay: OverlayId) {
+        let settled = self.is_settled(now, overlay);
+        let Some(route) = self.services.routes.get_mut(&overlay) else {
+            return;
+        };
+        if !route.take_push() {
+            return;
+        }
+        let need = route.need();
+        let lists: Vec<_> = route
+            .subscribers()
+            .map(|(to, position)| (to, route.best(position)))
+            .collect();
+        for (to, replicas) in lists {
+            self.send(
+                to,
+                overlay,
+                RouteMessage::Found {
+                    replicas,
+                    need,
+                    settled,
+                },
+            );
+        }
+        self.emit_replicas(overlay);
+    }
+
+    /// Emits the replica list if this node has clients for the service.
+    pub(super) fn emit_replicas(&mut self, overlay: OverlayId) {
+        let route = self.services.routes.get(&overlay);
+        if let Some(route) = route.filter(|route| route.has_local_clients()) {
+            let (replicas, need) = (route.best(self.ctx.position), route.need());
+            self.ctx.emit(Event::Replicas {
+                overlay,
+                replicas,
+                need,
+            });
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Messages about the replicas of a service.
+
+use opus_core::{Contact, Malformed, NodeId};
+use opus_model::Position;
+use serde::{Deserialize, Serialize};
+
+use super::{REPLICAS_MAX, Replica};
+
+/// Maximum plausible rate of lookups or requests, per second.
+const RATE_MAX: f32 = 1e9;
+
+/// A message about the replicas of one service.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum RouteMessage {
+    /// To the root: the status of the sender's replica and its requests per second, or `None` if it
+    /// has stopped accepting clients.
+    Serve(Option<(Replica, Option<f32>)>),
+    /// To the cell's agent or the root: subscribes to the replica list. The receiver replies
+    /// immediately and after each change, as long as the sender repeats this every few seconds.
+    Find {
+        /// The sender's position.
+        place: Option<Position>,
+        /// Lookups per second at the sender and its subscribers.
+        asks: f32,
+    },
+    /// Reply to `Find`.
+    Found {
+        /// The best replicas for the subscriber, at most `REPLICAS_MAX`.
+        replicas: Vec<Replica>,
+        /// Slots needed for one lookup per second.
+        need: f32,
+        /// Whether the list is complete. A new root does not know all replicas yet.
+        settled: bool,
+    },
+    /// Forwarded to a replica: asks it to dial a node that has clients for it but cannot dial it.
+    Meet {
+        /// The replica's node.
+        replica: NodeId,
+        /// The node to dial.
+        guest: Contact,
+    },
+}
+
+impl RouteMessage {
+    /// Rejects or clamps invalid values from a peer.
+    pub(crate) fn check(&mut self) -> Result<(), Malformed> {
+        match self {
+            Self::Serve(None) => Ok(()),
+            Self::Meet { guest, .. } => guest.check(),
+            Self::Serve(Some((replica, served))) => {
+                *served = served.map(rate);
+                replica.check()
+            }
+            Self::Find { place, asks } => {
+                *place = place.map(Position::clamped);
+                *asks = rate(*asks);
+                Ok(())
+            }
+            Self::Found { replicas, need, .. } => {
+                if replicas.len() > REPLICAS_MAX {
+                    return Err(Malformed::Invalid("list too long"));
+                }
+                *need = rate(*need);
+                replicas.iter_mut().try_for_each(Replica::check)
+            }
+        }
+    }
+}
+
+/// Clamps a rate to the valid range.
+const fn rate(value: f32) -> f32 {
+    if value.is_nan() {
+        0.0
+    } else {
+        value.clamp(0.0, RATE_MAX)
+    }
+}

@@ -1,0 +1,78 @@
+//! Timers of the site manager, with jitter and backoff.
+
+use std::time::Duration;
+
+use opus_core::OverlayId;
+
+/// Number of [`Timer`] variants that exist once per overlay, and once per node.
+const TIMERS_PER_OVERLAY: usize = 7;
+const TIMERS_PER_NODE: usize = 6;
+/// Maximum number of doublings in a backoff. Any configured maximum is reached earlier.
+const DOUBLINGS_MAX: u32 = 16;
+
+/// A timer of the site manager. The order of the variants breaks ties between equal deadlines.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Timer {
+    /// Send a digest to a random peer.
+    Sync,
+    /// Expire lost children and silent members.
+    Sweep,
+    /// Retry measurements that the probe refused.
+    Measure,
+    /// Send our list of overlays to the cell's agent.
+    Cell,
+    /// Retry a join.
+    Join(OverlayId),
+    /// The contested root did not reply.
+    Claim(OverlayId),
+    /// Report our own state.
+    Report(OverlayId),
+    /// Send batched reports to the parent.
+    Flush(OverlayId),
+    /// The drain time after the source detached has passed.
+    Drain(OverlayId),
+    /// Request a helper, because there is still no parent.
+    Help(OverlayId),
+    /// Maintain the plan of an overlay rooted here.
+    Plan(OverlayId),
+    /// Expire relay assignments.
+    Assignments,
+    /// Refresh replica registrations and subscriptions.
+    Routes,
+}
+
+impl Timer {
+    /// Returns the number of timers that a site with `overlays` memberships can have.
+    pub(crate) const fn capacity(overlays: usize) -> usize {
+        TIMERS_PER_OVERLAY * overlays + TIMERS_PER_NODE
+    }
+
+    /// Returns the reason that a deadline shows to the driver.
+    pub(crate) const fn label(self) -> &'static str {
+        match self {
+            Self::Sync => "sync",
+            Self::Sweep => "sweep",
+            Self::Measure => "measure",
+            Self::Cell => "cell",
+            Self::Join(_) => "join",
+            Self::Claim(_) => "claim",
+            Self::Report(_) => "report",
+            Self::Flush(_) => "flush",
+            Self::Drain(_) => "drain",
+            Self::Help(_) => "help",
+            Self::Plan(_) => "plan",
+            Self::Assignments => "duties",
+            Self::Routes => "routes",
+        }
+    }
+}
+
+/// Varies `interval` by up to 20 %, so that nodes do not synchronise. `unit` is uniform in 0 to 1.
+pub(crate) fn jitter(interval: Duration, unit: f64) -> Duration {
+    interval.mul_f64(0.8 + 0.4 * unit)
+}
+
+/// Returns `min` doubled `tries` times, but at most `max`.
+pub(crate) fn backoff(min: Duration, max: Duration, tries: u32) -> Duration {
+    min.saturating_mul(1 << tries.min(DOUBLINGS_MAX)).min(max)
+}

@@ -1,0 +1,346 @@
+//! The node's total upload, and the capacity that it leaves for each overlay.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::Duration,
+};
+
+use opus_core::{OverlayId, Time};
+use opus_overlay::{Capacity, Exploration};
+
+use super::{
+    divide::{self, Load},
+    gauge::{self, Gauge, Traffic},
+};
+use crate::{
+    ctx::Ctx,
+    membership::{Membership, Memberships},
+    plans::Assignments,
+    policy::Restraint,
+};
+
+/// Shorter intervals between two samples are merged: they hold too few frames.
+const SAMPLE_MIN: Duration = Duration::from_millis(500);
+/// Samples of the upload that are kept. Only use that lasts for all of them counts, because the
+/// driver's measurement lags behind changes of the tree.
+const USES_MAX: usize = 3;
+/// Use of the limit, in percent, from which the link price is raised, and below which it is not.
+const SURCHARGE_FROM: u64 = 80;
+const SURCHARGE_UNTIL: u64 = 70;
+/// The raise: children move if another parent is up to this much further away.
+const SURCHARGE_US: u32 = 25_000;
+/// Use of the limit, in percent, from which children have to move: 90, less the noise of a
+/// measurement. The driver paces a saturated uplink at only 92.
+const YIELD_FROM: u64 = 89;
+/// Time between two such children: the overlay's heartbeat interval.
+const YIELD_EVERY: Duration = Duration::from_secs(2);
+
+/// Below this limit, in bytes per second, the overlay's own messages would crowd out the
+/// acknowledgements of frames: 1 Mbit/s.
+const NARROW: u64 = 125_000;
+
+/// The upload of the whole node.
+#[derive(Debug, Default)]
+pub(crate) struct Upload {
+    /// The rate of each overlay that the relay carries.
+    gauges: BTreeMap<OverlayId, Gauge>,
+    sampled: Option<Time>,
+    /// The latest samples, at most [`USES_MAX`].
+    uses: VecDeque<UploadSample>,
+    surcharged: bool,
+    /// When a child last had to move because of [`YIELD_FROM`].
+    yielded: Option<Time>,
+    /// Bytes per second that the trees leave for plans; `None`: no limit.
+    spare: Option<u64>,
+}
+
+/// One sample of the upload, in bytes per second.
+#[derive(Clone, Copy, Debug)]
+struct UploadSample {
+    /// All traffic except complete streams, which use the remaining capacity.
+    inelastic: u64,
+    /// All traffic except the frames for children.
+    background: u64,
+}
+
+impl Upload {
+    /// Samples the traffic, and reacts to high use of the upload limit.
+    pub(crate) fn update(
+        &mut self,
+        ctx: &mut Ctx,
+        now: Time,
+        memberships: &mut Memberships,
+        traffic: &Traffic,
+    ) {
+        self.sample(ctx, now, memberships, traffic);
+        self.review_price(ctx);
+        self.review_overload(ctx, now, memberships);
+    }
+
+    /// Computes the capacity in each overlay, and passes changes to the overlay machine.
+    pub(crate) fn divide(
+        &mut self,
+        ctx: &mut Ctx,
+        memberships: &mut Memberships,
+        assignments: &Assignments,
+    ) {
+        let in_trees = memberships.iter().filter(|it| it.is_in_tree());
+        let loads: Vec<Load> = in_trees.map(|it| self.load(ctx, it)).collect();
+        let background = self.lasting(|sample| sample.background);
+        let division = ctx
+            .policy
+            .up_limit
+            .map(|limit| divide::divide(limit, background, &loads));
+        self.spare = division.as_ref().map(|division| division.spare);
+        let unlimited = Capacity::unlimited(ctx.config.cap);
+        for (index, membership) in memberships
+            .iter_mut()
+            .filter(|it| it.is_in_tree())
+            .enumerate()
+        {
+            let allotted = division
+                .as_ref()
+                .map_or(divide::UNLIMITED, |division| division.children[index]);
+            let (overlay, capacity) =
+                (membership.overlay, self.capacity(ctx, membership, allotted));
+            if membership
+                .share
+                .capacity
+                .replace(capacity)
+                .unwrap_or(unlimited)
+                != capacity
+            {
+                ctx.overlay(opus_overlay::Command::Cap { overlay, capacity });
+                if capacity.leaf && !assignments.contains(overlay) {
+                    // Arriving frames would otherwise keep the part of a former plan alive.
+                    ctx.relay(opus_relay::Command::StopRelaying { overlay });
+                }
+            }
+        }
+    }
+
+    /// At the root: computes the stream rate, and announces it if it changed.
+    pub(crate) fn review_rate(&self, ctx: &mut Ctx, now: Time, membership: &mut Membership) {
+        if !membership.is_rooted() {
+            return;
+        }
+        let (overlay, own, cap) = (membership.overlay, membership.uplink(ctx), ctx.config.cap);
+        let others = membership
+            .root
+            .roster
+            .iter()
+            .filter(|&(id, _)| id != ctx.me.id);
+        let members: Vec<_> = others.map(|(_, member)| member.uplink).collect();
+        let is_limited = own.is_some() || members.iter().any(Option::is_some);
+        let rate = is_limited.then(|| {
+            let (is_full, is_firm) = (
+                membership.share.cap(cap) == cap,
+                has_firm_rate(ctx, membership),
+            );
+            let (children, is_timed) = (
+                membership.edges().children.len(),
+                ctx.directory.is_timed(overlay),
+            );
+            let presumption = &mut membership.share.presumption;
+            presumption.correct(now, &membership.root.roster, children, is_full, is_firm);
+            presumption.rate(self.gauges.get(&overlay), is_timed, own, &members, cap)
+        });
+        if std::mem::replace(&mut membership.share.rate, rate) != rate {
+            ctx.overlay(opus_overlay::Command::Rate { overlay, rate });
+        }
+    }
+
+    /// Returns the measured rate of an overlay's frames in bytes per second, or 0 if none flow.
+    pub(crate) fn rate(&self, overlay: OverlayId) -> u64 {
+        self.gauges.get(&overlay).map_or(0, Gauge::peak)
+    }
+
+    /// Returns the bytes per second that the trees leave for plans, or `None` without a limit.
+    pub(crate) const fn spare(&self) -> Option<u64> {
+        self.spare
+    }
+
+    /// Returns the minimum of one value over the latest samples, or 0 until there are enough.
+    fn lasting(&self, value: impl Fn(&UploadSample) -> u64) -> u64 {
+        let min = self.uses.iter().map(value).min();
+        min.filter(|_| self.uses.len() == USES_MAX).unwrap_or(0)
+    }
+
+    /// Combines the children that the upload limit allows with the policy and the other limits.
+    fn capacity(&self, ctx: &Ctx, membership: &Membership, allotted: divide::Children) -> Capacity {
+        let (overlay, cap_max) = (membership.overlay, ctx.config.cap);
+        let limit = ctx.policy.up_limit.filter(|_| membership.is_metered(ctx));
+        let is_narrow = limit.is_some_and(|limit| limit < NARROW);
+        if !membership.may_forward(ctx) {
+            // With many senders, the root needs one child to be connected at all.
+            let cap = u8::from(membership.is_rooted());
+            return Capacity {
+                cap,
+                keep: cap,
+                leaf: cap == 0,
+                exploration: exploration(is_narrow, cap, Exploration::Slow),
+            };
+        }
+        let children = child_count(membership);
+        let exempt = children - divide::narrow(metered_children(ctx, membership));
+        let mut cap = allotted.cap.saturating_add(exempt);
+        if !has_firm_rate(ctx, membership) {
+            // Timed frames that already flow limit the extra children immediately.
+            let peak = self.rate(overlay) * u64::from(ctx.directory.is_timed(overlay));
+            let fed = limit.map_or(u64::MAX, |it| divide::fed(divide::budget(it), peak, true));
+            cap = cap.max(
+                membership
+                    .share
+                    .presumption
+                    .cap_min()
+                    .min(divide::narrow(fed)),
+            );
+        }
+        cap = cap.min(membership.share.ceiling.unwrap_or(u8::MAX));
+        if ctx.policy.restraint == Restraint::NoNewWork && !membership.feeds_own_tree(ctx) {
+            cap = cap.min(children);
+        }
+        let cap = cap.max(u8::from(membership.is_rooted())).min(cap_max);
+        let keep = allotted.keep.saturating_add(exempt);
+        Capacity {
+            cap,
+            keep: if keep >= cap_max { u8::MAX } else { keep },
+            leaf: false,
+            exploration: exploration(is_narrow, cap, Exploration::Full),
+        }
+    }
+
+    fn load(&self, ctx: &Ctx, membership: &Membership) -> Load {
+        if !membership.is_metered(ctx) || !membership.may_forward(ctx) {
+            return Load::default();
+        }
+        let applies = |rate: &opus_overlay::Rate| rate.measured || !ctx.policy.up_is_default;
+        let announced = membership
+            .share
+            .rate
+            .filter(applies)
+            .map_or(0, |it| it.bytes_per_s);
+        let gauge = self
+            .gauges
+            .get(&membership.overlay)
+            .filter(|_| ctx.directory.is_timed(membership.overlay));
+        let peak = gauge.map_or(0, Gauge::peak);
+        let rate = u64::from(announced).max(peak);
+        Load {
+            children: metered_children(ctx, membership),
+            rate,
+            flowing: if has_firm_rate(ctx, membership) {
+                rate
+            } else {
+                peak
+            },
+            sustained: gauge.map_or(0, Gauge::sustained),
+            is_source: membership.is_source(ctx),
+        }
+    }
+
+    fn sample(&mut self, ctx: &Ctx, now: Time, memberships: &Memberships, traffic: &Traffic) {
+        let elapsed = self.sampled.map(|at| now.since(at));
+        if elapsed.is_some_and(|elapsed| elapsed < SAMPLE_MIN) {
+            return;
+        }
+        self.sampled = Some(now);
+        gauge::sample(&mut self.gauges, traffic, elapsed);
+        let used = ctx.policy.up_used;
+        let mut sample = UploadSample {
+            inelastic: used,
+            background: used,
+        };
+        for membership in memberships.iter() {
+            let rate = self
+                .gauges
+                .get(&membership.overlay)
+                .map_or(0, Gauge::latest);
+            let sent = rate.saturating_mul(metered_children(ctx, membership));
+            sample.background = sample.background.saturating_sub(sent);
+            if !ctx.directory.is_timed(membership.overlay) {
+                sample.inelastic = sample.inelastic.saturating_sub(sent);
+            }
+        }
+        if self.uses.len() == USES_MAX {
+            self.uses.pop_front();
+        }
+        self.uses.push_back(sample);
+    }
+
+    fn review_price(&mut self, ctx: &mut Ctx) {
+        let percent = if self.surcharged {
+            SURCHARGE_UNTIL
+        } else {
+            SURCHARGE_FROM
+        };
+        let busy = reaches(ctx, ctx.policy.up_used, percent);
+        if std::mem::replace(&mut self.surcharged, busy) != busy {
+            let half_us = if busy { SURCHARGE_US } else { 0 };
+            ctx.overlay(opus_overlay::Command::Surcharge { half_us });
+        }
+    }
+
+    /// While the uplink is overloaded, timed streams gain no child, and one child per heartbeat has
+    /// to move. That child comes from the fastest stream, preferring streams forwarded for others.
+    fn review_overload(&mut self, ctx: &Ctx, now: Time, memberships: &mut Memberships) {
+        if !reaches(ctx, self.lasting(|sample| sample.inelastic), YIELD_FROM) {
+            for membership in memberships.iter_mut() {
+                membership.share.ceiling = None;
+            }
+            return;
+        }
+        let is_flowing = |it: &Membership| {
+            ctx.directory.is_timed(it.overlay) && self.rate(it.overlay) > 0 && it.is_metered(ctx)
+        };
+        let is_due = self.yielded.is_none_or(|at| now.since(at) >= YIELD_EVERY);
+        let chosen = memberships
+            .iter()
+            .filter(|it| is_flowing(it) && metered_children(ctx, it) > u64::from(it.is_rooted()))
+            .max_by_key(|it| (!it.is_source(ctx), self.rate(it.overlay)))
+            .filter(|_| is_due)
+            .map(|it| it.overlay);
+        for membership in memberships.iter_mut().filter(|it| is_flowing(it)) {
+            let children = child_count(membership) - u8::from(chosen == Some(membership.overlay));
+            let ceiling = &mut membership.share.ceiling;
+            *ceiling = Some(ceiling.map_or(children, |before| before.min(children)));
+        }
+        if chosen.is_some() {
+            self.yielded = Some(now);
+        }
+    }
+}
+
+/// Returns whether `bytes_per_s` is at least `percent` of the upload limit.
+fn reaches(ctx: &Ctx, bytes_per_s: u64, percent: u64) -> bool {
+    let limit = ctx.policy.up_limit;
+    limit.is_some_and(|limit| bytes_per_s.saturating_mul(100) >= limit.saturating_mul(percent))
+}
+
+/// Returns whether the announced rate is the true one. That never holds for a complete stream,
+/// whose rate adapts to the tree.
+fn has_firm_rate(ctx: &Ctx, membership: &Membership) -> bool {
+    ctx.directory.is_timed(membership.overlay)
+        && membership.share.rate.is_some_and(|rate| rate.measured)
+}
+
+fn child_count(membership: &Membership) -> u8 {
+    divide::narrow(membership.edges().children.len() as u64)
+}
+
+/// Returns the number of children whose traffic counts against the upload limit.
+fn metered_children(ctx: &Ctx, membership: &Membership) -> u64 {
+    let children = membership.edges().children.iter();
+    children
+        .filter(|child| !ctx.policy.exempt.contains(child))
+        .count() as u64
+}
+
+/// Returns how a member with capacity `cap` explores, or `otherwise` if its uplink is not narrow.
+const fn exploration(is_narrow: bool, cap: u8, otherwise: Exploration) -> Exploration {
+    match (is_narrow, cap) {
+        (true, 0) => Exploration::Off,
+        (true, _) => Exploration::Slow,
+        (false, _) => otherwise,
+    }
+}

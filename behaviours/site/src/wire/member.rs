@@ -1,0 +1,82 @@
+//! The types with which messages describe members and senders.
+
+use opus_core::NodeId;
+use opus_model::Position;
+use serde::{Deserialize, Serialize};
+
+/// The role in which a program attaches (`as` in `docs/ipc.md`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Role {
+    /// A sender.
+    Source,
+    /// A receiver.
+    Sink,
+    /// Both sender and receiver, in an application with many senders or as a replica of a service.
+    /// Other nodes see it as a source.
+    #[serde(skip)]
+    Peer,
+}
+
+/// The state of a member of an overlay.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum MemberState {
+    /// Admitted by the root, but not yet attached to the tree.
+    Joining,
+    /// Attached to the tree. Every later frame is due to it.
+    Joined,
+    /// Announced that it is leaving.
+    Leaving,
+    /// Disappeared without notice.
+    Gone,
+}
+
+/// The reported state of one member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberRow {
+    /// The member.
+    pub member: NodeId,
+    /// Its role.
+    pub role: Role,
+    /// Its state.
+    pub state: MemberState,
+    /// The attachment to the tree that the row refers to. Rows of older generations are ignored.
+    pub generation: u64,
+    /// Its position, if known.
+    #[serde(rename = "p", default, skip_serializing_if = "Option::is_none")]
+    pub place: Option<Position>,
+    /// Frames that its sinks recently missed, per ten thousand.
+    #[serde(rename = "m", default, skip_serializing_if = "is_zero")]
+    pub missed: u16,
+}
+
+#[expect(
+    clippy::trivially_copy_pass_by_ref,
+    reason = "serde passes a reference"
+)]
+const fn is_zero(count: &u16) -> bool {
+    *count == 0
+}
+
+/// The restrictions of a member, as it reports them to the root.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Uplink {
+    /// Its upload limit in bytes per second; 0: it forwards for no other member.
+    #[serde(rename = "b")]
+    pub bytes_per_s: u64,
+    /// Whether the limit is only the default of its profile.
+    #[serde(rename = "d")]
+    pub is_default: bool,
+}
+
+/// Identifies one version of the sender list.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Edition {
+    /// Epoch of the root that created the list.
+    pub epoch: u64,
+    /// Folded id of that root, because two roots can have the same epoch.
+    pub root: u64,
+    /// Increases with each list of that root.
+    pub number: u64,
+    /// Truncated hash of the list, which exposes a forged list with a valid number.
+    pub digest: u64,
+}
