@@ -5,10 +5,10 @@ use opus_core::{Input, Machine, NodeId, Seed, Time, pack::Few};
 use opus_probe::{
     Command, Config, Message, Probe,
     delay::Quantiles,
-    loss::Chances,
+    loss::LossRates,
     map::LinkMap,
     ring::Word,
-    state::{LinkState, LinkStates, Told},
+    state::{LinkState, LinkStates, ReportedLoss},
 };
 use rand::RngExt;
 
@@ -30,7 +30,7 @@ fn id(node: u32) -> NodeId {
 fn reported_map(nodes: u32) -> LinkMap {
     let mut rng = Seed::new(1).rng();
     let mut map = LinkMap::new(65_536, 4_096);
-    let chances = Chances {
+    let values = LossRates {
         loss: 0.005,
         outage: 0.005,
     };
@@ -44,8 +44,8 @@ fn reported_map(nodes: u32) -> LinkMap {
                 LinkState {
                     to: id((from + step) % nodes),
                     delay: Quantiles::default(),
-                    planned: Told::from(chances),
-                    expected: Told::from(chances),
+                    planned: ReportedLoss::from(values),
+                    expected: ReportedLoss::from(values),
                     slots: Word {
                         known,
                         up: known & !lost,

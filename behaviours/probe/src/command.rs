@@ -6,9 +6,9 @@ use opus_core::{NodeId, Time};
 use opus_model::coordinate::Coordinate;
 
 use crate::{
-    delay::{Pulse, Quantiles},
+    delay::{Liveness, Quantiles},
     hint::Hint,
-    loss::Chances,
+    loss::LossRates,
     outage::{Acks, Prior},
     state::LinkStates,
 };
@@ -92,11 +92,12 @@ pub enum Event {
     /// by more than 0.5 ms.
     Moved(Coordinate),
     /// A monitored link stopped or resumed replying.
+    // RENAME-PUB Pulse Liveness
     Pulse {
         /// The far end.
         peer: NodeId,
         /// Its new state.
-        pulse: Pulse,
+        liveness: Liveness,
     },
     /// Link states to publish to the overlay. Emitted when a value changes by 10 %, at most once
     /// per second, and at least every 6 s.
@@ -147,9 +148,9 @@ pub struct Estimate {
     /// Round-trip times of the last one to two minutes.
     pub rtt: Quantiles,
     /// Loss and outage for planning: upper 90 % bounds.
-    pub planned: Chances,
+    pub planned: LossRates,
     /// Expected loss and outage.
-    pub expected: Chances,
+    pub expected: LossRates,
     /// Whether the link still replies.
-    pub pulse: Pulse,
+    pub liveness: Liveness,
 }

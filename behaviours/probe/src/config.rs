@@ -5,40 +5,6 @@ use std::time::Duration;
 /// Rates, timeouts and capacities of a [`crate::Probe`].
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Measurements started per second. Low, because an unconnected peer may cost a dial.
-    pub measurements_per_s: u32,
-    /// Burst of measurements: enough for the landmarks of one overlay.
-    pub measurements_burst: u32,
-    /// Counted round trips per measurement, excluding the first after a connect. On most paths, the
-    /// minimum of three is within a few per cent of the propagation delay.
-    pub pings: u8,
-    /// Whether to send and answer datagram pings. Otherwise unconnected peers are dialled. Disable
-    /// it if the driver has no datagrams, or if outsiders must learn nothing.
-    pub datagrams: bool,
-    /// Timeout of a datagram ping. Few paths on Earth take 400 ms, and a longer timeout would delay
-    /// the detection of a crashed peer.
-    pub ask_timeout: Duration,
-    /// How long to skip datagrams for a peer that only a dial reached, or for all peers after
-    /// several such cases in a row.
-    pub deaf_for: Duration,
-    /// Timeout of a ping over a connection.
-    pub ping_timeout: Duration,
-    /// Timeout of a dial.
-    pub dial_timeout: Duration,
-    /// Retries per measurement after a lost ping or connection.
-    pub retries: u8,
-    /// How long an unreachable peer is not dialled again, unless it connects.
-    pub unreachable_for: Duration,
-    /// Interval between pings to a watched peer, with 10 % jitter in either direction.
-    pub watch_interval: Duration,
-    /// Unanswered intervals after which a watched peer is reported as unreachable.
-    pub watch_silent_max: u8,
-    /// Maximum watched peers. Overflow: the command is refused.
-    pub watched_max: usize,
-    /// Maximum queued and running measurements. Overflow: the command is refused.
-    pub jobs_max: usize,
-    /// Maximum requests per measurement. Overflow: the command is refused.
-    pub waiters_max: usize,
     /// Maximum stored paths. Overflow: the least recently used is dropped.
     pub paths_max: usize,
     /// Maximum connected peers. Overflow: further peers are treated as unconnected.
@@ -46,22 +12,19 @@ pub struct Config {
     /// Idle time after which the path to an unwatched, unconnected peer is dropped.
     pub path_idle: Duration,
     /// Ping replies per second, per peer.
-    pub answers_per_s: u32,
+    pub replies_per_s: u32,
     /// Burst of ping replies, per peer.
-    pub answers_burst: u32,
-    /// Link probes answered per second, per peer. This is twice the normal rate of four pairs.
-    pub tries_per_s: u32,
-    /// Burst of link probes and late replies, per peer. It covers the backlog of a stream that
-    /// stalls for half a minute.
-    pub tries_burst: u32,
+    pub replies_burst: u32,
     /// Unix time at [`opus_core::Time::ZERO`] by this node's clock. It aligns slots across nodes.
     pub epoch: Duration,
-    /// Datagram replies per second to all peers together. 256 replies are 32 kB.
-    pub strangers_per_s: u32,
-    /// Burst of datagram replies to all peers together.
-    pub strangers_burst: u32,
-    /// Maximum datagram senders tracked. Overflow: the least recently seen is dropped.
-    pub strangers_max: usize,
+    /// On-demand measurements.
+    pub measure: MeasureConfig,
+    /// Pings to and from unconnected peers.
+    pub datagram: DatagramConfig,
+    /// Watched peers.
+    pub watch: WatchConfig,
+    /// Probes from peers that monitor their link to this node.
+    pub monitor: MonitorConfig,
 }
 
 impl Config {
@@ -72,32 +35,129 @@ impl Config {
 impl Default for Config {
     fn default() -> Self {
         Self {
-            measurements_per_s: 4,
-            measurements_burst: 16,
+            paths_max: 4_096,
+            links_max: 16_384,
+            path_idle: Duration::from_secs(120),
+            replies_per_s: 4,
+            replies_burst: 32,
+            epoch: Duration::ZERO,
+            measure: MeasureConfig::default(),
+            datagram: DatagramConfig::default(),
+            watch: WatchConfig::default(),
+            monitor: MonitorConfig::default(),
+        }
+    }
+}
+
+/// On-demand measurements.
+#[derive(Clone, Debug)]
+pub struct MeasureConfig {
+    /// Measurements started per second. Low, because an unconnected peer may cost a dial.
+    pub per_s: u32,
+    /// Burst of measurements: enough for the landmarks of one overlay.
+    pub burst: u32,
+    /// Counted round trips per measurement, excluding the first after a connect. On most paths, the
+    /// minimum of three is within a few per cent of the propagation delay.
+    pub pings: u8,
+    /// Timeout of a ping over a connection.
+    pub ping_timeout: Duration,
+    /// Timeout of a dial.
+    pub dial_timeout: Duration,
+    /// Retries per measurement after a lost ping or connection.
+    pub retries: u8,
+    /// How long an unreachable peer is not dialled again, unless it connects.
+    pub unreachable_for: Duration,
+    /// Maximum queued and running measurements. Overflow: the command is refused.
+    pub jobs_max: usize,
+    /// Maximum requests per measurement. Overflow: the command is refused.
+    pub waiters_max: usize,
+}
+
+impl Default for MeasureConfig {
+    fn default() -> Self {
+        Self {
+            per_s: 4,
+            burst: 16,
             pings: 3,
-            datagrams: true,
-            ask_timeout: Duration::from_millis(400),
-            deaf_for: Duration::from_secs(600),
             ping_timeout: Duration::from_secs(2),
             dial_timeout: Duration::from_secs(8),
             retries: 1,
             unreachable_for: Duration::from_secs(10),
-            watch_interval: Duration::from_secs(5),
-            watch_silent_max: 3,
-            watched_max: 512,
             jobs_max: 1_024,
             waiters_max: 64,
-            paths_max: 4_096,
-            links_max: 16_384,
-            path_idle: Duration::from_secs(120),
-            answers_per_s: 4,
-            answers_burst: 32,
-            tries_per_s: 16,
-            tries_burst: 512,
-            epoch: Duration::ZERO,
-            strangers_per_s: 256,
-            strangers_burst: 1_024,
-            strangers_max: 1_024,
+        }
+    }
+}
+
+/// Pings to and from unconnected peers.
+#[derive(Clone, Debug)]
+pub struct DatagramConfig {
+    /// Whether to send and answer datagram pings. Otherwise unconnected peers are dialled. Disable
+    /// it if the driver has no datagrams, or if outsiders must learn nothing.
+    pub enabled: bool,
+    /// Timeout of a datagram ping. Few paths on Earth take 400 ms, and a longer timeout would delay
+    /// the detection of a crashed peer.
+    pub timeout: Duration,
+    /// How long to skip datagrams for a peer that only a dial reached, or for all peers after
+    /// several such cases in a row.
+    pub suspension: Duration,
+    /// Datagram replies per second to all peers together. 256 replies are 32 kB.
+    pub replies_per_s: u32,
+    /// Burst of datagram replies to all peers together.
+    pub replies_burst: u32,
+    /// Maximum datagram senders tracked. Overflow: the least recently seen is dropped.
+    pub senders_max: usize,
+}
+
+impl Default for DatagramConfig {
+    fn default() -> Self {
+        Self {
+            enabled: true,
+            timeout: Duration::from_millis(400),
+            suspension: Duration::from_secs(600),
+            replies_per_s: 256,
+            replies_burst: 1_024,
+            senders_max: 1_024,
+        }
+    }
+}
+
+/// Watched peers.
+#[derive(Clone, Debug)]
+pub struct WatchConfig {
+    /// Interval between pings to a watched peer, with 10 % jitter in either direction.
+    pub interval: Duration,
+    /// Unanswered intervals after which a watched peer is reported as unreachable.
+    pub silent_max: u8,
+    /// Maximum watched peers. Overflow: the command is refused.
+    pub peers_max: usize,
+}
+
+impl Default for WatchConfig {
+    fn default() -> Self {
+        Self {
+            interval: Duration::from_secs(5),
+            silent_max: 3,
+            peers_max: 512,
+        }
+    }
+}
+
+/// Probes from peers that monitor their link to this node.
+#[derive(Clone, Debug)]
+pub struct MonitorConfig {
+    /// Link probes answered per second, per peer. This is twice the normal rate of four pairs.
+    pub probes_per_s: u32,
+    /// Burst of link probes and late replies, per peer. It covers the backlog of a stream that
+    /// stalls for half a minute.
+    pub probes_burst: u32,
+}
+
+impl Default for MonitorConfig {
+    fn default() -> Self {
+        Self {
+            probes_per_s: 16,
+            probes_burst: 512,
         }
     }
 }

@@ -17,26 +17,21 @@
 //!
 //! Source: Aldous 1989, "Probability approximations via the Poisson clumping heuristic".
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use opus_model::{Beta, significance::believed};
 
+pub use self::hinted::Hinted;
 use self::{
-    common::{Columns, JointLosses, JointSlots, SlotSample},
     hinted::HintedPairs,
-    row::{LossHistory, weighted_count},
+    history::{LossHistory, positions, weighted_count},
+    joint::{Columns, JointLosses, JointSlots, SlotSample},
 };
-use crate::{
-    hint::Hint,
-    ring::{Link, Ring, SLOT},
-};
+use crate::ring::{Link, Ring, SLOT};
 
-mod common;
 mod hinted;
-mod row;
-
-/// The links that each hint applies to.
-pub type Hinted = BTreeMap<Hint, BTreeSet<Link>>;
+mod history;
+mod joint;
 
 /// Accepted false discovery rate.
 const FALSE_RATE: f64 = 0.05;
@@ -244,16 +239,10 @@ impl Candidate {
 
 /// Keeps the candidates that are significant among `pairs` tests.
 fn significant(mut candidates: Vec<Candidate>, pairs: usize) -> Vec<Candidate> {
-    let mut chances: Vec<f64> = candidates.iter().map(|it| it.p_value).collect();
-    let bound = believed(&mut chances, pairs, FALSE_RATE);
+    let mut values: Vec<f64> = candidates.iter().map(|it| it.p_value).collect();
+    let bound = believed(&mut values, pairs, FALSE_RATE);
     candidates.retain(|candidate| bound.is_some_and(|bound| candidate.p_value <= bound));
     candidates
-}
-
-/// Ascending indices of `links` in the sorted `rows`. Links without a row are omitted.
-fn positions<'a>(rows: &[LossHistory], links: impl IntoIterator<Item = &'a Link>) -> Vec<usize> {
-    let find = |link: &Link| rows.binary_search_by(|row| row.link.cmp(link)).ok();
-    links.into_iter().filter_map(find).collect()
 }
 
 /// Groups the findings into cliques, starting with the most significant. A link may be in several.

@@ -71,7 +71,7 @@ impl Quantiles {
         Duration::from_micros(self.p99_us.into()) + RTO_MARGIN
     }
 
-    /// How far a one-way delay may exceed the minimum. Beyond it, the reply arrives after the RTO.
+    /// Permitted one-way delay above the minimum. Beyond it, the reply arrives after the RTO.
     ///
     /// Except on short links, the slack is less than a round trip, which is the minimum cost of a
     /// retransmission on a stream. If retransmitted probes counted as in time, they would inflate
@@ -134,8 +134,8 @@ impl Delays {
         let count: u32 = both.iter().map(|counts| counts.count).sum();
         let sum_us: u64 = both.iter().map(|counts| counts.sum_us).sum();
         let mean_us = u32::try_from(sum_us / u64::from(count)).unwrap_or(RTT_US_MAX);
-        let greatest_us = self.current.max_us.max(self.previous.max_us);
-        let of = |percent| self.percentile(count, percent).min(greatest_us);
+        let max_us = self.current.max_us.max(self.previous.max_us);
+        let of = |percent| self.percentile(count, percent).min(max_us);
         let (p95_us, p99_us) = (of(95), of(99));
         let quantiles = Quantiles {
             least_us,
@@ -217,8 +217,7 @@ fn end_us(bin: usize) -> u32 {
 
 /// Whether a link still replies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-// RENAME-PUB Pulse Liveness
-pub enum Pulse {
+pub enum Liveness {
     /// No reply is overdue.
     #[default]
     Up,
@@ -237,41 +236,40 @@ pub struct Silence {
 
 impl Silence {
     /// Records a request sent at `at`, which may lie in the past.
-    // RENAME-PUB asked on_request
-    pub fn asked(&mut self, at: Time) {
-        if self.received_at.is_none_or(|heard_at| heard_at <= at) {
-            let first = self.requested_at.map_or(at, |asked_at| asked_at.min(at));
+    pub fn on_request(&mut self, at: Time) {
+        if self.received_at.is_none_or(|received_at| received_at <= at) {
+            let first = self
+                .requested_at
+                .map_or(at, |requested_at| requested_at.min(at));
             self.requested_at = Some(first);
         }
     }
 
     /// Records any received traffic.
-    // RENAME-PUB heard on_receive
-    pub fn heard(&mut self, now: Time) {
+    pub fn on_receive(&mut self, now: Time) {
         self.requested_at = None;
         self.received_at = Some(now);
     }
 
     /// Liveness at `now`.
-    // RENAME-PUB pulse liveness
-    pub fn pulse(&self, now: Time, rto: Duration) -> Pulse {
+    pub fn liveness(&self, now: Time, rto: Duration) -> Liveness {
         let silent = self.requested_at.map_or(Duration::ZERO, |at| now.since(at));
         if silent >= rto * DOWN_AFTER {
-            Pulse::Down
+            Liveness::Down
         } else if silent >= rto {
-            Pulse::Suspect
+            Liveness::Suspect
         } else {
-            Pulse::Up
+            Liveness::Up
         }
     }
 
     /// When the liveness changes next if the link stays silent.
     pub fn next(&self, now: Time, rto: Duration) -> Option<Time> {
-        let asked_at = self.requested_at?;
-        match self.pulse(now, rto) {
-            Pulse::Up => Some(asked_at + rto),
-            Pulse::Suspect => Some(asked_at + rto * DOWN_AFTER),
-            Pulse::Down => None,
+        let requested_at = self.requested_at?;
+        match self.liveness(now, rto) {
+            Liveness::Up => Some(requested_at + rto),
+            Liveness::Suspect => Some(requested_at + rto * DOWN_AFTER),
+            Liveness::Down => None,
         }
     }
 }
@@ -347,24 +345,24 @@ mod tests {
         let rto = Duration::from_millis(20);
         let mut silence = Silence::default();
         let at = Time::from_millis;
-        assert_eq!(silence.pulse(at(999), rto), Pulse::Up);
-        silence.asked(at(1_000));
-        silence.asked(at(1_015));
+        assert_eq!(silence.liveness(at(999), rto), Liveness::Up);
+        silence.on_request(at(1_000));
+        silence.on_request(at(1_015));
         assert_eq!(silence.next(at(1_001), rto), Some(at(1_020)));
-        assert_eq!(silence.pulse(at(1_020), rto), Pulse::Suspect);
+        assert_eq!(silence.liveness(at(1_020), rto), Liveness::Suspect);
         assert_eq!(silence.next(at(1_020), rto), Some(at(1_060)));
-        assert_eq!(silence.pulse(at(1_060), rto), Pulse::Down);
+        assert_eq!(silence.liveness(at(1_060), rto), Liveness::Down);
         assert_eq!(silence.next(at(1_060), rto), None);
-        silence.heard(at(1_070));
-        silence.asked(at(1_065));
+        silence.on_receive(at(1_070));
+        silence.on_request(at(1_065));
         assert_eq!(
-            silence.pulse(at(2_000), rto),
-            Pulse::Up,
+            silence.liveness(at(2_000), rto),
+            Liveness::Up,
             "the request predates the reply"
         );
-        silence.asked(at(1_990));
-        silence.asked(at(1_975));
-        assert_eq!(silence.pulse(at(2_000), rto), Pulse::Suspect);
+        silence.on_request(at(1_990));
+        silence.on_request(at(1_975));
+        assert_eq!(silence.liveness(at(2_000), rto), Liveness::Suspect);
     }
 
     proptest! {

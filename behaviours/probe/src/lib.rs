@@ -48,21 +48,20 @@
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
-mod anchors;
 mod command;
 mod config;
 pub mod correlate;
+mod datagram;
 pub mod delay;
-mod follow;
 pub mod hint;
+mod locator;
 pub mod loss;
 mod machine;
 pub mod map;
 mod measure;
+mod monitor;
 pub mod outage;
-mod pairs;
 mod path;
-mod reach;
 pub mod ring;
 pub mod state;
 mod table;
@@ -71,7 +70,7 @@ mod wire;
 
 pub use crate::{
     command::{Command, Estimate, Event, Frames, PathStats, Refusal},
-    config::Config,
+    config::{Config, DatagramConfig, MeasureConfig, MonitorConfig, WatchConfig},
     machine::Probe,
     wire::Message,
 };

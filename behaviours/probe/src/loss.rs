@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use opus_core::Time;
 
-use crate::outage::{Acks, Prior, Tries};
+use crate::outage::{Acks, Prior, SendCounts};
 
 /// Mean lifetimes of the windows, longest first.
 const LIFETIMES: [Duration; 3] = [
@@ -31,8 +31,7 @@ const DECAY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Loss and outage of one link.
 #[derive(Clone, Copy, Debug, PartialEq)]
-// RENAME-PUB Chances LossRates
-pub struct Chances {
+pub struct LossRates {
     /// Probability that one send is lost outside an outage, 0..=1.
     pub loss: f64,
     /// Probability that all sends are lost for longer than a round trip, 0..=1.
@@ -43,9 +42,9 @@ pub struct Chances {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Losses {
     /// In the order of [`LIFETIMES`].
-    windows: [Tries; 3],
+    windows: [SendCounts; 3],
     /// Counts since the last decay step.
-    fresh: Tries,
+    fresh: SendCounts,
     decayed_at: Time,
     /// Whether the last pair or batch was lost entirely.
     out: bool,
@@ -75,13 +74,13 @@ impl Losses {
     }
 
     /// Values for planning: the upper 90 % bounds.
-    pub fn planned(&self, prior: Prior) -> Chances {
+    pub fn planned(&self, prior: Prior) -> LossRates {
         let memories = self.windows.map(|mut window| {
             window.add(&self.fresh);
             window
         });
         let [long, ..] = &memories;
-        let mut rates = Chances {
+        let mut rates = LossRates {
             loss: long.loss(prior).quantile(PLANNED),
             outage: long.outage(prior, true).quantile(PLANNED),
         };
@@ -90,7 +89,7 @@ impl Losses {
             if loss.cumulated(rates.loss) < SIGNIFICANCE {
                 rates.loss = loss.quantile(PLANNED);
             }
-            if outage.cumulated(rates.outage) < SIGNIFICANCE {
+            if outage.cdf(rates.outage) < SIGNIFICANCE {
                 rates.outage = outage.quantile(PLANNED);
             }
         }
@@ -98,10 +97,10 @@ impl Losses {
     }
 
     /// Expected values over the longest window, for display and for the overlay's median.
-    pub fn expected(&self, prior: Prior) -> Chances {
+    pub fn expected(&self, prior: Prior) -> LossRates {
         let mut window = self.windows[0];
         window.add(&self.fresh);
-        Chances {
+        LossRates {
             loss: window.loss(prior).mean(),
             outage: window.outage(prior, false).mean(),
         }
@@ -114,9 +113,9 @@ impl Losses {
         }
         for (window, life) in self.windows.iter_mut().zip(LIFETIMES) {
             window.add(&self.fresh);
-            window.fade(libm::exp(-passed.as_secs_f64() / life.as_secs_f64()));
+            window.decay(libm::exp(-passed.as_secs_f64() / life.as_secs_f64()));
         }
-        self.fresh = Tries::default();
+        self.fresh = SendCounts::default();
         self.decayed_at = now;
     }
 }

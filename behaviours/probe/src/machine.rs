@@ -4,39 +4,31 @@ use std::{collections::VecDeque, sync::Arc};
 
 use opus_core::{
     Bucket, Deadline, Draws, FlatMap, Input, Lane, Machine, NodeId, Offence, Output, Rng, Time,
-    Timers, pack::Few,
+    Timers,
 };
 use opus_model::coordinate::Coordinate;
 use rand::RngExt;
 
 use crate::{
     Command, Config, Event, Message, PathStats, Refusal,
-    anchors::Anchors,
-    follow::{MonitoredLink, ProbeReply},
-    hint::{HINTS_MAX, Hint},
+    datagram::{DatagramBackoff, DatagramSenders},
+    locator::Locator,
     measure::{Flight, Jobs, Phase},
-    outage::Prior,
+    monitor::{LinkMonitor, link::ProbeReply},
     path::{Path, Sample},
-    reach::{DatagramBackoff, DatagramSenders},
-    state::{LINKS_MAX, Telling},
+    state::LINKS_MAX,
     table::PathTable,
     watch::Watched,
 };
 
-mod asking;
-mod following;
+mod datagrams;
 mod measuring;
+mod monitoring;
 mod watching;
-
-/// Movement of the coordinate that triggers an event, as a fraction of the round-trip time.
-const DRIFT_SHARE: f64 = 0.05;
 
 /// Maximum coordinate updates from one connection's reported round trips; as many as one
 /// measurement causes.
 const STEPS_MAX: u8 = 2;
-
-/// Minimum movement in milliseconds that triggers an event. No decision depends on less.
-const DRIFT_MS_MIN: f64 = 0.5;
 
 /// Measures paths and links for the whole node. See the [crate documentation](crate) for the
 /// protocol and [`Machine`] for the interface.
@@ -48,21 +40,15 @@ pub struct Probe {
     timers: Timers<Timer>,
     /// Outputs of the current mutation; the driver drains them after each one.
     outputs: VecDeque<Output<Message, Event>>,
-    coordinate: Coordinate,
-    told: Coordinate,
+    locator: Locator,
     paths: PathTable,
-    anchors: Anchors,
     jobs: Jobs,
     watched: Watched,
     /// Connected peers, at most `Config::links_max`. Overflow: the peer is treated as unconnected.
     connections: FlatMap<NodeId, ConnectionState>,
     senders: DatagramSenders,
     backoff: DatagramBackoff,
-    /// Monitored links, at most [`LINKS_MAX`]. Overflow: the command is refused.
-    followed: FlatMap<NodeId, Box<MonitoredLink>>,
-    prior: Prior,
-    hints: Few<Hint, HINTS_MAX>,
-    telling: Telling,
+    monitor: LinkMonitor,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -87,42 +73,38 @@ struct ConnectionState {
     /// Whether a ping was answered on it, so that its substreams are open.
     warm: bool,
     /// Rate limit for replies to this peer.
-    answers: Bucket,
+    replies: Bucket,
     /// Coordinate updates caused by this peer's reports.
     steps: u8,
     /// Its link probes, if it monitors the link to this node.
-    tries: Option<Box<following::ProbeReceiver>>,
+    probes: Option<Box<monitoring::ProbeReceiver>>,
 }
 
 impl Probe {
     /// Creates a probe without peers, with its coordinate at the origin.
     pub fn new(config: impl Into<Arc<Config>>, rng: Rng) -> Self {
         let config = config.into();
-        let timers = Timers::new(config.jobs_max + config.watched_max + LINKS_MAX + 3);
+        let timers = Timers::new(config.measure.jobs_max + config.watch.peers_max + LINKS_MAX + 3);
         Self {
             rng: rng.into(),
             timers,
             outputs: VecDeque::new(),
-            coordinate: Coordinate::default(),
-            told: Coordinate::default(),
+            locator: Locator::default(),
             paths: PathTable::new(config.paths_max),
-            anchors: Anchors::default(),
+
             jobs: Jobs::new(&config),
             watched: Watched::new(),
             connections: FlatMap::new(),
             senders: DatagramSenders::new(&config),
             backoff: DatagramBackoff::default(),
-            followed: FlatMap::new(),
-            prior: Prior::default(),
-            hints: Few::default(),
-            telling: Telling::default(),
+            monitor: LinkMonitor::default(),
             config,
         }
     }
 
     /// This node's network coordinate.
     pub fn coordinate(&self) -> Coordinate {
-        self.coordinate
+        self.locator.coordinate()
     }
 
     /// Statistics of the path to `peer`, if any ping in its window was answered.
@@ -148,12 +130,12 @@ impl Probe {
         {
             return;
         }
-        let answers = Bucket::new(self.config.answers_per_s, self.config.answers_burst);
+        let replies = Bucket::new(self.config.replies_per_s, self.config.replies_burst);
         let link = ConnectionState {
             warm: false,
-            answers,
+            replies,
             steps: 0,
-            tries: None,
+            probes: None,
         };
         self.connections.insert(peer, link);
         if let Some(path) = self.paths.get_mut(peer) {
@@ -196,7 +178,7 @@ impl Probe {
                 }
                 let message = Message::Pong {
                     nonce,
-                    coordinate: self.coordinate.into(),
+                    coordinate: self.locator.coordinate().into(),
                 };
                 self.send(from, message);
             }
@@ -244,7 +226,7 @@ impl Probe {
     /// Takes a token from the rate limit of `from`, and penalises the peer if there is none.
     fn admit(&mut self, now: Time, from: NodeId) -> bool {
         let link = self.connections.get_mut(&from);
-        let admitted = link.is_some_and(|link| link.answers.take(now));
+        let admitted = link.is_some_and(|link| link.replies.take(now));
         if !admitted && self.connections.contains_key(&from) {
             self.outputs
                 .push_back(Output::Penalise(from, Offence::Flood));
@@ -309,8 +291,8 @@ impl Probe {
         path.unreachable_at = None;
         if counts {
             path.record(now, Sample::Answered(rtt_us));
-            self.anchors.record(peer, coordinate, rtt_us);
-            self.settle_coordinate();
+            let moved = self.locator.refit(&mut self.rng, peer, coordinate, rtt_us);
+            self.report_moved(moved);
         } else {
             path.record(now, Sample::Setup(rtt_us));
         }
@@ -327,31 +309,16 @@ impl Probe {
         }
     }
 
-    /// Takes one Vivaldi step, using a round-trip time that the peer reported.
+    /// Updates the coordinate from a round-trip time that the peer reported.
     fn move_coordinate(&mut self, peer: &Coordinate, rtt_us: u32) {
-        let direction = std::array::from_fn(|_| self.rng.random_range(-1.0..1.0));
-        let sample_ms = f64::from(rtt_us) / 1e3;
-        self.coordinate = self.coordinate.updated(peer, sample_ms, direction);
-        self.tell_moved(sample_ms);
+        let moved = self.locator.step(&mut self.rng, peer, rtt_us);
+        self.report_moved(moved);
     }
 
-    /// Refits the coordinate to all anchors.
-    fn settle_coordinate(&mut self) {
-        let direction = std::array::from_fn(|_| self.rng.random_range(-1.0..1.0));
-        let samples = self.anchors.iter();
-        let samples: Vec<(Coordinate, f64)> = samples
-            .map(|(coordinate, rtt_us)| (*coordinate, f64::from(rtt_us) / 1e3))
-            .collect();
-        let nearest_ms = samples.iter().map(|it| it.1).fold(f64::MAX, f64::min);
-        self.coordinate = self.coordinate.fitted(&samples, direction);
-        self.tell_moved(nearest_ms);
-    }
-
-    fn tell_moved(&mut self, sample_ms: f64) {
-        if drift_ms(&self.told, &self.coordinate) > (sample_ms * DRIFT_SHARE).max(DRIFT_MS_MIN) {
-            self.told = self.coordinate;
-            let moved = Event::Moved(self.coordinate);
-            self.outputs.push_back(Output::Event(moved));
+    fn report_moved(&mut self, moved: Option<Coordinate>) {
+        if let Some(coordinate) = moved {
+            let event = Event::Moved(coordinate);
+            self.outputs.push_back(Output::Event(event));
         }
     }
 
@@ -365,8 +332,8 @@ impl Probe {
     fn send_ping(&mut self, peer: NodeId, flight: Flight) {
         let message = Message::Ping {
             nonce: flight.nonce,
-            coordinate: self.coordinate.into(),
-            rtt_us: self.anchors.rtt_us(peer).unwrap_or(0),
+            coordinate: self.locator.coordinate().into(),
+            rtt_us: self.locator.rtt_us(peer),
         };
         self.send(peer, message);
     }
@@ -432,11 +399,8 @@ impl Machine for Probe {
             Input::Command(Command::Unfollow(peer)) => self.on_unmonitor(peer),
             Input::Command(Command::Frames { peer, frames }) => self.on_frames(now, peer, frames),
             Input::Command(Command::Clock(epoch)) => self.on_clock(now, epoch),
-            Input::Command(Command::Prior(prior)) => self.prior = prior.clamped(),
-            Input::Command(Command::Hints(hints)) => {
-                let public = hints.into_iter().filter(|hint| hint.is_public());
-                self.hints = Few(public.take(HINTS_MAX).collect());
-            }
+            Input::Command(Command::Prior(prior)) => self.monitor.set_prior(prior),
+            Input::Command(Command::Hints(hints)) => self.monitor.set_hints(hints),
             Input::Connected(peer) => self.on_connected(now, peer),
             Input::Disconnected(peer) => self.on_disconnected(now, peer),
             Input::DialFailed(peer) => self.on_dial_failed(now, peer),
@@ -475,16 +439,6 @@ impl Machine for Probe {
         }
         output
     }
-}
-
-/// Distance between two coordinates in milliseconds, including their heights.
-fn drift_ms(a: &Coordinate, b: &Coordinate) -> f64 {
-    let (a_ms, b_ms) = (a.position_ms(), b.position_ms());
-    let squares = a_ms
-        .iter()
-        .zip(b_ms)
-        .map(|(a, b)| f64::from(a - b) * f64::from(a - b));
-    squares.sum::<f64>().sqrt() + f64::from((a.height_ms() - b.height_ms()).abs())
 }
 
 #[cfg(test)]

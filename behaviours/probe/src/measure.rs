@@ -58,7 +58,7 @@ impl Jobs {
         Self {
             by_peer: BTreeMap::new(),
             queue: VecDeque::new(),
-            budget: Bucket::new(config.measurements_per_s, config.measurements_burst),
+            budget: Bucket::new(config.measure.per_s, config.measure.burst),
         }
     }
 
@@ -75,9 +75,9 @@ impl Jobs {
         let joined = targets.iter().filter_map(|peer| self.by_peer.get(peer));
         let crowded = joined
             .clone()
-            .any(|job| job.waiters.len() >= config.waiters_max);
+            .any(|job| job.waiters.len() >= config.measure.waiters_max);
         let fresh = targets.len() - joined.count();
-        if crowded || self.by_peer.len() + fresh > config.jobs_max {
+        if crowded || self.by_peer.len() + fresh > config.measure.jobs_max {
             return Err(Refusal::Busy);
         }
         for &peer in targets {
@@ -87,8 +87,8 @@ impl Jobs {
                 Job {
                     waiters: Vec::new(),
                     phase: Phase::Queued,
-                    pings_left: config.pings.max(1),
-                    retries_left: config.retries,
+                    pings_left: config.measure.pings.max(1),
+                    retries_left: config.measure.retries,
                     answered: false,
                     datagrams_failed: false,
                 }

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! Probes always go in pairs, so a loss of either half counts. Frames are sent a second time only
-//! after a loss. [`Tries`] combines both kinds. A send counts towards the loss if the other half of
+//! after a loss. [`SendCounts`] combines both kinds. A send counts towards the loss if the other half of
 //! its pair arrived, which rules out an outage. Pairs lost entirely, beyond the square of the loss,
 //! count as outage. This yields the formulas above without subtracting two noisy fractions, so
 //! results stay in 0..=1.
@@ -21,8 +21,7 @@ use opus_model::Beta;
 
 /// Send and loss counts of a link. They are real numbers because they decay.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-// RENAME-PUB Tries SendCounts
-pub struct Tries {
+pub struct SendCounts {
     /// First sends.
     firsts: f64,
     /// Sends lost while the other half of their pair arrived.
@@ -104,7 +103,7 @@ impl Prior {
     }
 }
 
-impl Tries {
+impl SendCounts {
     /// Counts a probe pair by which halves arrived. `follows` is true if the previous pair was lost
     /// entirely.
     pub fn add_pair(&mut self, first: bool, second: bool, follows: bool) {
@@ -148,8 +147,7 @@ impl Tries {
     }
 
     /// Multiplies all counts by `to`.
-    // RENAME-PUB fade decay
-    pub fn fade(&mut self, to: f64) {
+    pub fn decay(&mut self, to: f64) {
         for count in [
             &mut self.firsts,
             &mut self.lost,
@@ -227,8 +225,7 @@ impl Outage {
     }
 
     /// Probability that the true outage is at most `outage`.
-    // RENAME-PUB cumulated cdf
-    pub fn cumulated(&self, outage: f64) -> f64 {
+    pub fn cdf(&self, outage: f64) -> f64 {
         self.both_lost
             .cumulated(self.by_loss + (1.0 - self.by_loss) * outage)
     }
@@ -252,7 +249,7 @@ mod tests {
 
     #[test]
     fn estimates_match_the_closed_formulas() {
-        let mut counts = Tries::default();
+        let mut counts = SendCounts::default();
         // Of 10,000 pairs, 400 lose only the first half, 400 only the second, and 100 both.
         for _ in 0..400 {
             counts.add_pair(false, true, false);
@@ -267,7 +264,7 @@ mod tests {
         let (p1, p11) = (0.05, 0.01);
         let loss = (p1 - p11) / (1.0 - p1);
         let outage = 1.0 - (1.0 - p1) / (1.0 - loss);
-        counts.fade(MANY / 1e4);
+        counts.decay(MANY / 1e4);
         let prior = Prior::default();
         assert!((counts.loss(prior).mean() - loss).abs() < 1e-5);
         assert!((counts.outage(prior, false).mean() - outage).abs() < 1e-5);
@@ -282,7 +279,7 @@ mod tests {
             again: 5_000,
             lost_again: 1_000,
         };
-        let mut counts = Tries::default();
+        let mut counts = SendCounts::default();
         counts.add_acks(acks, 0.7, false);
         let prior = Prior::default();
         assert!((counts.loss(prior).mean() - 0.04 / 0.95).abs() < 1e-4);
@@ -292,7 +289,7 @@ mod tests {
             lost_again: 0,
             ..acks
         };
-        let mut shared = Tries::default();
+        let mut shared = SendCounts::default();
         shared.add_acks(single, 0.2, false);
         assert_eq!(shared, counts);
         let share = counts.both_lost_share(prior);
@@ -301,13 +298,13 @@ mod tests {
 
     #[test]
     fn one_long_outage_gives_wider_bounds_than_many() {
-        let (mut one, mut many) = (Tries::default(), Tries::default());
+        let (mut one, mut many) = (SendCounts::default(), SendCounts::default());
         for index in 0..2_000 {
             let lost = index < 20;
             one.add_pair(!lost, !lost, index > 0);
             many.add_pair(!lost, !lost, false);
         }
-        let bounds = |counts: &Tries| {
+        let bounds = |counts: &SendCounts| {
             let outage = counts.outage(Prior::default(), true);
             (outage.quantile(0.1), outage.quantile(0.9))
         };
@@ -333,7 +330,7 @@ mod tests {
             outage: f64,
             share: f64,
         ) {
-            let mut counts = Tries::default();
+            let mut counts = SendCounts::default();
             for [first, second, follows] in pairs {
                 counts.add_pair(first, second, follows);
             }

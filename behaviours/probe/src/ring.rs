@@ -22,7 +22,7 @@ pub(crate) const SLOT_US: u64 = 100_000;
 /// Slots per report.
 pub const WORD: u64 = 64;
 
-/// Slots by which a reporter's clock may be ahead of ours: 1 s.
+/// Slots by which a reporter's clock may be ahead of the local one: 1 s.
 const AHEAD_MAX: u64 = 10;
 
 /// A directed link between two nodes.

@@ -16,7 +16,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::{
     delay::Quantiles,
     hint::{HINTS_MAX, Hint},
-    loss::Chances,
+    loss::LossRates,
     outage::{Prior, probability},
     ring::Word,
 };
@@ -87,11 +87,10 @@ impl Pack for Chance {
 
 /// Loss and outage in wire format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-// RENAME-PUB Told ReportedLoss
-pub struct Told {
-    /// As [`Chances::loss`].
+pub struct ReportedLoss {
+    /// As [`LossRates::loss`].
     pub loss: Chance,
-    /// As [`Chances::outage`].
+    /// As [`LossRates::outage`].
     pub outage: Chance,
 }
 
@@ -103,10 +102,10 @@ pub struct LinkState {
     /// One-way delay, taken as half the round-trip time. Plans use the 95th percentile.
     pub delay: Quantiles,
     /// Values for planning: upper 90 % bounds.
-    pub planned: Told,
+    pub planned: ReportedLoss,
     /// Expected values, whose median is the prior for new links. A median of upper bounds would
     /// grow with every round of feedback.
-    pub expected: Told,
+    pub expected: ReportedLoss,
     /// Recent outcomes, up to and including [`LinkStates::slot`].
     pub slots: Word,
 }
@@ -122,8 +121,8 @@ pub struct LinkStates {
     pub links: Few<LinkState, LINKS_MAX>,
 }
 
-impl From<Chances> for Told {
-    fn from(Chances { loss, outage }: Chances) -> Self {
+impl From<LossRates> for ReportedLoss {
+    fn from(LossRates { loss, outage }: LossRates) -> Self {
         Self {
             loss: Chance::new(loss),
             outage: Chance::new(outage),
@@ -138,14 +137,14 @@ impl LinkState {
             (self.delay.mean_us, reported.delay.mean_us),
             (self.delay.p95_us, reported.delay.p95_us),
         ];
-        let chances = [(now.loss, then.loss), (now.outage, then.outage)];
-        let mut chances = chances.iter().map(|(now, then)| (now.get(), then.get()));
+        let values = [(now.loss, then.loss), (now.outage, then.outage)];
+        let mut values = values.iter().map(|(now, then)| (now.get(), then.get()));
         let moved =
             |now: f64, then: f64, same: f64| (now - then).abs() > same.max(then * CHANGE_MIN);
         delays
             .iter()
             .any(|&(now, then)| moved(now.into(), then.into(), DELAY_CHANGE_US_MIN.into()))
-            || chances.any(|(now, then)| moved(now, then, PROBABILITY_CHANGE_MIN))
+            || values.any(|(now, then)| moved(now, then, PROBABILITY_CHANGE_MIN))
     }
 }
 
@@ -210,7 +209,7 @@ impl Pack for Word {
     }
 }
 
-packed!(Told { loss, outage });
+packed!(ReportedLoss { loss, outage });
 packed!(LinkState {
     to,
     delay,
@@ -249,13 +248,12 @@ impl Wire for LinkStates {
 
 /// Decides when to report the link states.
 #[derive(Clone, Debug, Default)]
-// RENAME-PUB Telling ReportSchedule
-pub struct Telling {
+pub struct ReportSchedule {
     reported: Vec<LinkState>,
     reported_at: Option<Time>,
 }
 
-impl Telling {
+impl ReportSchedule {
     /// Whether to report `links` now; if so, records them as reported. `links` must keep its order
     /// between calls.
     pub fn is_due(&mut self, now: Time, links: &[LinkState]) -> bool {
@@ -296,18 +294,18 @@ pub(crate) mod tests {
                 p95_us: 2 * mean_us,
                 p99_us: 2 * mean_us,
             },
-            planned: Told {
+            planned: ReportedLoss {
                 loss: Chance::new(loss),
                 outage: Chance::default(),
             },
-            expected: Told::default(),
+            expected: ReportedLoss::default(),
             slots: Word::default(),
         }
     }
 
     #[test]
     fn reports_ten_percent_changes_at_most_once_per_second() {
-        let mut schedule = Telling::default();
+        let mut schedule = ReportSchedule::default();
         let mut reported = |ms, links: &[LinkState]| schedule.is_due(Time::from_millis(ms), links);
         assert!(!reported(0, &[]), "no links to report");
         assert!(reported(100, &[state(10_000, 0.01)]));
@@ -331,7 +329,7 @@ pub(crate) mod tests {
 
     #[test]
     fn stable_link_encodes_in_64_bytes() {
-        let calm = LinkState {
+        let stable = LinkState {
             slots: Word {
                 known: u64::MAX,
                 up: u64::MAX,
@@ -341,7 +339,7 @@ pub(crate) mod tests {
         let reported = LinkStates {
             slot: 17_000_000_000,
             hints: Few::default(),
-            links: Few(vec![calm; 16]),
+            links: Few(vec![stable; 16]),
         };
         let bytes = encode(&reported).len();
         assert!(bytes <= 16 * 64, "{bytes}");
@@ -355,7 +353,7 @@ pub(crate) mod tests {
             p99_us,
         });
         let word = any::<(u64, u64)>().prop_map(|(known, up)| Word { known, up });
-        let reported = |loss, outage| Told {
+        let reported = |loss, outage| ReportedLoss {
             loss: Chance(loss),
             outage: Chance(outage),
         };
@@ -386,7 +384,7 @@ pub(crate) mod tests {
         for link in &states.links.0 {
             assert_eq!(link.delay, link.delay.clamped());
             assert_eq!(link.slots, link.slots.clamped());
-            for Told { loss, outage } in [link.planned, link.expected] {
+            for ReportedLoss { loss, outage } in [link.planned, link.expected] {
                 assert!(loss <= Chance(Chance::ONE) && outage <= Chance(Chance::ONE));
             }
         }

@@ -1,6 +1,12 @@
 //! Prior weights that make pairs with a common hint easier to detect.
 
-use super::{Hinted, row::LossHistory};
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::history::{LossHistory, positions};
+use crate::{hint::Hint, ring::Link};
+
+/// The links that each hint applies to.
+pub type Hinted = BTreeMap<Hint, BTreeSet<Link>>;
 
 /// Pairs that share a hint, by row index.
 #[derive(Debug)]
@@ -21,7 +27,7 @@ impl HintedPairs {
         let mut hints = vec![Vec::new(); rows.len()];
         let mut members = Vec::with_capacity(hinted.len());
         for links in hinted.values() {
-            let positions = super::positions(rows, links);
+            let positions = positions(rows, links);
             for &row in &positions {
                 hints[row].push(members.len());
             }

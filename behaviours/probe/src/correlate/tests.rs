@@ -1,9 +1,12 @@
 //! Detection of planted shared outages, and rejection of independent links.
 
+use std::collections::BTreeMap;
+
 use opus_core::{NodeId, Rng, Seed, testing::test_seed};
 use rand::RngExt;
 
 use super::*;
+use crate::hint::Hint;
 use crate::ring::Word;
 
 fn link(index: u32) -> Link {
@@ -218,8 +221,8 @@ fn batched_comparison_matches_the_pairwise_reference() {
             for right in &right {
                 let got = got.iter().find(|got| got.links == right.links).unwrap();
                 assert!((got.phi - right.phi).abs() < 1e-9, "{got:?}, {right:?}");
-                let chances = (got.chance - right.chance).abs();
-                assert!(chances <= 1e-6 * right.chance, "{got:?}, {right:?}");
+                let values = (got.chance - right.chance).abs();
+                assert!(values <= 1e-6 * right.chance, "{got:?}, {right:?}");
             }
             found += right.len();
         }

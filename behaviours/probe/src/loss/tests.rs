@@ -31,7 +31,7 @@ impl Link {
         }
     }
 
-    /// Which probes of the next pair arrive.
+    /// Whether each probe of the next pair arrives.
     fn pair(&mut self) -> (bool, bool) {
         let ends = 1.0 / self.pairs;
         let begins = self.outage / (1.0 - self.outage) * ends;
@@ -59,10 +59,10 @@ impl Link {
 
 /// Simulates 200 equal links for `lasts`. Returns the mean expected values, and the number of links
 /// whose planning value underestimates loss and outage.
-fn simulate(loss: f64, outage: f64, pairs: f64, lasts: Duration) -> (Chances, [usize; 2]) {
+fn simulate(loss: f64, outage: f64, pairs: f64, lasts: Duration) -> (LossRates, [usize; 2]) {
     const LINKS: u64 = 200;
     let prior = Prior::default();
-    let mut mean = Chances {
+    let mut mean = LossRates {
         loss: 0.0,
         outage: 0.0,
     };
@@ -132,7 +132,7 @@ fn bisect(cumulated: impl Fn(f64) -> f64, share: f64) -> f64 {
 }
 
 /// Reference for [`Losses::planned`], computed from the quantiles of each window.
-fn planned_by_quantiles(losses: &Losses, prior: Prior) -> Chances {
+fn planned_by_quantiles(losses: &Losses, prior: Prior) -> LossRates {
     let mut memories = losses.windows;
     for memory in &mut memories {
         memory.add(&losses.fresh);
@@ -140,21 +140,21 @@ fn planned_by_quantiles(losses: &Losses, prior: Prior) -> Chances {
     let loss = |at: usize, share| bisect(|x| memories[at].loss(prior).cumulated(x), share);
     let outage = |at: usize, share| {
         let belief = memories[at].outage(prior, at == 0);
-        bisect(|x| belief.cumulated(x), share)
+        bisect(|x| belief.cdf(x), share)
     };
-    let mut chances = Chances {
+    let mut values = LossRates {
         loss: loss(0, PLANNED),
         outage: outage(0, PLANNED),
     };
     for at in 1..LIFETIMES.len() {
-        if loss(at, SIGNIFICANCE) > chances.loss {
-            chances.loss = loss(at, PLANNED);
+        if loss(at, SIGNIFICANCE) > values.loss {
+            values.loss = loss(at, PLANNED);
         }
-        if outage(at, SIGNIFICANCE) > chances.outage {
-            chances.outage = outage(at, PLANNED);
+        if outage(at, SIGNIFICANCE) > values.outage {
+            values.outage = outage(at, PLANNED);
         }
     }
-    chances
+    values
 }
 
 #[test]

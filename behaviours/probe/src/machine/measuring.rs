@@ -32,7 +32,7 @@ impl Probe {
         let Some(path) = self.paths.get(peer) else {
             return false;
         };
-        let unreachable_for = self.config.unreachable_for.min(age_max);
+        let unreachable_for = self.config.measure.unreachable_for.min(age_max);
         let unreachable = path
             .unreachable_at
             .is_some_and(|at| now.since(at) < unreachable_for);
@@ -138,7 +138,7 @@ impl Probe {
         if let Some(job) = self.jobs.get_mut(peer) {
             job.phase = Phase::Dialling;
             self.timers
-                .set(Timer::Job(peer), now + self.config.dial_timeout);
+                .set(Timer::Job(peer), now + self.config.measure.dial_timeout);
         }
     }
 
@@ -147,7 +147,7 @@ impl Probe {
         if let Some(job) = self.jobs.get_mut(peer) {
             job.phase = Phase::Pinging(flight);
             self.timers
-                .set(Timer::Job(peer), now + self.config.ping_timeout);
+                .set(Timer::Job(peer), now + self.config.measure.ping_timeout);
             self.send_ping(peer, flight);
         }
     }

@@ -13,7 +13,7 @@ use crate::{Frames, outage::Acks};
 use opus_model::Position;
 
 mod datagrams;
-mod following;
+mod monitoring;
 
 const LONG: Duration = Duration::from_secs(600);
 
@@ -33,7 +33,10 @@ fn net(nodes: u32) -> Net<Probe> {
 
 fn dialling() -> Config {
     Config {
-        datagrams: false,
+        datagram: crate::DatagramConfig {
+            enabled: false,
+            ..Default::default()
+        },
         ..Config::default()
     }
 }
@@ -211,9 +214,15 @@ fn redials_connection_lost_during_a_measurement() {
 #[test]
 fn refuses_whole_commands_beyond_the_limits() {
     let config = Config {
-        jobs_max: 2,
-        waiters_max: 1,
-        watched_max: 1,
+        measure: crate::MeasureConfig {
+            jobs_max: 2,
+            waiters_max: 1,
+            ..Default::default()
+        },
+        watch: crate::WatchConfig {
+            peers_max: 1,
+            ..Default::default()
+        },
         ..dialling()
     };
     let mut net = net_of(4, &config);
@@ -233,8 +242,8 @@ fn refuses_whole_commands_beyond_the_limits() {
     ];
     assert_eq!(refusals(&net, 0), expected);
     net.run_for(Duration::from_secs(1));
-    let asked: Vec<u64> = answers(&net, 0).iter().map(|answer| answer.0).collect();
-    assert!(asked.iter().all(|&request| request == 3 || request == 0));
+    let requests: Vec<u64> = answers(&net, 0).iter().map(|answer| answer.0).collect();
+    assert!(requests.iter().all(|&request| request == 3 || request == 0));
 }
 
 #[test]
@@ -255,7 +264,7 @@ fn ping_flood_is_limited_and_penalised() {
             },
         );
     }
-    let burst = u64::from(Config::default().answers_burst);
+    let burst = u64::from(Config::default().replies_burst);
     assert_eq!(net.sent, burst);
     assert_eq!(net.penalties.len() as u64, 100 - burst);
     assert!(
@@ -479,11 +488,17 @@ proptest! {
         let end = last + Duration::from_secs(300);
         inputs.push((end, Input::Command(Command::Unwatch(id(1)))));
         let config = Config {
-            datagrams,
-            jobs_max: 4,
             paths_max: 3,
             links_max: 3,
-            strangers_max: 2,
+datagram: crate::DatagramConfig {
+enabled: datagrams,
+senders_max: 2,
+..Default::default()
+},
+measure: crate::MeasureConfig {
+jobs_max: 4,
+..Default::default()
+},
             ..Config::default()
         };
         let log = contract::check(|| probe(0, config.clone()), &inputs);

@@ -13,7 +13,7 @@ impl Probe {
         if self.watched.contains_key(&peer) {
             return;
         }
-        if self.watched.len() >= self.config.watched_max {
+        if self.watched.len() >= self.config.watch.peers_max {
             self.refuse(0, Refusal::Busy);
             return;
         }
@@ -52,7 +52,7 @@ impl Probe {
 
     /// Ends a watched peer's interval and starts the next.
     pub(super) fn on_watch_due(&mut self, now: Time, peer: NodeId) {
-        let silent_max = self.config.watch_silent_max.max(1);
+        let silent_max = self.config.watch.silent_max.max(1);
         let connected = self.connections.contains_key(&peer);
         let Some(watch) = self.watched.get_mut(&peer) else {
             return;
@@ -82,7 +82,7 @@ impl Probe {
 
     pub(super) fn set_watch_timer(&mut self, now: Time, peer: NodeId) {
         let share = self.rng.random_range(900..=1_100);
-        let interval = self.config.watch_interval * share / 1_000;
+        let interval = self.config.watch.interval * share / 1_000;
         let interval = interval.max(Duration::from_micros(1));
         self.timers.set(Timer::Watch(peer), now + interval);
     }

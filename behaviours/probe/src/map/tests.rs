@@ -7,9 +7,9 @@ use rand::RngExt;
 use super::*;
 use crate::{
     delay::Quantiles,
-    loss::Chances,
+    loss::LossRates,
     ring::{SLOT, Word},
-    state::{Told, tests::valid_states},
+    state::{ReportedLoss, tests::valid_states},
 };
 
 fn id(index: u32) -> NodeId {
@@ -24,7 +24,7 @@ fn link(from: u32, to: u32) -> Link {
 }
 
 fn state(to: u32, outage: f64, slots: Word) -> LinkState {
-    let reported = Told::from(Chances { loss: 0.01, outage });
+    let reported = ReportedLoss::from(LossRates { loss: 0.01, outage });
     LinkState {
         to: id(to),
         delay: Quantiles {

@@ -69,13 +69,13 @@ fn dials_blocked_peer_and_suspends_its_datagrams() {
         net.run_for(Duration::from_secs(200));
         took
     };
-    let timeout = Config::default().ask_timeout;
+    let timeout = Config::default().datagram.timeout;
     assert!(took(&mut net, 1, 1) > timeout);
     assert!(took(&mut net, 2, 1) < timeout, "remembered");
     assert_eq!(net.dials, 2);
     took(&mut net, 3, 2);
     assert_eq!(net.dials, 2, "other peers still get datagrams");
-    net.run_for(Config::default().deaf_for);
+    net.run_for(Config::default().datagram.suspension);
     assert!(took(&mut net, 4, 1) > timeout, "datagrams are retried");
 }
 
@@ -95,7 +95,10 @@ fn suspends_datagrams_when_all_peers_block_them() {
 #[test]
 fn disabled_datagrams_are_neither_sent_nor_answered() {
     let config = Config {
-        datagrams: false,
+        datagram: crate::DatagramConfig {
+            enabled: false,
+            ..Default::default()
+        },
         ..Config::default()
     };
     let quiet = (id(1), probe(1, config));
@@ -128,7 +131,7 @@ fn datagram_flood_is_limited_but_not_penalised() {
         let message = Message::Told { nonce, coordinate };
         net.input(id(0), Input::Received { from, message });
     }
-    assert_eq!(net.sent, u64::from(Config::default().answers_burst));
+    assert_eq!(net.sent, u64::from(Config::default().replies_burst));
     assert_eq!(net.penalties, []);
     assert_eq!(net.machine(id(0)).paths(net.now()).count(), 0);
 }

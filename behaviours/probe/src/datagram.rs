@@ -26,14 +26,14 @@ pub(crate) struct DatagramSenders {
     /// At most `DatagramConfig::senders_max`. Overflow: the least recently seen is dropped.
     by_peer: FlatMap<NodeId, DatagramSender>,
     /// Rate limit for replies to all senders together.
-    answers: Bucket,
+    replies: Bucket,
     /// Rate limit for coordinate updates from all senders together.
     steps: Bucket,
 }
 
 #[derive(Clone, Debug)]
 struct DatagramSender {
-    answers: Bucket,
+    replies: Bucket,
     steps: u8,
     seen_at: Time,
 }
@@ -42,7 +42,7 @@ impl DatagramSenders {
     pub(crate) fn new(config: &Config) -> Self {
         Self {
             by_peer: FlatMap::new(),
-            answers: Bucket::new(config.strangers_per_s, config.strangers_burst),
+            replies: Bucket::new(config.datagram.replies_per_s, config.datagram.replies_burst),
             steps: Bucket::new(STEPS.0, STEPS.1),
         }
     }
@@ -51,7 +51,7 @@ impl DatagramSenders {
     pub(crate) fn admit(&mut self, config: &Config, now: Time, peer: NodeId) -> bool {
         if !self.by_peer.contains_key(&peer) {
             self.sweep(now);
-            if self.by_peer.len() >= config.strangers_max.max(1) {
+            if self.by_peer.len() >= config.datagram.senders_max.max(1) {
                 let oldest = self.by_peer.iter().min_by_key(|(_, known)| known.seen_at);
                 if let Some((&oldest, _)) = oldest {
                     self.by_peer.remove(&oldest);
@@ -59,12 +59,12 @@ impl DatagramSenders {
             }
         }
         let sender = self.by_peer.get_or_insert_with(peer, || DatagramSender {
-            answers: Bucket::new(config.answers_per_s, config.answers_burst),
+            replies: Bucket::new(config.replies_per_s, config.replies_burst),
             steps: 0,
             seen_at: now,
         });
         sender.seen_at = now;
-        sender.answers.take(now) && self.answers.take(now)
+        sender.replies.take(now) && self.replies.take(now)
     }
 
     /// Whether another unverified round-trip time from `peer` may update the coordinate.
@@ -121,17 +121,20 @@ mod tests {
     #[test]
     fn senders_share_a_limit_and_the_table_is_bounded() {
         let config = Config {
-            strangers_max: 2,
-            strangers_per_s: 1,
-            strangers_burst: 5,
-            answers_burst: 3,
+            replies_burst: 3,
+            datagram: crate::DatagramConfig {
+                senders_max: 2,
+                replies_per_s: 1,
+                replies_burst: 5,
+                ..Default::default()
+            },
             ..Config::default()
         };
         let [a, b, c] = [1, 2, 3].map(NodeId::from_index);
         let mut senders = DatagramSenders::new(&config);
         let mut admitted = |peer| {
-            let asked = (0..9).filter(|_| senders.admit(&config, Time(5), peer));
-            (asked.count(), senders.by_peer.len())
+            let requests = (0..9).filter(|_| senders.admit(&config, Time(5), peer));
+            (requests.count(), senders.by_peer.len())
         };
         assert_eq!(admitted(a), (3, 1), "per-sender limit");
         assert_eq!(admitted(b), (2, 2), "shared limit");

@@ -130,7 +130,7 @@ struct ProbePair {
 pub(crate) struct PairOutcome {
     /// When its first probe was sent.
     pub(crate) sent_at: Time,
-    /// Which probes arrived in time.
+    /// Whether each probe arrived in time.
     pub(crate) through: [bool; 2],
 }
 

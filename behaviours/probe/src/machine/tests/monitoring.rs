@@ -1,12 +1,13 @@
 //! Monitored links: estimates, link state reports, and the map built from them.
 
-use opus_core::Rng;
+use opus_core::{Rng, pack::Few};
 use rand::RngExt;
 
 use super::*;
 use crate::{
     command::{Estimate, Frames},
-    delay::Pulse,
+    delay::Liveness,
+    hint::Hint,
     map::LinkMap,
     outage::Acks,
     ring::{self, SLOT},
@@ -155,11 +156,11 @@ fn reports_link_states_every_one_to_six_seconds() {
         let new = (1_u64 << (after.slot - before.slot)) - 1;
         known += (after.links.0[1].slots.known & new).count_ones();
     }
-    let calm = reports.iter().filter(|(now, _)| *now < Time::from_secs(60));
-    let (calm, all) = (calm.count(), reports.len());
+    let stable = reports.iter().filter(|(now, _)| *now < Time::from_secs(60));
+    let (stable, all) = (stable.count(), reports.len());
     assert!(
-        calm < 16 && all - calm > 20,
-        "{calm} of {all} before the losses"
+        stable < 16 && all - stable > 20,
+        "{stable} of {all} before the losses"
     );
     assert!(
         (440..=480).contains(&known),
@@ -181,20 +182,24 @@ fn silent_link_becomes_suspect_then_down_then_recovers() {
     net.run_for(Duration::from_secs(40));
     net.disconnect(id(0), id(2));
     net.run_for(Duration::from_secs(1));
-    let pulses = net.events.iter().filter_map(|(now, node, event)| {
-        let Event::Pulse { pulse, .. } = event else {
+    let changes = net.events.iter().filter_map(|(now, node, event)| {
+        let Event::Pulse { liveness, .. } = event else {
             return None;
         };
-        (*node == id(0)).then_some((now.as_micros() / 1_000, *pulse))
+        (*node == id(0)).then_some((now.as_micros() / 1_000, *liveness))
     });
-    let pulses: Vec<_> = pulses.collect();
-    let [suspect, down, up, gone] = pulses.as_slice() else {
-        panic!("{pulses:?}");
+    let changes: Vec<_> = changes.collect();
+    let [suspect, down, up, gone] = changes.as_slice() else {
+        panic!("{changes:?}");
     };
-    assert!(suspect.1 == Pulse::Suspect && (20_000..20_320).contains(&suspect.0));
-    assert_eq!(*down, (suspect.0 + 44, Pulse::Down), "three RTOs of 22 ms");
-    assert!(up.1 == Pulse::Up && (25_000..25_320).contains(&up.0));
-    assert_eq!(*gone, (40_010, Pulse::Down));
+    assert!(suspect.1 == Liveness::Suspect && (20_000..20_320).contains(&suspect.0));
+    assert_eq!(
+        *down,
+        (suspect.0 + 44, Liveness::Down),
+        "three RTOs of 22 ms"
+    );
+    assert!(up.1 == Liveness::Up && (25_000..25_320).contains(&up.0));
+    assert_eq!(*gone, (40_010, Liveness::Down));
 }
 
 #[test]
@@ -236,11 +241,10 @@ fn frame_acknowledgements_pause_probing() {
 
 #[test]
 fn penalises_floods_of_probes_and_replies() {
-    let Config {
-        tries_burst,
-        tries_per_s,
-        ..
-    } = Config::default();
+    let crate::MonitorConfig {
+        probes_burst,
+        probes_per_s,
+    } = Config::default().monitor;
     let flood = [
         Message::Try {
             number: 1,
@@ -255,13 +259,13 @@ fn penalises_floods_of_probes_and_replies() {
     ];
     for message in flood {
         let mut net = monitoring(3);
-        for _ in 0..tries_burst + 10 {
+        for _ in 0..probes_burst + 10 {
             let from = id(2);
             net.input(id(0), Input::Received { from, message });
         }
         assert!((9..=10).contains(&net.penalties.len()), "{message:?}");
         assert!(
-            tries_per_s > 8,
+            probes_per_s > 8,
             "the limit must exceed the normal probe rate"
         );
     }

@@ -14,7 +14,7 @@ impl Probe {
     /// Whether to start the measurement of `peer` with datagrams.
     pub(super) fn may_use_datagrams(&self, now: Time, peer: NodeId) -> bool {
         let path = self.paths.get(peer);
-        self.config.datagrams
+        self.config.datagram.enabled
             && !self.connections.contains_key(&peer)
             && self.backoff.is_allowed(now)
             && path.is_none_or(|path| path.no_datagrams_until <= now)
@@ -25,11 +25,11 @@ impl Probe {
         if let Some(job) = self.jobs.get_mut(peer) {
             job.phase = Phase::Datagram(flight);
             self.timers
-                .set(Timer::Job(peer), now + self.config.ask_timeout);
+                .set(Timer::Job(peer), now + self.config.datagram.timeout);
             let message = Message::Ask {
                 nonce: flight.nonce,
-                coordinate: self.coordinate.into(),
-                rtt_us: self.anchors.rtt_us(peer).unwrap_or(0),
+                coordinate: self.locator.coordinate().into(),
+                rtt_us: self.locator.rtt_us(peer),
             };
             self.send_datagram(peer, message);
         }
@@ -61,15 +61,15 @@ impl Probe {
     /// Dials `peer` immediately because it has no datagram address. This does not count as a
     /// failure.
     pub(super) fn on_no_address(&mut self, now: Time, peer: NodeId) {
-        let asked = |job: &mut Job| matches!(job.phase, Phase::Datagram(_)) && !job.answered;
-        if self.jobs.get_mut(peer).is_some_and(asked) {
+        let is_pending = |job: &mut Job| matches!(job.phase, Phase::Datagram(_)) && !job.answered;
+        if self.jobs.get_mut(peer).is_some_and(is_pending) {
             self.connect_and_ping(now, peer);
         }
     }
 
     /// Suspends datagrams to a peer that replied only over a connection.
     pub(super) fn on_datagrams_blocked(&mut self, now: Time, peer: NodeId) {
-        let suspension = self.config.deaf_for;
+        let suspension = self.config.datagram.suspension;
         self.paths.touch(now, peer).no_datagrams_until = now + suspension;
         self.backoff.on_failure(now, suspension);
     }
@@ -83,7 +83,7 @@ impl Probe {
         coordinate: Coordinate,
         rtt_us: u32,
     ) {
-        if !(self.config.datagrams && self.senders.admit(&self.config, now, from)) {
+        if !(self.config.datagram.enabled && self.senders.admit(&self.config, now, from)) {
             return;
         }
         if rtt_us > 0 && self.senders.may_step(now, from) {
@@ -94,7 +94,7 @@ impl Probe {
         }
         let message = Message::Told {
             nonce,
-            coordinate: self.coordinate.into(),
+            coordinate: self.locator.coordinate().into(),
         };
         self.send_datagram(from, message);
     }
@@ -110,9 +110,9 @@ impl Probe {
         let Some(job) = self.jobs.get_mut(from) else {
             return;
         };
-        let asked = |flight: &Flight| flight.nonce == nonce;
+        let is_pending = |flight: &Flight| flight.nonce == nonce;
         if let Phase::Datagram(flight) = job.phase
-            && asked(&flight)
+            && is_pending(&flight)
         {
             job.answered = true;
             self.backoff.reset();

@@ -141,6 +141,15 @@ pub(super) fn weighted_count(words: impl IntoIterator<Item = u64>, weights: &[f6
         .sum()
 }
 
+/// Ascending indices of `links` in the sorted `rows`. Links without a row are omitted.
+pub(super) fn positions<'a>(
+    rows: &[LossHistory],
+    links: impl IntoIterator<Item = &'a Link>,
+) -> Vec<usize> {
+    let find = |link: &Link| rows.binary_search_by(|row| row.link.cmp(link)).ok();
+    links.into_iter().filter_map(find).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

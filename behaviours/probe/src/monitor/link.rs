@@ -9,10 +9,10 @@ use opus_core::Time;
 
 use crate::{
     command::{Estimate, Frames},
-    delay::{Delays, Pulse, Quantiles, RTO_FIRST, Silence},
+    delay::{Delays, Liveness, Quantiles, RTO_FIRST, Silence},
     loss::Losses,
+    monitor::pairs::{Lateness, Pairs},
     outage::Prior,
-    pairs::{Lateness, Pairs},
     ring::{SLOT_US, Slots, Word},
 };
 
@@ -79,7 +79,7 @@ pub(crate) struct MonitoredLink {
     slots: Slots,
     silence: Silence,
     /// The liveness last reported.
-    liveness: Pulse,
+    liveness: Liveness,
     connected: bool,
     /// Whether the link was ever connected. No loss is counted before that.
     was_connected: bool,
@@ -99,7 +99,7 @@ impl MonitoredLink {
             reply_lateness: Lateness::default(),
             slots: Slots::default(),
             silence: Silence::default(),
-            liveness: Pulse::Up,
+            liveness: Liveness::Up,
             connected: false,
             was_connected: false,
             pair_at: clock.next_pair(now) + spread,
@@ -129,11 +129,11 @@ impl MonitoredLink {
             let wanted = is_due && self.was_connected && self.busy_until <= now;
             wanted.then(|| self.pairs.begin(now, self.rto().min(APART_MAX)))
         })?;
-        self.silence.asked(now);
+        self.silence.on_request(now);
         Some(number)
     }
 
-    /// How far a one-way delay may exceed the minimum.
+    /// Permitted one-way delay above the minimum.
     pub(crate) fn slack(&self) -> Duration {
         self.rtt.as_ref().map_or(RTO_FIRST, Quantiles::slack)
     }
@@ -188,9 +188,9 @@ impl MonitoredLink {
         let sent_at = sent_at.min(now);
         self.slots.note(clock.slot(sent_at), first);
         if acks.lost < acks.sent {
-            self.silence.heard(now);
+            self.silence.on_receive(now);
         } else {
-            self.silence.asked(sent_at);
+            self.silence.on_request(sent_at);
         }
         // Without a round-trip sample, probing must continue.
         if let Some(rtt) = rtt {
@@ -206,7 +206,7 @@ impl MonitoredLink {
 
     /// Records any received traffic.
     pub(crate) fn on_receive(&mut self, now: Time) {
-        self.silence.heard(now);
+        self.silence.on_receive(now);
     }
 
     /// Counts the pairs whose outcome is final.
@@ -229,14 +229,14 @@ impl MonitoredLink {
     }
 
     /// Returns the liveness if it changed since the last report.
-    pub(crate) fn liveness_change(&mut self, now: Time) -> Option<Pulse> {
-        let pulse = if self.connected || !self.was_connected {
-            self.silence.pulse(now, self.rto())
+    pub(crate) fn liveness_change(&mut self, now: Time) -> Option<Liveness> {
+        let liveness = if self.connected || !self.was_connected {
+            self.silence.liveness(now, self.rto())
         } else {
-            Pulse::Down
+            Liveness::Down
         };
-        let before = std::mem::replace(&mut self.liveness, pulse);
-        (before != pulse).then_some(pulse)
+        let before = std::mem::replace(&mut self.liveness, liveness);
+        (before != liveness).then_some(liveness)
     }
 
     /// When the link next needs attention.
@@ -252,7 +252,7 @@ impl MonitoredLink {
             rtt: self.rtt?,
             planned: self.losses.planned(prior),
             expected: self.losses.expected(prior),
-            pulse: self.liveness,
+            liveness: self.liveness,
         })
     }
 

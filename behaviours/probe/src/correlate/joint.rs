@@ -6,7 +6,7 @@
 
 use opus_model::significance::surprise;
 
-use super::row::{LossHistory, starts};
+use super::history::{LossHistory, starts};
 
 /// Number of sampled slots, in words.
 const SAMPLE_WORDS: usize = 16;

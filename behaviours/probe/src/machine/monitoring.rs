@@ -2,16 +2,18 @@
 
 use std::{sync::Arc, time::Duration};
 
-use opus_core::{Bucket, NodeId, Offence, Output, Time, pack::Few};
+use opus_core::{Bucket, NodeId, Offence, Output, Time};
 use rand::RngExt;
 
 use super::{Probe, Timer};
 use crate::{
     Event, Message, Refusal,
     command::{Estimate, Frames},
-    follow::{MonitoredLink, ProbeReply, SPREAD, SharedClock},
-    pairs::{Arrivals, clock_us},
-    state::{LINKS_MAX, LinkState, LinkStates},
+    monitor::{
+        link::{MonitoredLink, ProbeReply, SPREAD, SharedClock},
+        pairs::{Arrivals, clock_us},
+    },
+    state::LinkStates,
 };
 
 /// Interval between checks of the link states, while any link is monitored.
@@ -27,48 +29,33 @@ pub(super) struct ProbeReceiver {
 impl Probe {
     /// Estimates for the monitored link to `peer`; `None` before its first reply.
     pub fn estimate(&self, peer: NodeId) -> Option<Estimate> {
-        self.followed.get(&peer)?.estimate(self.prior)
+        self.monitor.estimate(peer)
     }
 
     /// Current states of all monitored links, in ascending order of peer.
     pub fn link_states(&self, now: Time) -> LinkStates {
-        let slot = self.shared_clock().settled_slot(now);
-        let states = self.followed.iter().filter_map(|(&to, link)| {
-            let estimate = link.estimate(self.prior)?;
-            Some(LinkState {
-                to,
-                delay: estimate.rtt.halved(),
-                planned: estimate.planned.into(),
-                expected: estimate.expected.into(),
-                slots: link.word(slot),
-            })
-        });
-        LinkStates {
-            slot,
-            hints: self.hints.clone(),
-            links: Few(states.collect()),
-        }
+        self.monitor.link_states(now, self.shared_clock())
     }
 
     pub(super) fn on_monitor(&mut self, now: Time, peer: NodeId) {
-        if self.followed.contains_key(&peer) {
+        if self.monitor.contains(peer) {
             return;
         }
-        if self.followed.len() >= LINKS_MAX {
+        if self.monitor.is_full() {
             self.refuse(0, Refusal::Busy);
             return;
         }
         let link = MonitoredLink::new(now, self.shared_clock(), self.spread());
-        self.followed.insert(peer, Box::new(link));
+        self.monitor.insert(peer, link);
         self.timers
             .set_earliest(Timer::Report, now + CHECK_INTERVAL);
         self.drive_link(now, peer);
     }
 
     pub(super) fn on_unmonitor(&mut self, peer: NodeId) {
-        self.followed.remove(&peer);
+        self.monitor.remove(peer);
         self.timers.clear(Timer::Monitor(peer));
-        if self.followed.is_empty() {
+        if self.monitor.is_empty() {
             self.timers.clear(Timer::Report);
         }
     }
@@ -76,21 +63,20 @@ impl Probe {
     /// Numbers slots by the corrected clock from now on.
     pub(super) fn on_clock(&mut self, now: Time, epoch: Duration) {
         Arc::make_mut(&mut self.config).epoch = epoch;
-        let common = self.shared_clock();
-        let peers: Vec<NodeId> = self.followed.keys().copied().collect();
-        for peer in peers {
+        let clock = self.shared_clock();
+        for peer in self.monitor.peers() {
             let spread = self.spread();
-            if let Some(link) = self.followed.get_mut(&peer) {
-                link.renumber(now, common, spread);
+            if let Some(link) = self.monitor.get_mut(peer) {
+                link.renumber(now, clock, spread);
             }
             self.drive_link(now, peer);
         }
     }
 
     pub(super) fn on_frames(&mut self, now: Time, peer: NodeId, frames: Frames) {
-        let (common, prior) = (self.shared_clock(), self.prior);
-        if let Some(link) = self.followed.get_mut(&peer) {
-            link.on_frames(now, common, frames, prior);
+        let (clock, prior) = (self.shared_clock(), self.monitor.prior());
+        if let Some(link) = self.monitor.get_mut(peer) {
+            link.on_frames(now, clock, frames, prior);
             self.drive_link(now, peer);
         }
     }
@@ -104,10 +90,10 @@ impl Probe {
         sent_us: u32,
         slack_us: u32,
     ) {
-        let Some(tries) = self.admit_link_probe(now, from) else {
+        let Some(receiver) = self.admit_link_probe(now, from) else {
             return;
         };
-        let (newest, in_time) = tries.arrivals.record(now, number, sent_us, slack_us);
+        let (newest, in_time) = receiver.arrivals.record(now, number, sent_us, slack_us);
         let message = Message::Tried {
             newest,
             in_time,
@@ -118,9 +104,9 @@ impl Probe {
 
     pub(super) fn on_link_probe_reply(&mut self, now: Time, from: NodeId, reply: ProbeReply) {
         let warm = self.warm(from);
-        let common = self.shared_clock();
-        let link = self.followed.get_mut(&from);
-        if link.is_some_and(|link| link.on_reply(now, common, reply, warm)) {
+        let clock = self.shared_clock();
+        let link = self.monitor.get_mut(from);
+        if link.is_some_and(|link| link.on_reply(now, clock, reply, warm)) {
             self.drive_link(now, from);
         } else {
             // A late or unsolicited reply.
@@ -131,27 +117,27 @@ impl Probe {
     /// Takes a token for a probe or late reply of `from`, and penalises the peer if there is none.
     fn admit_link_probe(&mut self, now: Time, from: NodeId) -> Option<&mut ProbeReceiver> {
         let config = &self.config;
-        let tries = self
+        let receiver = self
             .connections
             .get_mut(&from)?
-            .tries
+            .probes
             .get_or_insert_with(|| {
                 Box::new(ProbeReceiver {
-                    admitted: Bucket::new(config.tries_per_s, config.tries_burst),
+                    admitted: Bucket::new(config.monitor.probes_per_s, config.monitor.probes_burst),
                     arrivals: Arrivals::default(),
                 })
             });
-        if !tries.admitted.take(now) {
+        if !receiver.admitted.take(now) {
             let flood = Output::Penalise(from, Offence::Flood);
             self.outputs.push_back(flood);
             return None;
         }
-        Some(tries)
+        Some(receiver)
     }
 
     /// Records any traffic from `peer`.
     pub(super) fn on_traffic(&mut self, now: Time, peer: NodeId) {
-        if let Some(link) = self.followed.get_mut(&peer) {
+        if let Some(link) = self.monitor.get_mut(peer) {
             link.on_receive(now);
             self.drive_link(now, peer);
         }
@@ -159,25 +145,24 @@ impl Probe {
 
     /// Runs the due work of a monitored link and sets its timer.
     pub(super) fn drive_link(&mut self, now: Time, peer: NodeId) {
-        if !self.followed.contains_key(&peer) {
+        if !self.monitor.contains(peer) {
             return;
         }
-        let (common, spread) = (self.shared_clock(), self.spread());
+        let (clock, spread) = (self.shared_clock(), self.spread());
         let connected = self.connections.contains_key(&peer);
-        let Some(link) = self.followed.get_mut(&peer) else {
+        let Some(link) = self.monitor.get_mut(peer) else {
             return;
         };
         link.connected(connected);
-        link.settle(now, common);
-        let probes: Vec<u32> =
-            std::iter::from_fn(|| link.next_probe(now, common, spread)).collect();
+        link.settle(now, clock);
+        let probes: Vec<u32> = std::iter::from_fn(|| link.next_probe(now, clock, spread)).collect();
         let slack_us = u32::try_from(link.slack().as_micros()).unwrap_or(u32::MAX);
-        let news = link.liveness_change(now);
+        let change = link.liveness_change(now);
         // All due work is done, so the next deadline must lie in the future.
         let next = link.next(now).max(now + Duration::from_micros(1));
         self.timers.set(Timer::Monitor(peer), next);
-        if let Some(pulse) = news {
-            let event = Event::Pulse { peer, pulse };
+        if let Some(liveness) = change {
+            let event = Event::Pulse { peer, liveness };
             self.outputs.push_back(Output::Event(event));
         }
         for number in probes.into_iter().filter(|_| connected) {
@@ -192,12 +177,11 @@ impl Probe {
 
     /// Emits the link states if a report is due.
     pub(super) fn on_report_due(&mut self, now: Time) {
-        let states = self.link_states(now);
-        if self.telling.is_due(now, &states.links.0) {
+        if let Some(states) = self.monitor.poll_report(now, self.shared_clock()) {
             let event = Event::LinkStates(states);
             self.outputs.push_back(Output::Event(event));
         }
-        if !self.followed.is_empty() {
+        if !self.monitor.is_empty() {
             self.timers.set(Timer::Report, now + CHECK_INTERVAL);
         }
     }
