@@ -345,7 +345,7 @@ fn open_datagrams(parts: &mut Parts, clock: Clock) -> (Option<Datagrams>, mpsc::
     let line = parts.line.take();
     let (keypair, options, guard) = (&parts.keypair, &parts.options, &parts.guard);
     let (datagrams, heard) = datagrams::start(line, keypair, options, guard, clock);
-    parts.machines.probe.datagrams &= datagrams.is_some();
+    parts.machines.probe.datagram.enabled &= datagrams.is_some();
     (datagrams, heard)
 }
 

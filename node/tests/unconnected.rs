@@ -50,7 +50,10 @@ impl Node {
             },
             machines: MachineConfigs {
                 probe: opus_probe::Config {
-                    ask_timeout,
+                    datagram: opus_probe::DatagramConfig {
+                        timeout: ask_timeout,
+                        ..Default::default()
+                    },
                     ..opus_probe::Config::default()
                 },
                 ..MachineConfigs::default()

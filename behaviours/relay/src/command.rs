@@ -5,20 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use opus_core::{NodeId, OverlayId};
 use opus_model::Class;
-use serde::{Deserialize, Serialize};
 
-use crate::install::{Install, InstallError};
-
-/// Identifies a flow: a sequence of frames from one source in one overlay.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct FlowId {
-    /// Overlay that carries the flow.
-    pub overlay: OverlayId,
-    /// The node whose application sends.
-    pub source: NodeId,
-    /// Flow number, 0 to 15.
-    pub flow: u8,
-}
+use crate::{
+    flow::FlowId,
+    install::{Install, InstallError},
+};
 
 /// A request from the local node. Commands for an overlay that is not open are ignored. Commands
 /// that exceed a limit emit [`Event::Refused`].
@@ -264,4 +255,23 @@ pub enum Event {
         /// Kind of violation.
         offence: opus_core::Offence,
     },
+}
+
+/// Result of receiving a frame from a neighbour.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME-PUB Verdict FrameResult
+pub enum Verdict {
+    /// The frame was accepted.
+    Accepted,
+    /// The frame was received before.
+    Duplicate,
+    /// The frame is past its deadline.
+    Late,
+    /// The flow is unknown, the sender is not an edge, or the buffers are full.
+    Dropped,
+    /// The tag is invalid, and `Event::Offence` is emitted. The peer may only have relayed the
+    /// frame, so the channel can stay open.
+    Forged,
+    /// The peer violated the protocol, and `Event::Offence` is emitted. Close the substream.
+    Offence,
 }

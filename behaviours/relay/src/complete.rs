@@ -9,20 +9,29 @@
 //! This file receives, delivers and forwards frames. `repair` exchanges control frames with
 //! neighbours, `holds` handles lost children, and `source` manages the send window.
 
-use bytes::{Bytes, BytesMut};
-use opus_core::{NodeId, Offence};
+mod downstream;
+mod holds;
+mod repair;
+pub(crate) mod ring;
+mod send_window;
+mod source;
 
-use crate::{
-    command::{Delivery, Event},
-    flow::{Ctx, FlowName, Timer},
-    forward::Verdict,
-    header::{BODY_BYTES, FLAG_LAST, HEADER_BYTES, Header, Hop, rewrite},
-    link::{Downstream, Presence},
-    peer::PeerIndex,
+use bytes::BytesMut;
+use opus_core::{NodeId, Offence, Time};
+
+use self::{
+    downstream::{Downstream, Presence},
     ring::{Inserted, Ring, RingEntry},
+};
+use crate::{
+    command::{Delivery, Event, Verdict},
+    context::{Ctx, Timer},
+    flow::FlowName,
+    header::{BODY_BYTES, Header, Hop, last_flag, rewrite},
+    peer::PeerIndex,
     segments::{Segments, incarnation},
     sink::LocalSink,
-    stats::FlowStats,
+    stats::{FlowProgress, FlowStats},
 };
 
 /// This node's role in a flow.
@@ -38,67 +47,95 @@ pub(crate) enum Role {
 
 /// Read position of a local sink.
 #[derive(Debug)]
-pub(crate) struct Cursor {
-    pub(crate) att: u32,
+struct Cursor {
+    att: u32,
     /// Next sequence number to deliver; `None` until the flow has a position.
-    pub(crate) next: Option<u64>,
+    next: Option<u64>,
     /// The sink has consumed all frames up to this sequence number.
-    pub(crate) acked: u64,
+    acked: u64,
 }
 
 /// An upstream neighbour, which sends frames and receives digests.
 #[derive(Debug)]
-pub(crate) struct Upstream {
-    pub(crate) id: NodeId,
-    pub(crate) peer: PeerIndex,
+struct Upstream {
+    id: NodeId,
+    peer: PeerIndex,
     /// Whether a top has arrived since it became the parent.
-    pub(crate) confirmed: bool,
-    pub(crate) segments: Segments,
-    pub(crate) start: Option<u64>,
+    confirmed: bool,
+    segments: Segments,
+    start: Option<u64>,
     /// Our position as echoed in its last top.
-    pub(crate) echoed_position: Option<u64>,
+    echoed_position: Option<u64>,
     /// Hop sequence number of its last top, to detect reordered ones.
-    pub(crate) last_hop: Option<u32>,
+    last_hop: Option<u32>,
     /// Whether a digest is in its control queue.
-    pub(crate) digest_queued: bool,
+    digest_queued: bool,
     /// Digests sent since its last top.
-    pub(crate) unanswered: u32,
+    unanswered: u32,
     /// Ticks to wait before repeating an unanswered digest.
-    pub(crate) backoff_ticks: u32,
+    backoff_ticks: u32,
+}
+
+impl Upstream {
+    fn new(id: NodeId, peer: PeerIndex) -> Self {
+        Self {
+            id,
+            peer,
+            confirmed: false,
+            segments: Segments::default(),
+            start: None,
+            echoed_position: None,
+            last_hop: None,
+            digest_queued: false,
+            unanswered: 0,
+            backoff_ticks: 0,
+        }
+    }
 }
 
 /// Contents of the last digest sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct LastDigest {
-    pub(crate) position: Option<u64>,
-    pub(crate) requested_start: Option<u64>,
-    pub(crate) acked: u64,
-    pub(crate) stable: u64,
+struct LastDigest {
+    position: Option<u64>,
+    requested_start: Option<u64>,
+    acked: u64,
+    stable: u64,
+}
+
+/// Send window of a complete flow at its source.
+#[derive(Clone, Copy, Debug, Default)]
+struct SourceWindow {
+    /// Bytes of frames after the stable position.
+    bytes: usize,
+    /// Whether `send` refused frames, so that the application awaits `Event::WindowOpen`.
+    blocked: bool,
+    /// When the first frame was sent.
+    started: Option<Time>,
 }
 
 /// State of one complete flow at this node.
 #[derive(Debug)]
 pub(crate) struct Complete {
-    pub(crate) name: FlowName,
-    pub(crate) ring: Ring,
+    name: FlowName,
+    ring: Ring,
     /// Stable position, announced by the parent or computed at the source.
-    pub(crate) stable: u64,
+    stable: u64,
     /// Lower bound for rewinds: earlier frames are unavailable upstream too.
-    pub(crate) rewind_min: u64,
-    pub(crate) links: Vec<Downstream>,
-    pub(crate) cursors: Vec<Cursor>,
-    pub(crate) upstreams: Vec<Upstream>,
-    pub(crate) last_digest: LastDigest,
+    rewind_min: u64,
+    links: Vec<Downstream>,
+    cursors: Vec<Cursor>,
+    upstreams: Vec<Upstream>,
+    last_digest: LastDigest,
     /// Earliest start that any parent has promised while the flow has no position. A later parent
     /// must honour it.
-    pub(crate) promised: Option<u64>,
+    promised: Option<u64>,
     /// Whether the gap timer is set.
-    pub(crate) gap_set: bool,
+    gap_set: bool,
     /// Whether the gap timer sends a digest even without a gap.
-    pub(crate) digest_due: bool,
+    digest_due: bool,
     pub(crate) role: Role,
-    pub(crate) window: crate::source::SourceWindow,
-    pub(crate) stats: FlowStats,
+    window: SourceWindow,
+    stats: FlowStats,
     /// Bytes of `ring` included in the node's total.
     counted_bytes: usize,
 }
@@ -118,7 +155,7 @@ impl Complete {
             gap_set: false,
             digest_due: false,
             role: Role::Relay,
-            window: crate::source::SourceWindow::default(),
+            window: SourceWindow::default(),
             stats: FlowStats::default(),
             counted_bytes: 0,
         }
@@ -169,7 +206,7 @@ impl Complete {
             Inserted::Filled => {
                 self.stats.repaired += 1;
                 for link in &mut self.links {
-                    link.on_filled(header.seq);
+                    link.window.on_filled(header.seq);
                 }
             }
         }
@@ -233,8 +270,8 @@ impl Complete {
     /// Free bytes under both this ring's limit and the shared limit.
     fn space(&self, ctx: &Ctx<'_>) -> usize {
         // Allow two windows, because the local stable position lags behind the source's.
-        let own_max = 2 * ctx.config.window_bytes + ctx.config.ring_tail_bytes;
-        let own = own_max.max(ctx.config.ring_share_bytes);
+        let own_max = 2 * ctx.config.complete.window_bytes + ctx.config.buffers.tail_bytes;
+        let own = own_max.max(ctx.config.buffers.share_bytes);
         own.saturating_sub(self.ring.bytes())
             .min(self.shared_space(ctx))
     }
@@ -243,9 +280,15 @@ impl Complete {
     pub(crate) fn shared_space(&self, ctx: &Ctx<'_>) -> usize {
         let share = ctx
             .config
-            .ring_share_bytes
+            .buffers
+            .share_bytes
             .saturating_sub(self.ring.bytes());
-        share.max(ctx.config.ring_bytes.saturating_sub(*ctx.ring_bytes))
+        share.max(
+            ctx.config
+                .buffers
+                .total_bytes
+                .saturating_sub(*ctx.ring_bytes),
+        )
     }
 
     /// Whether eviction is blocked until `seq` arrives. Such a frame is accepted even when the ring
@@ -262,7 +305,8 @@ impl Complete {
         let (position, space) = (self.ring.position()?, self.shared_space(ctx));
         let frame_bytes = self.ring.bytes().checked_div(self.ring.frames())?.max(1);
         let frames = (space / frame_bytes).max(self.is_needed_first(position).into());
-        let is_short = space < ctx.config.window_bytes && frames < ctx.config.window_frames;
+        let is_short =
+            space < ctx.config.complete.window_bytes && frames < ctx.config.complete.window_frames;
         is_short.then(|| u8::try_from(frames).unwrap_or(u8::MAX).min(254))
     }
 
@@ -358,8 +402,8 @@ impl Complete {
             }
             let seq = next;
             next += 1;
-            if seq >= self.stats.next {
-                self.stats.next = seq + 1;
+            if seq >= self.stats.progress.next {
+                self.stats.progress.next = seq + 1;
                 self.stats.on_time += 1;
                 self.stats.offered += u64::from(self.role != Role::Source);
                 self.stats
@@ -412,7 +456,7 @@ impl Complete {
                 break;
             };
             let hop = Hop {
-                seq: ctx.peers.get_mut(peer).next_hop(),
+                seq: ctx.peers.get_mut(peer).sender.next_hop(),
                 clock_us: ctx.now.0,
                 left: entry.left(ctx.now),
                 limit: entry.hop_limit,
@@ -420,7 +464,7 @@ impl Complete {
             };
             out.extend_from_slice(&rewrite(&entry.frame, hop));
             out.extend_from_slice(&entry.frame[BODY_BYTES..]);
-            link.on_written(seq, hop.seq);
+            link.window.on_written(seq, hop.seq);
             self.stats.copies += 1;
             self.stats.resent += u64::from(again);
         }
@@ -462,8 +506,11 @@ impl Complete {
             self.stable.min(self.acked().unwrap_or(0))
         };
         let config = ctx.config;
-        self.ring
-            .evict(stable, config.ring_tail_bytes, config.window_frames);
+        self.ring.evict(
+            stable,
+            config.buffers.tail_bytes,
+            config.complete.window_frames,
+        );
         *ctx.ring_bytes = *ctx.ring_bytes - self.counted_bytes + self.ring.bytes();
         self.counted_bytes = self.ring.bytes();
     }
@@ -477,11 +524,13 @@ impl Complete {
 
     pub(crate) fn snapshot(&self) -> FlowStats {
         FlowStats {
-            held: self.ring.frames(),
-            held_bytes: self.ring.bytes(),
-            next: self.ring.position().unwrap_or(0),
-            acked: self.acked().unwrap_or(0),
-            stable: self.stable,
+            progress: FlowProgress {
+                held: self.ring.frames(),
+                held_bytes: self.ring.bytes(),
+                next: self.ring.position().unwrap_or(0),
+                acked: self.acked().unwrap_or(0),
+                stable: self.stable,
+            },
             ..self.stats.clone()
         }
     }
@@ -490,12 +539,5 @@ impl Complete {
 /// Maximum span of a ring in sequence numbers. The local stable position lags by one window per
 /// round trip.
 pub(crate) fn slots_max(ctx: &Ctx<'_>) -> usize {
-    4 * ctx.config.window_frames
-}
-
-/// Returns delivery flag 4 if the frame ends its stream.
-pub(crate) fn last_flag(frame: &Bytes) -> u8 {
-    debug_assert!(frame.len() >= BODY_BYTES && BODY_BYTES < HEADER_BYTES);
-    let flags = u16::from_le_bytes([frame[18], frame[19]]);
-    if flags & FLAG_LAST == 0 { 0 } else { 4 }
+    4 * ctx.config.complete.window_frames
 }

@@ -14,53 +14,23 @@ pub struct Config {
     pub children_max: usize,
     /// Maximum local sinks per overlay. Overflow: `Sink` is refused.
     pub sinks_max: usize,
-    /// Frames by which the source may lead the slowest sink.
-    pub window_frames: usize,
-    /// Payload bytes by which the source may lead the slowest sink.
-    pub window_bytes: usize,
-    /// Maximum bytes in all buffers together. Beyond it, each flow is limited to `share_bytes`.
-    /// Overflow: a local source blocks, and digests limit the parent by a credit. Frames beyond the
-    /// credit are dropped and fetched again later.
-    pub ring_bytes: usize,
-    /// Bytes that each flow may always hold, so that a stalled flow cannot starve the others.
-    pub ring_share_bytes: usize,
-    /// Bytes kept behind the stable position for sinks that resume.
-    pub ring_tail_bytes: usize,
-    /// Maximum frames queued per neighbour. Overflow: expired frames are dropped, then the oldest.
-    pub queue_frames: usize,
-    /// Maximum bytes queued per neighbour. Overflow: as for `queue_frames`.
-    pub queue_bytes: usize,
-    /// Maximum frames in a reorder buffer. Overflow: the first gap is skipped.
-    pub order_frames: usize,
-    /// Maximum bytes buffered for a local sink from the moment it attaches (`docs/ipc.md`).
-    pub sink_bytes: usize,
-    /// Maximum deliveries that a sink has received but not consumed. Further frames are buffered.
-    pub hand_frames: usize,
-    /// Maximum bytes that a sink has received but not consumed, plus one frame.
-    pub hand_bytes: usize,
-    /// Interval between digests and tops while frames are outstanding.
-    pub digest: Duration,
-    /// Number of new frames that triggers an immediate digest.
-    pub digest_frames: u64,
-    /// Delay before a gap is reported, so that reordered frames can still fill it.
-    pub gap: Duration,
-    /// How long unacknowledged frames are held for a lost child.
-    pub hold: Duration,
-    /// Time without progress after which a sink or branch is cut off.
-    pub slow: Duration,
-    /// How long frames are held for a child that switched to another parent.
-    pub moved: Duration,
-    /// How long frames from the previous parent are still accepted.
+    /// Grace period in which the previous parent may still send.
     pub grace: Duration,
     /// Initial hop limit. 255 exceeds the height of any tree; deduplication stops loops.
     pub hops_max: u8,
-    /// A buffered frame stops waiting for a missing one this long before its own deadline.
-    pub order_margin: Duration,
     /// Maximum frames per `send`.
     pub batch_max: usize,
     /// Forwards every copy of a planned frame instead of only the first. A baseline for
     /// experiments, not for production.
     pub forward_each: bool,
+    /// Flow control and timeouts of complete flows.
+    pub complete: CompleteConfig,
+    /// Queues and reorder buffers of timed flows.
+    pub timed: TimedConfig,
+    /// Memory for frames that may be sent again, in flows of both classes.
+    pub buffers: BufferConfig,
+    /// Flow control for local sinks.
+    pub sink: SinkConfig,
 }
 
 impl Config {
@@ -79,28 +49,118 @@ impl Default for Config {
             peers_max: 1_024,
             children_max: 64,
             sinks_max: 256,
-            window_frames: 1_024,
-            window_bytes: 8 << 20,
-            ring_bytes: 64 << 20,
-            ring_share_bytes: 128 << 10,
-            ring_tail_bytes: 64 << 10,
-            queue_frames: 1_024,
-            queue_bytes: 4 << 20,
-            order_frames: 1_024,
-            sink_bytes: 4 << 20,
-            hand_frames: 256,
-            hand_bytes: 256 << 10,
-            digest: Duration::from_millis(200),
-            digest_frames: 64,
-            gap: Duration::from_millis(10),
-            hold: Duration::from_secs(30),
-            slow: Duration::from_secs(30),
-            moved: Duration::from_secs(3),
             grace: Duration::from_secs(2),
             hops_max: 255,
-            order_margin: Duration::from_millis(2),
             batch_max: 256,
             forward_each: false,
+            complete: CompleteConfig::default(),
+            timed: TimedConfig::default(),
+            buffers: BufferConfig::default(),
+            sink: SinkConfig::default(),
+        }
+    }
+}
+
+/// Flow control and timeouts of complete flows.
+#[derive(Clone, Debug)]
+pub struct CompleteConfig {
+    /// Frames by which the source may lead the slowest sink.
+    pub window_frames: usize,
+    /// Payload bytes by which the source may lead the slowest sink.
+    pub window_bytes: usize,
+    /// Interval between digests and tops while frames are outstanding.
+    pub digest_interval: Duration,
+    /// Number of new frames that triggers an immediate digest.
+    pub digest_frames: u64,
+    /// Delay before a gap is reported, so that reordered frames can still fill it.
+    pub gap_delay: Duration,
+    /// Hold period for a lost child's unacknowledged frames.
+    pub hold: Duration,
+    /// Time without progress after which a sink or branch is cut off.
+    pub stall_timeout: Duration,
+    /// Hold period for a child that switched to another parent.
+    pub moved: Duration,
+}
+
+impl Default for CompleteConfig {
+    fn default() -> Self {
+        Self {
+            window_frames: 1_024,
+            window_bytes: 8 << 20,
+            digest_interval: Duration::from_millis(200),
+            digest_frames: 64,
+            gap_delay: Duration::from_millis(10),
+            hold: Duration::from_secs(30),
+            stall_timeout: Duration::from_secs(30),
+            moved: Duration::from_secs(3),
+        }
+    }
+}
+
+/// Queues and reorder buffers of timed flows.
+#[derive(Clone, Debug)]
+pub struct TimedConfig {
+    /// Maximum frames queued per neighbour. Overflow: expired frames are dropped, then the oldest.
+    pub queue_frames: usize,
+    /// Maximum bytes queued per neighbour. Overflow: as for `queue_frames`.
+    pub queue_bytes: usize,
+    /// Maximum frames in a reorder buffer. Overflow: the first gap is skipped.
+    pub reorder_frames: usize,
+    /// A buffered frame stops waiting for a missing one this long before its own deadline.
+    pub reorder_margin: Duration,
+}
+
+impl Default for TimedConfig {
+    fn default() -> Self {
+        Self {
+            queue_frames: 1_024,
+            queue_bytes: 4 << 20,
+            reorder_frames: 1_024,
+            reorder_margin: Duration::from_millis(2),
+        }
+    }
+}
+
+/// Memory for frames that may be sent again, in flows of both classes.
+#[derive(Clone, Debug)]
+pub struct BufferConfig {
+    /// Maximum bytes in all buffers together. Beyond it, each flow is limited to `share_bytes`.
+    /// Overflow: a local source blocks, and digests limit the parent by a credit. Frames beyond the
+    /// credit are dropped and fetched again later.
+    pub total_bytes: usize,
+    /// Bytes that each flow may always hold, so that a stalled flow cannot starve the others.
+    pub share_bytes: usize,
+    /// Bytes kept behind the stable position for sinks that resume.
+    pub tail_bytes: usize,
+}
+
+impl Default for BufferConfig {
+    fn default() -> Self {
+        Self {
+            total_bytes: 64 << 20,
+            share_bytes: 128 << 10,
+            tail_bytes: 64 << 10,
+        }
+    }
+}
+
+/// Flow control for local sinks.
+#[derive(Clone, Debug)]
+pub struct SinkConfig {
+    /// Maximum bytes buffered for a local sink from the moment it attaches (`docs/ipc.md`).
+    pub buffer_bytes: usize,
+    /// Maximum deliveries that a sink has received but not consumed. Further frames are buffered.
+    pub unconsumed_frames: usize,
+    /// Maximum bytes that a sink has received but not consumed, plus one frame.
+    pub unconsumed_bytes: usize,
+}
+
+impl Default for SinkConfig {
+    fn default() -> Self {
+        Self {
+            buffer_bytes: 4 << 20,
+            unconsumed_frames: 256,
+            unconsumed_bytes: 256 << 10,
         }
     }
 }

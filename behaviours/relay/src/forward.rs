@@ -9,49 +9,31 @@ use std::{
 use bytes::{Bytes, BytesMut};
 use opus_core::{Deadline, NodeId, Offence, OverlayId, Time, Timers};
 
-pub use self::duties::Purpose;
 use self::early::EarlyFrames;
 use crate::{
-    command::{Command, Delivery, Event, FlowId},
+    command::{Command, Delivery, Event, Verdict},
     config::Config,
-    flow::{Ctx, FlowRef, Outputs, Timer},
-    fold::IdHasher,
+    context::{Ctx, Outputs, Timer},
+    flow::{FlowId, FlowRef},
+    hasher::IdHasher,
     header::{BODY_BYTES, Header, Kind, is_parallel},
     overlay::{OpenOverlay, STREAMS},
-    peer::{PeerIndex, Peers},
+    peer::{PeerIndex, table::Peers},
     source::{Batch, SendError, Sent},
-    spent::UsedSequences,
     stats::FlowStats,
+    used_sequences::UsedSequences,
 };
 
-mod duties;
+pub use self::purpose::Purpose;
+
 mod early;
-mod frames;
-mod plans;
-mod stripes;
+mod purpose;
+mod receive;
 mod tables;
+mod transmit;
 
 /// Bytes that one complete flow writes before the next flow's turn.
 const QUANTUM: usize = 64 << 10;
-
-/// Result of receiving a frame from a neighbour.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME-PUB Verdict FrameResult
-pub enum Verdict {
-    /// The frame was accepted.
-    Accepted,
-    /// The frame was received before.
-    Duplicate,
-    /// The frame is past its deadline.
-    Late,
-    /// The flow is unknown, the sender is not an edge, or the buffers are full.
-    Dropped,
-    /// The tag is invalid, and `Event::Offence` is emitted. The peer may only have relayed the
-    /// frame, so the channel can stay open.
-    Forged,
-    /// The peer violated the protocol, and `Event::Offence` is emitted. Close the substream.
-    Offence,
-}
 
 /// The forwarding core of one node. See the [crate documentation](crate) for how to drive it.
 #[derive(Debug)]
@@ -198,10 +180,12 @@ impl Forward {
             return self.offence(from, Offence::Malformed);
         };
         let hop_seq = (!is_parallel(&frame)).then_some(header.hop_seq);
-        let transit =
-            self.peers
-                .get_mut(peer)
-                .on_hop(now, self.config.gap, hop_seq, header.hop_clock);
+        let transit = self.peers.get_mut(peer).on_hop(
+            now,
+            self.config.complete.gap_delay,
+            hop_seq,
+            header.hop_clock,
+        );
         let Some((at, may_send)) = self.may_send(now, peer, &header) else {
             self.early.keep(now, from, &header, frame, transit);
             return Verdict::Dropped;
@@ -329,8 +313,8 @@ impl Forward {
         }
         let too_large = |frame: &Bytes| frame.len() > Config::PAYLOAD_MAX;
         let bytes: usize = frames.iter().map(|frame| frame.len() + BODY_BYTES).sum();
-        let never_fits = frames.len() > self.config.window_frames
-            || (bytes > self.config.window_bytes && frames.len() > 1);
+        let never_fits = frames.len() > self.config.complete.window_frames
+            || (bytes > self.config.complete.window_bytes && frames.len() > 1);
         if frames.len() > self.config.batch_max
             || frames.iter().any(too_large)
             || (never_fits && !partial_ok)
@@ -497,7 +481,8 @@ impl Forward {
         }
         if any_busy && !self.ticking {
             self.ticking = true;
-            self.timers.set(Timer::Tick, now + self.config.digest);
+            self.timers
+                .set(Timer::Tick, now + self.config.complete.digest_interval);
         }
     }
 

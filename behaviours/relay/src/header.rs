@@ -187,6 +187,13 @@ pub(crate) fn data_of(head: &[u8; HEADER_BYTES]) -> (usize, Option<u64>) {
     (length.saturating_sub(BODY_BYTES), tag)
 }
 
+/// Returns delivery flag 4 if the frame ends its stream.
+pub(crate) fn last_flag(frame: &Bytes) -> u8 {
+    debug_assert!(frame.len() >= BODY_BYTES && BODY_BYTES < HEADER_BYTES);
+    let flags = u16::from_le_bytes([frame[18], frame[19]]);
+    if flags & FLAG_LAST == 0 { 0 } else { 4 }
+}
+
 /// Whether the sender of `body` permits a delayed acknowledgement.
 pub(crate) fn allows_delayed_ack(body: &[u8]) -> bool {
     body.get(13).is_some_and(|flags| flags & DELAY_ACK != 0)

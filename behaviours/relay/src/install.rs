@@ -14,10 +14,9 @@ use opus_core::{
     pack::{self, Few, Pack, Reader, Writer},
     packed,
 };
-
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::{command::FlowId, config::Config, dedup::Dedup};
+use crate::{config::Config, dedup::Dedup, flow::FlowId};
 
 /// Upper bound for all durations in a message; longer than any deadline that needs a plan.
 const TIME_MAX: Duration = Duration::from_secs(60);

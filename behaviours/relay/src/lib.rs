@@ -80,47 +80,41 @@
 
 #![forbid(unsafe_code)]
 
-mod ack;
 mod command;
 mod complete;
 mod config;
+mod context;
 mod dedup;
-mod feeds;
+mod digest;
 mod flow;
-mod fold;
 mod forward;
+mod hasher;
 mod header;
-mod holds;
 mod install;
-mod link;
 mod overlay;
-mod parts;
 mod peer;
 mod queue;
-mod recent;
-mod repair;
-mod ring;
 mod route;
 mod segments;
-mod served;
 mod sink;
 mod source;
-mod spent;
+mod split;
 mod stats;
 mod timed;
-mod tries;
+mod used_sequences;
 
 pub use crate::{
-    command::{Command, Delivery, Event, FlowId},
-    config::Config,
+    command::{Command, Delivery, Event, Verdict},
+    config::{BufferConfig, CompleteConfig, Config, SinkConfig, TimedConfig},
     dedup::{Dedup, Seen},
-    forward::{Forward, Purpose, Verdict},
+    flow::FlowId,
+    forward::{Forward, Purpose},
     header::{
         BadFrame, FLAG_ACK_NOW, FLAG_COMPLETE, FLAG_LAST, FLAG_SEALED, FLAG_STANDBY, FRAME_MAX,
         HEADER_BYTES, Header, Kind, flow_tag,
     },
     install::{After, Before, Hot, Install, InstallError},
-    parts::{Terms, parts},
     source::{SendError, Sent},
-    stats::{FlowStats, Latency},
+    split::{Terms, parts},
+    stats::{FlowProgress, FlowStats, Latency},
 };

@@ -6,13 +6,15 @@
 use opus_core::{NodeId, OverlayId, Time};
 use opus_model::Class;
 
-use self::many::Mesh;
+use self::{
+    flows::{Flow, SourceFlows, close_stream},
+    mesh::Mesh,
+};
 use crate::{
-    command::{Event, FlowId},
+    command::Event,
     complete::{Complete, Role},
-    config::Config,
-    feeds::EagerPeers,
-    flow::{Ctx, FlowName, FlowRef},
+    context::Ctx,
+    flow::{FlowId, FlowName, FlowRef},
     header::flow_tag,
     peer::PeerIndex,
     sink::LocalSink,
@@ -20,54 +22,14 @@ use crate::{
     timed::Timed,
 };
 
-mod frames;
-mod many;
+mod dispatch;
+pub(crate) mod flows;
+mod mesh;
 mod plans;
+mod senders;
 
 /// Number of slots for the current and the former source.
 pub(crate) const STREAMS: usize = 2;
-
-/// A flow of either class.
-#[derive(Debug)]
-pub(crate) enum Flow {
-    Timed(Box<Timed>),
-    Complete(Box<Complete>),
-}
-
-/// The flows of one source.
-#[derive(Debug)]
-pub(crate) struct SourceFlows {
-    pub(crate) source: NodeId,
-    /// Expiry time, if this is a former source.
-    pub(crate) retired: Option<Time>,
-    pub(crate) flows: [Option<Flow>; Config::FLOWS as usize],
-}
-
-impl SourceFlows {
-    fn new(source: NodeId) -> Self {
-        Self {
-            source,
-            retired: None,
-            flows: Default::default(),
-        }
-    }
-
-    /// The next sequence number that none of its flows has used.
-    pub(crate) fn seq_next(&self) -> u64 {
-        let next = |flow: &Flow| match flow {
-            Flow::Timed(flow) => flow.snapshot(false).next,
-            Flow::Complete(flow) => flow.snapshot().next,
-        };
-        self.flows.iter().flatten().map(next).max().unwrap_or(0)
-    }
-
-    /// The tags of all its flows.
-    pub(crate) fn tags(&self, overlay: OverlayId) -> [u64; Config::FLOWS as usize] {
-        std::array::from_fn(|flow| {
-            flow_tag(overlay, self.source, u8::try_from(flow).expect("below 16"))
-        })
-    }
-}
 
 /// State of one open overlay.
 #[derive(Debug)]
@@ -199,20 +161,20 @@ impl OpenOverlay {
         };
         let mesh = self.mesh.as_ref();
         let mesh = mesh.filter(|_| Self::is_mesh_slot(at.stream as usize));
-        let eager = mesh.map(|mesh| EagerPeers::new(mesh.copies, mesh.neighbours.clone()));
+        let eager = mesh.map(|mesh| mesh.eager_peers());
         Flow::Timed(Box::new(Timed::new(name, deadline, eager)))
     }
 
     /// Slot of the local source.
     fn own(&self) -> usize {
-        let many = self.mesh.as_ref().and_then(|mesh| mesh.own);
+        let many = self.mesh.as_ref().and_then(|mesh| mesh.own_slot());
         many.unwrap_or(self.current)
     }
 
     /// Neighbours that receive the timed frames of slot `stream`.
     fn targets(&self, stream: usize) -> &[PeerIndex] {
         match &self.mesh {
-            Some(mesh) if Self::is_mesh_slot(stream) => &mesh.neighbours,
+            Some(mesh) if Self::is_mesh_slot(stream) => mesh.neighbours(),
             Some(_) | None => &self.neighbours,
         }
     }
@@ -345,7 +307,7 @@ impl OpenOverlay {
             return (None, false);
         }
         self.source_first = None;
-        let until = ctx.now + ctx.config.hold;
+        let until = ctx.now + ctx.config.complete.hold;
         let (_, all) = self.endpoints(ctx, true);
         if let Some(former) = &mut self.streams[self.current] {
             former.retired = Some(until);
@@ -451,8 +413,8 @@ impl OpenOverlay {
         self.source_first?;
         let at = self.at(number);
         self.flow(ctx, at).map(|flow| match flow {
-            Flow::Timed(flow) => flow.snapshot(false).next,
-            Flow::Complete(flow) => flow.snapshot().next,
+            Flow::Timed(flow) => flow.snapshot(false).progress.next,
+            Flow::Complete(flow) => flow.snapshot().progress.next,
         })
     }
 
@@ -518,7 +480,7 @@ impl OpenOverlay {
     /// another tick is needed.
     pub(crate) fn on_tick(&mut self, ctx: &mut Ctx<'_>) -> (Option<SourceFlows>, bool) {
         let mut busy = false;
-        let mesh = self.mesh.as_ref().map_or(&[][..], |mesh| &mesh.neighbours);
+        let mesh = self.mesh.as_ref().map_or(&[][..], |mesh| mesh.neighbours());
         for (at, stream) in self.streams.iter_mut().enumerate() {
             let Some(stream) = stream else { continue };
             let neighbours = if Self::is_mesh_slot(at) {
@@ -536,7 +498,7 @@ impl OpenOverlay {
         }
         if self.class == Class::Complete {
             busy |= self.sinks.iter().any(LocalSink::has_unconsumed);
-            let slow = ctx.config.slow;
+            let slow = ctx.config.complete.stall_timeout;
             while let Some(sink) = self.sinks.iter().find(|sink| sink.is_slow(ctx.now, slow)) {
                 let (overlay, att) = (self.id, sink.att);
                 ctx.out.emit(Event::SlowSink { overlay, att });
@@ -565,16 +527,6 @@ impl OpenOverlay {
         }
         for peer in self.mesh.take().into_iter().flat_map(|mesh| mesh.held()) {
             ctx.peers.remove_edge(peer);
-        }
-    }
-}
-
-/// Closes the flows of one source.
-fn close_stream(ctx: &mut Ctx<'_>, stream: &mut SourceFlows) {
-    for flow in stream.flows.iter_mut().flatten() {
-        match flow {
-            Flow::Timed(flow) => flow.close(ctx),
-            Flow::Complete(flow) => flow.close(ctx),
         }
     }
 }

@@ -20,22 +20,24 @@
 //!
 //! Source: Opus 3.4, restricted flooding.
 
-mod answers;
-mod backup;
-mod missing;
-mod part;
+mod buffer;
+mod delayed_acks;
+mod replies;
+mod rule;
+mod timeouts;
 
 use std::time::Duration;
 
 use opus_core::{Bucket, Time};
 
 use self::{
-    answers::DelayedAcks,
-    backup::{RetransmitBuffer, SentFrame},
-    part::{AckMode, FrameMarks, Links, PlanPart, RetryPath, bit, each},
+    buffer::{RetransmitBuffer, SentFrame},
+    delayed_acks::DelayedAcks,
+    rule::{AckMode, FrameMarks, Links, PlanPart, RetryPath, bit, each},
 };
 use crate::{
-    flow::{Ctx, FlowName, Timer},
+    context::{Ctx, Timer},
+    flow::FlowName,
     install::{Install, InstallError},
     peer::{PeerIndex, PendingControl},
     queue::Queued,

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use opus_core::Time;
 
-use crate::{command::Delivery, config::Config, flow::FlowRef, flow::Outputs};
+use crate::{command::Delivery, config::Config, context::Outputs, flow::FlowRef};
 
 /// Delivery flag: the sink lost frames before this one.
 pub(crate) const FLAG_LOST_HERE: u8 = 2;
@@ -49,7 +49,8 @@ impl LocalSink {
 
     /// Whether the sink can accept another delivery.
     pub(crate) fn has_space(&self, config: &Config) -> bool {
-        self.unconsumed.len() < config.hand_frames && self.unconsumed_bytes < config.hand_bytes
+        self.unconsumed.len() < config.sink.unconsumed_frames
+            && self.unconsumed_bytes < config.sink.unconsumed_bytes
     }
 
     /// Delivers a frame.
@@ -86,7 +87,7 @@ impl LocalSink {
         self.waiting_bytes += delivery.data.len();
         self.waiting.push_back((at, delivery));
         self.refill(now, config, out);
-        while self.waiting_bytes + self.unconsumed_bytes > config.sink_bytes
+        while self.waiting_bytes + self.unconsumed_bytes > config.sink.buffer_bytes
             || self.waiting.len() > Self::WAITING_MAX
         {
             let Some((_, oldest)) = self.waiting.pop_front() else {
@@ -152,7 +153,7 @@ mod tests {
     use opus_core::{NodeId, OverlayId};
 
     use super::*;
-    use crate::command::FlowId;
+    use crate::flow::FlowId;
 
     const AT: FlowRef = FlowRef {
         overlay: 0,
@@ -177,8 +178,11 @@ mod tests {
     #[test]
     fn slow_sink_loses_oldest_frames_and_sees_one_flag() {
         let config = Config {
-            hand_frames: 2,
-            sink_bytes: 500,
+            sink: crate::SinkConfig {
+                unconsumed_frames: 2,
+                buffer_bytes: 500,
+                ..Default::default()
+            },
             ..Config::default()
         };
         let mut out = Outputs::default();

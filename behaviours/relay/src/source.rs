@@ -4,13 +4,8 @@ use bytes::Bytes;
 use opus_core::Time;
 
 use crate::{
-    command::{Event, FlowId},
-    complete::{Complete, Role},
-    flow::{Ctx, FlowName},
-    header::{BODY_BYTES, FLAG_COMPLETE, FLAG_LAST, FRAME_MAX, Header, Kind, LEFT_MAX, sealed},
-    ring::RingEntry,
-    segments::incarnation,
-    sink::LocalSink,
+    flow::FlowName,
+    header::{Header, Kind},
 };
 
 /// The frames that [`crate::Forward::send`] accepted.
@@ -40,17 +35,6 @@ pub enum SendError {
     Empty,
 }
 
-/// Send window of a complete flow at its source.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct SourceWindow {
-    /// Bytes of frames after the stable position.
-    bytes: usize,
-    /// Whether `send` refused frames, so that the application awaits `Event::WindowOpen`.
-    blocked: bool,
-    /// When the first frame was sent.
-    started: Option<Time>,
-}
-
 /// The validated arguments of `send`.
 pub(crate) struct Batch<'a> {
     pub(crate) frames: &'a [Bytes],
@@ -77,134 +61,4 @@ pub(crate) fn data_header(name: &FlowName, seq: u64, left: u32, flags: u16, ms: 
 /// Milliseconds from `started` to `now`, saturating.
 pub(crate) fn ms_since(started: Time, now: Time) -> u32 {
     u32::try_from((now - started).as_millis()).unwrap_or(u32::MAX)
-}
-
-impl Complete {
-    /// Attaches the local source. It continues after the ring's frames, or starts a new incarnation
-    /// at `seq_first`.
-    pub(crate) fn begin(&mut self, ctx: &mut Ctx<'_>, seq_first: u64) {
-        self.role = Role::Source;
-        match self.ring.position() {
-            None => self.open(seq_first),
-            Some(position) if incarnation(seq_first) > incarnation(position) => {
-                self.ring.jump(seq_first);
-            }
-            Some(_) => {}
-        }
-        self.queue_tops(ctx);
-    }
-
-    /// Accepts as many frames of `batch` as the window allows.
-    ///
-    /// Errors: `Blocked`. No frame is accepted.
-    pub(crate) fn send(
-        &mut self,
-        ctx: &mut Ctx<'_>,
-        batch: &Batch<'_>,
-        sinks: &mut [LocalSink],
-    ) -> Result<Sent, SendError> {
-        let first = self.ring.position().ok_or(SendError::NoSource)?;
-        let fit = self.fitting(ctx, batch.frames);
-        let n = batch.frames.len();
-        if fit == 0 || (fit < n && !batch.partial_ok) {
-            self.window.blocked = true;
-            self.stats.refused += n as u64;
-            return Err(SendError::Blocked);
-        }
-        let started = *self.window.started.get_or_insert(ctx.now);
-        let ms = ms_since(started, ctx.now);
-        for (seq, payload) in (first..).zip(&batch.frames[..fit]) {
-            let is_last = batch.last && seq + 1 == first + n as u64;
-            let flags = FLAG_COMPLETE | if is_last { FLAG_LAST } else { 0 };
-            let header = data_header(&self.name, seq, LEFT_MAX, flags, ms);
-            let frame = sealed(&ctx.key, &header, payload);
-            self.window.bytes += frame.len();
-            self.stats.bytes += payload.len() as u64;
-            let entry = RingEntry {
-                frame,
-                arrived: ctx.now,
-                left: LEFT_MAX,
-                hop_limit: ctx.config.hops_max,
-                repaired: false,
-                authentic: true,
-            };
-            self.ring.insert(seq, entry, usize::MAX);
-        }
-        self.stats.offered += fit as u64;
-        self.stats.frames += fit as u64;
-        if fit < n {
-            self.window.blocked = true;
-            self.stats.refused += (n - fit) as u64;
-        }
-        self.advance_stable(ctx);
-        self.distribute(ctx, sinks);
-        ctx.arm_tick();
-        Ok(Sent { seq: first, n: fit })
-    }
-
-    /// Number of `frames` that fit in the window; at least one if nothing is outstanding.
-    fn fitting(&self, ctx: &Ctx<'_>, frames: &[Bytes]) -> usize {
-        let ahead = self.ring.outstanding(self.stable);
-        let mut bytes = self.window.bytes;
-        let bytes_max = bytes.saturating_add(self.shared_space(ctx));
-        let bytes_max = bytes_max.min(ctx.config.window_bytes);
-        let mut fit = 0;
-        for (count, payload) in (ahead..).zip(frames) {
-            let len = payload.len() + BODY_BYTES;
-            let full = count >= ctx.config.window_frames || bytes + len > bytes_max;
-            if full && count > 0 {
-                break;
-            }
-            bytes += len;
-            fit += 1;
-        }
-        fit
-    }
-
-    /// Advances the stable position at the source, and reopens the window.
-    pub(crate) fn advance_stable(&mut self, ctx: &mut Ctx<'_>) {
-        let acked = self.acked().unwrap_or(0);
-        if acked > self.stable {
-            let from = self
-                .ring
-                .first()
-                .unwrap_or(0)
-                .max(self.stable.saturating_add(1));
-            let mut seq = self.ring.available_from(from);
-            let mut was_held = false;
-            while seq <= acked {
-                let Some(entry) = self.ring.get(seq) else {
-                    break;
-                };
-                was_held = true;
-                self.window.bytes = self.window.bytes.saturating_sub(entry.frame.len());
-                seq = self.ring.available_from(seq + 1);
-            }
-            self.stable = acked;
-            if was_held {
-                let FlowId { overlay, flow, .. } = self.name.id;
-                ctx.out.emit(Event::Stable {
-                    overlay,
-                    flow,
-                    seq: acked,
-                });
-            }
-            let behind = ctx.config.window_frames as u64 / 8;
-            for index in 0..self.links.len() {
-                if self.links[index].stable_sent.saturating_add(behind) <= acked {
-                    self.queue_top(ctx, index);
-                }
-            }
-        }
-        self.evict_stable(ctx);
-        let outstanding = self.ring.outstanding(self.stable);
-        let open = outstanding <= ctx.config.window_frames * 3 / 4
-            && (outstanding == 0 || self.shared_space(ctx) >= FRAME_MAX)
-            && self.window.bytes <= ctx.config.window_bytes * 3 / 4;
-        if self.window.blocked && open {
-            self.window.blocked = false;
-            let overlay = self.name.id.overlay;
-            ctx.out.emit(Event::Room { overlay });
-        }
-    }
 }

@@ -6,7 +6,7 @@ use opus_core::{NodeId, pack::Few};
 use opus_model::flow::{Mode, Plan, Reach};
 
 use crate::{
-    command::FlowId,
+    flow::FlowId,
     install::{After, Before, Hot, Install},
 };
 

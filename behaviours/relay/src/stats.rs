@@ -34,6 +34,16 @@ pub struct FlowStats {
     pub dropped: u64,
     /// Frames with an invalid tag, which are never delivered.
     pub forged: u64,
+    /// Current position and buffer use.
+    pub progress: FlowProgress,
+    /// Time from the source's `send` to local delivery, summed from residence times and link
+    /// delays.
+    pub latency: Latency,
+}
+
+/// Position and buffer use of a flow when its [`FlowStats`] were read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FlowProgress {
     /// Frames in the ring or reorder buffer.
     pub held: usize,
     /// Bytes in the ring or reorder buffer.
@@ -44,9 +54,6 @@ pub struct FlowStats {
     pub acked: u64,
     /// Complete class: highest sequence number acknowledged by all sinks of the overlay.
     pub stable: u64,
-    /// Time from the source's `send` to local delivery, summed from residence times and link
-    /// delays.
-    pub latency: Latency,
 }
 
 impl FlowStats {

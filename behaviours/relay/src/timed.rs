@@ -4,49 +4,39 @@
 //! also pass through a reorder buffer. The source sends a top every second, so that sinks can count
 //! frames lost at the end of a stream.
 
-mod neighbours;
+mod control;
+pub(crate) mod eager;
+mod recent;
+mod reorder;
+mod served;
+mod source;
 
-use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use opus_core::{Offence, Time};
 
+use self::{
+    eager::EagerPeers,
+    recent::RecentFrames,
+    reorder::{Arrival, OrderedFrame, Released, ReorderBuffer},
+    served::ServedChildren,
+    source::TimedSource,
+};
 use crate::{
-    ack::Top,
-    command::Delivery,
-    complete::last_flag,
-    config::Config,
+    command::{Delivery, Verdict},
+    context::{Ctx, Timer},
     dedup::{Dedup, Seen},
-    feeds::EagerPeers,
-    flow::{ControlHeader, Ctx, FlowName, Timer},
-    forward::Verdict,
-    header::{BODY_BYTES, FLAG_LAST, Header, Kind, sealed},
+    flow::FlowName,
+    header::{BODY_BYTES, FLAG_LAST, Header, last_flag, sealed},
     install::{Install, InstallError},
     peer::{PeerIndex, PendingControl},
     queue::{Queued, left_units},
-    recent::RecentFrames,
     route::{FrameCopy, PlanRouter},
-    segments::incarnation,
-    served::ServedChildren,
     sink::LocalSink,
-    source::{Batch, Sent, data_header, ms_since},
-    stats::FlowStats,
+    source::{Batch, Sent, data_header},
+    stats::{FlowProgress, FlowStats},
 };
-
-/// Interval between the source's tops.
-const TOP_PERIOD: Duration = Duration::from_secs(1);
-/// Maximum pending checkpoints, enough for a deadline of one minute. Overflow: the oldest is
-/// dropped, which delays the count of lost frames.
-const CHECKPOINTS_MAX: usize = 64;
-
-/// An entry of the reorder buffer.
-#[derive(Debug)]
-struct Waiting {
-    /// `None` for a frame that arrived late, which is neither delivered nor awaited.
-    frame: Option<Bytes>,
-    deadline: Time,
-}
 
 /// State of one timed flow at this node.
 #[derive(Debug)]
@@ -54,26 +44,16 @@ pub(crate) struct Timed {
     pub(crate) name: FlowName,
     deadline: Duration,
     window: Dedup,
-    /// At most `reorder_frames` entries. Overflow: the first gap is skipped.
-    order: BTreeMap<u64, Waiting>,
-    /// Next sequence number to deliver; 0 before the first frame.
-    next: u64,
-    /// Deadline of the last frame released.
-    last_deadline: Time,
-    /// Next sequence number to send; `None` until a local source attaches.
-    local_next: Option<u64>,
-    started: Option<Time>,
-    /// Times at which the source had sent all frames below a sequence number.
-    checkpoints: VecDeque<(Time, u64)>,
+    reorder: ReorderBuffer,
+    source: TimedSource,
     /// All frames below this sequence number were sent and are past their deadline.
     top: u64,
-    top_sent_at: Time,
     /// Installed plans. Without them, frames go to all neighbours.
     pub(crate) route: Option<Box<PlanRouter>>,
     /// Prune and graft state in a multi-sender overlay.
     eager: Option<EagerPeers>,
     /// Children that receive their frames through a plan.
-    pub(crate) served: ServedChildren,
+    served: ServedChildren,
     /// Frames for new neighbours.
     recent: RecentFrames,
     pub(crate) stats: FlowStats,
@@ -94,14 +74,9 @@ impl Timed {
             name,
             deadline,
             window: Dedup::new(Dedup::bits_for(deadline)),
-            order: BTreeMap::new(),
-            next: 0,
-            last_deadline: Time::ZERO,
-            local_next: None,
-            started: None,
-            checkpoints: VecDeque::new(),
+            reorder: ReorderBuffer::default(),
+            source: TimedSource::default(),
             top: 0,
-            top_sent_at: Time::ZERO,
             route: None,
             eager,
             served: ServedChildren::default(),
@@ -153,7 +128,7 @@ impl Timed {
             return Verdict::Forged;
         }
         // Our own frames can return over a mesh or from a new neighbour.
-        let is_own = self.local_next.is_some();
+        let is_own = self.source.next().is_some();
         let seen = if is_own {
             Seen::Again
         } else {
@@ -197,8 +172,12 @@ impl Timed {
         }
         ctx.arm_tick();
         if !sinks.is_empty() {
-            let frame = (!late).then(|| item.frame.clone());
-            self.arrange(ctx, header.seq, frame, item.expires, sinks);
+            let frame = OrderedFrame {
+                seq: header.seq,
+                frame: (!late).then(|| item.frame.clone()),
+                deadline: item.expires,
+            };
+            self.arrange(ctx, frame, sinks);
         }
         if late {
             return Verdict::Late;
@@ -241,74 +220,57 @@ impl Timed {
         }
     }
 
-    /// Passes a frame to the reorder buffer. `frame` is `None` if it arrived late.
-    fn arrange(
-        &mut self,
-        ctx: &mut Ctx<'_>,
-        seq: u64,
-        frame: Option<Bytes>,
-        deadline: Time,
-        sinks: &mut [LocalSink],
-    ) {
-        if self.next == 0 {
-            self.next = seq;
+    /// Passes a first copy to the sinks, through the reorder buffer.
+    fn arrange(&mut self, ctx: &mut Ctx<'_>, frame: OrderedFrame, sinks: &mut [LocalSink]) {
+        match self.reorder.insert(frame) {
+            Arrival::InOrder(frame) => self.deliver_in_time(ctx, frame, sinks),
+            Arrival::Buffered => self.release(ctx, sinks),
+            Arrival::Skipped => {
+                // It was counted as lost when it was skipped.
+                self.stats.lost = self.stats.lost.saturating_sub(1);
+                self.stats.late += 1;
+            }
         }
-        if seq < self.next {
-            // This frame was skipped earlier and counted as lost.
-            self.stats.lost = self.stats.lost.saturating_sub(1);
-            self.stats.late += 1;
-            return;
-        }
-        let waiting = Waiting { frame, deadline };
-        if seq == self.next && self.order.is_empty() {
-            self.pass(ctx, seq, waiting, sinks);
-            return;
-        }
-        self.order.insert(seq, waiting);
-        self.release(ctx, sinks);
     }
 
-    /// Releases the frames that are in order or have waited long enough.
-    fn release(&mut self, ctx: &mut Ctx<'_>, sinks: &mut [LocalSink]) {
-        while let Some((&seq, waiting)) = self.order.first_key_value() {
-            let gap = seq.saturating_sub(self.next);
-            let restart = incarnation(seq) != incarnation(self.next);
-            let full = self.order.len() > ctx.config.order_frames;
-            let until = give_up_at(ctx.config, self.last_deadline, waiting.deadline, gap);
-            if gap > 0 && !restart && !full && ctx.now < until {
-                ctx.timers.set_earliest(Timer::Reorder(self.name.at), until);
-                return;
-            }
+    /// Delivers the buffered frames that are in order or have waited long enough.
+    pub(crate) fn release(&mut self, ctx: &mut Ctx<'_>, sinks: &mut [LocalSink]) {
+        while let Some(Released {
+            frame,
+            gap,
+            restart,
+        }) = self.reorder.pop(ctx, self.name.at)
+        {
             if !restart {
                 self.stats.lost += gap;
                 self.stats.offered += gap;
             }
             if gap > 0 {
-                self.graft(ctx, seq - 1);
+                self.graft(ctx, frame.seq - 1);
             }
-            let Some(waiting) = self.order.remove(&seq) else {
-                return;
-            };
-            self.pass(ctx, seq, waiting, sinks);
+            self.deliver_in_time(ctx, frame, sinks);
         }
     }
 
-    /// Handles the reorder timer.
-    pub(crate) fn on_order(&mut self, ctx: &mut Ctx<'_>, sinks: &mut [LocalSink]) {
-        self.release(ctx, sinks);
-    }
-
     /// Delivers one frame to all sinks, or counts it as late.
-    fn pass(&mut self, ctx: &mut Ctx<'_>, seq: u64, waiting: Waiting, sinks: &mut [LocalSink]) {
-        self.next = seq.saturating_add(1);
-        self.last_deadline = self.last_deadline.max(waiting.deadline);
+    fn deliver_in_time(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        ordered: OrderedFrame,
+        sinks: &mut [LocalSink],
+    ) {
+        let OrderedFrame {
+            seq,
+            frame,
+            deadline,
+        } = ordered;
         self.stats.offered += 1;
-        let Some(frame) = waiting.frame.filter(|_| ctx.now <= waiting.deadline) else {
+        let Some(frame) = frame.filter(|_| ctx.now <= deadline) else {
             self.stats.late += 1;
             return;
         };
         self.stats.on_time += 1;
-        let left = waiting.deadline - ctx.now;
+        let left = deadline - ctx.now;
         self.stats
             .latency
             .record(self.deadline.saturating_sub(left));
@@ -332,8 +294,7 @@ impl Timed {
     pub(crate) fn begin(&mut self, seq_first: u64) {
         // The source needs no eager peers for its own frames.
         self.eager.iter_mut().for_each(|eager| eager.set_target(0));
-        let next = self.local_next.unwrap_or(0).max(seq_first);
-        self.local_next = Some(next);
+        self.source.begin(seq_first);
     }
 
     /// Sends a batch, which is always accepted whole.
@@ -344,10 +305,8 @@ impl Timed {
         targets: &[PeerIndex],
         sinks: &mut [LocalSink],
     ) -> Option<Sent> {
-        let first = self.local_next?;
         let n = batch.frames.len();
-        let started = *self.started.get_or_insert(ctx.now);
-        let ms = ms_since(started, ctx.now);
+        let (first, ms) = self.source.reserve(ctx.now, n)?;
         let expires = ctx.now + self.deadline;
         let planned = self.route.as_ref().map_or(0, |route| route.epoch(ctx.now));
         for (seq, payload) in (first..).zip(batch.frames) {
@@ -374,7 +333,6 @@ impl Timed {
         }
         self.stats.frames += n as u64;
         self.stats.on_time += if sinks.is_empty() { 0 } else { n as u64 };
-        self.local_next = Some(first + n as u64);
         ctx.arm_tick();
         Some(Sent { seq: first, n })
     }
@@ -391,58 +349,6 @@ impl Timed {
         epoch
     }
 
-    /// Handles a top: all earlier frames were sent and are past their deadline.
-    pub(crate) fn on_top(
-        &mut self,
-        ctx: &mut Ctx<'_>,
-        top: &Top,
-        targets: &[PeerIndex],
-    ) -> Verdict {
-        let Some(&(_, end)) = top.segments.runs().last() else {
-            return Verdict::Accepted;
-        };
-        // Tops are not authenticated. One may count up to a window of frames as lost, but never
-        // moves the window.
-        let is_plausible = end.saturating_sub(self.window.top()) < self.window.bits();
-        if end <= self.top || !is_plausible {
-            return Verdict::Dropped;
-        }
-        self.top = end;
-        // Tops also arrive from pruned neighbours, so they reveal missing frames.
-        if end > self.window.top() {
-            self.graft(ctx, end);
-        }
-        self.queue_tops(ctx, targets);
-        Verdict::Accepted
-    }
-
-    fn queue_tops(&mut self, ctx: &mut Ctx<'_>, targets: &[PeerIndex]) {
-        let heads = self
-            .route
-            .as_ref()
-            .map_or_else(Vec::new, |route| route.next_hops());
-        for &target in targets.iter().chain(&heads) {
-            let want = PendingControl::Top(self.name.at);
-            if !ctx.peers.get(target).control.contains(&want) {
-                ctx.queue_control(target, want);
-            }
-        }
-    }
-
-    /// Writes the top queued for `peer`.
-    pub(crate) fn write_top(&self, ctx: &mut Ctx<'_>, peer: PeerIndex, out: &mut BytesMut) {
-        if self.top > 0 {
-            let mut top = Top::default();
-            top.segments.push(self.top, self.top);
-            let control = ControlHeader {
-                kind: Kind::Top,
-                flags: 0,
-                seq: self.top,
-            };
-            ctx.write_control(peer, self.name.tag, control, &top.encode(), out);
-        }
-    }
-
     /// Runs periodic work. Returns whether another tick is needed.
     pub(crate) fn on_tick(&mut self, ctx: &mut Ctx<'_>, targets: &[PeerIndex]) -> bool {
         let is_planned = self.route.as_mut().is_some_and(|route| route.on_tick(ctx));
@@ -450,57 +356,22 @@ impl Timed {
         self.announce_top(ctx, targets) || is_planned || has_pending
     }
 
-    /// At the source: records a checkpoint and announces the frames that are past their deadline.
-    /// Returns whether some frames are still unannounced.
-    fn announce_top(&mut self, ctx: &mut Ctx<'_>, targets: &[PeerIndex]) -> bool {
-        let Some(next) = self.local_next else {
-            return false;
-        };
-        if ctx.now - self.top_sent_at < TOP_PERIOD {
-            return true;
-        }
-        self.top_sent_at = ctx.now;
-        if self.checkpoints.back().is_none_or(|&(_, sent)| sent < next) && self.stats.offered > 0 {
-            if self.checkpoints.len() >= CHECKPOINTS_MAX {
-                self.checkpoints.pop_front();
-            }
-            self.checkpoints.push_back((ctx.now, next));
-        }
-        let past = |at: Time| at + self.deadline + TOP_PERIOD <= ctx.now;
-        while let Some(&(at, sent)) = self.checkpoints.front()
-            && past(at)
-        {
-            // The last checkpoint stays, to record what has been announced.
-            if self.top < sent {
-                self.top = sent;
-            }
-            if self.checkpoints.len() == 1 {
-                break;
-            }
-            self.checkpoints.pop_front();
-        }
-        self.queue_tops(ctx, targets);
-        self.top < next
-    }
-
     /// Returns the counters. Frames that a top announced but that never arrived count as lost.
     pub(crate) fn snapshot(&self, has_sinks: bool) -> FlowStats {
-        let tail = if has_sinks && self.next > 0 && self.order.is_empty() {
-            self.top.saturating_sub(self.next)
+        let tail = if has_sinks {
+            self.reorder.missing_tail(self.top)
         } else {
             0
         };
         FlowStats {
             lost: self.stats.lost + tail,
             offered: self.stats.offered + tail,
-            held: self.order.len(),
-            held_bytes: self
-                .order
-                .values()
-                .filter_map(|w| w.frame.as_ref())
-                .map(Bytes::len)
-                .sum(),
-            next: self.local_next.unwrap_or(self.next),
+            progress: FlowProgress {
+                held: self.reorder.len(),
+                held_bytes: self.reorder.bytes(),
+                next: self.source.next().unwrap_or(self.reorder.next()),
+                ..FlowProgress::default()
+            },
             ..self.stats.clone()
         }
     }
@@ -512,34 +383,5 @@ impl Timed {
         if let Some(route) = &mut self.route {
             route.close(ctx);
         }
-    }
-}
-
-/// When to stop waiting for `gap` missing frames between deadlines `before` and `after`.
-///
-/// This is the interpolated deadline of the last missing frame. It always precedes `after`, so
-/// reordering makes no frame late.
-fn give_up_at(config: &Config, before: Time, after: Time, gap: u64) -> Time {
-    let span = after.0.saturating_sub(before.0);
-    let own = before.0 + span - span / gap.saturating_add(1);
-    let margin = u64::try_from(config.order_margin.as_micros()).unwrap_or(0);
-    Time(own.min(after.0.saturating_sub(margin)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn skips_missing_frame_without_making_others_late() {
-        let config = Config::default();
-        let at = |before, after, gap| give_up_at(&config, Time(before), Time(after), gap);
-        assert_eq!(at(100_000, 200_000, 1), Time(150_000));
-        assert_eq!(at(100_000, 200_000, 3), Time(175_000));
-        assert_eq!(
-            at(200_000, 200_000, 1),
-            Time(198_000),
-            "frames of one batch share a deadline"
-        );
     }
 }

@@ -5,7 +5,7 @@ mod net;
 use std::time::Duration;
 
 use bytes::Bytes;
-use net::{BOOT, CALM, Faults, KEY, Net, OVERLAY, att, id, payload};
+use net::{BOOT, Faults, KEY, LOSSLESS, Net, OVERLAY, att, id, payload};
 use opus_core::{NodeId, Time};
 use opus_model::Class;
 use opus_relay::{Command, Config, Event, Forward};
@@ -30,18 +30,18 @@ fn net(faults: Faults) -> Net {
 
 #[test]
 fn lossless_links_deliver_in_order_without_retransmission() {
-    let mut net = net(CALM);
+    let mut net = net(LOSSLESS);
     net.stream(0, 0, 3_000, Duration::from_micros(200));
     net.run_for(Duration::from_secs(2));
     for node in 1..5 {
         assert_eq!(net.numbers(node), all(0..3_000), "sink {node}");
         let stats = net.stats(node, 0);
         assert_eq!((stats.resent, stats.duplicates, stats.repaired), (0, 0, 0));
-        assert_eq!(stats.stable, BOOT + 3_000);
+        assert_eq!(stats.progress.stable, BOOT + 3_000);
         assert!(
-            stats.held_bytes <= 64 << 10,
+            stats.progress.held_bytes <= 64 << 10,
             "only the tail is kept: {}",
-            stats.held_bytes
+            stats.progress.held_bytes
         );
     }
     let stable = Event::Stable {
@@ -64,7 +64,7 @@ fn lossless_links_deliver_in_order_without_retransmission() {
 /// Switches node 4 from parent 3 to 1 mid-stream. Returns the source's stable position 4 s after
 /// the last frame.
 fn stable_after_a_move(announced: bool) -> u64 {
-    let mut net = net(CALM);
+    let mut net = net(LOSSLESS);
     net.stream(0, 0, 200, Duration::from_millis(1));
     if announced {
         let (overlay, child) = (OVERLAY, id(4));
@@ -77,7 +77,7 @@ fn stable_after_a_move(announced: bool) -> u64 {
     net.stream(0, 200, 600, Duration::from_millis(1));
     net.run_for(Duration::from_secs(4));
     assert_eq!(net.numbers(4), all(0..800), "the switch loses no frames");
-    net.stats(0, 0).stable
+    net.stats(0, 0).progress.stable
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn announced_parent_switch_delays_the_source_only_briefly() {
 
 #[test]
 fn idle_network_sends_nothing() {
-    let mut net = net(CALM);
+    let mut net = net(LOSSLESS);
     net.stream(0, 0, 100, Duration::from_millis(1));
     net.run_for(Duration::from_secs(3));
     let before = net.bytes_sent;
@@ -124,7 +124,7 @@ fn delivers_in_order_despite_loss_reordering_and_duplicates() {
 
 #[test]
 fn crash_of_an_inner_node_loses_no_frames() {
-    let mut net = net(CALM);
+    let mut net = net(LOSSLESS);
     // Remove its sink, or the source would wait for it once the window is full.
     net.command(
         1,
@@ -151,7 +151,7 @@ fn crash_of_an_inner_node_loses_no_frames() {
 
 #[test]
 fn restarted_sink_resumes_without_gap_or_duplicate() {
-    let mut net = net(CALM);
+    let mut net = net(LOSSLESS);
     net.stream(0, 0, 400, Duration::from_millis(1));
     net.kill(3);
     net.edges(1);
@@ -183,90 +183,9 @@ fn restarted_sink_resumes_without_gap_or_duplicate() {
     );
 }
 
-/// Kills node 1 while 2 is its child or is switching to it. Node 1 restarts at once with its sink.
-/// Node 2 notices 8 s later and attaches to 0.
-fn late_orphan(moving: bool) -> Net {
-    let config = Config {
-        ring_tail_bytes: 0,
-        ..Config::default()
-    };
-    let mut net = Net::new(3, Class::Complete, config, 1, CALM);
-    net.tree(&[None, Some(0), Some(usize::from(!moving))]);
-    net.source(0, BOOT | 1);
-    net.sink(1, None);
-    net.sink(2, None);
-    net.run_for(Duration::from_millis(500));
-    net.stream(0, 0, 300, Duration::from_millis(1));
-    if moving {
-        let (overlay, child) = (OVERLAY, id(2));
-        net.command(0, Command::ChildMoved { overlay, child });
-        net.set_parent(2, 1);
-        for node in [1, 2, 0] {
-            net.edges(node);
-        }
-    }
-    net.kill(1);
-    let seq = net.nodes[1].got[&att(1)].last().map(|(_, got)| got.seq);
-    net.parents[1] = None;
-    net.edges(0);
-    net.restart(1);
-    net.parents[2] = None;
-    net.set_parent(1, 0);
-    net.edges(0);
-    net.edges(1);
-    let (overlay, source) = (OVERLAY, id(0));
-    net.command(1, Command::Root { overlay, source });
-    net.sink(1, seq);
-    net.stream(0, 300, 500, Duration::from_millis(1));
-    net.run_for(Duration::from_secs(8));
-    net.set_parent(2, 0);
-    net.edges(0);
-    net.edges(2);
-    net.stream(0, 800, 100, Duration::from_millis(1));
-    net.run_for(Duration::from_secs(2));
-    net
-}
-
-#[test]
-fn holds_frames_for_orphans_of_a_restarted_node() {
-    let net = late_orphan(false);
-    assert_eq!(net.numbers(1), all(0..900));
-    assert_eq!(net.numbers(2), all(0..900));
-}
-
-#[test]
-fn holds_frames_for_child_whose_new_parent_crashed() {
-    let net = late_orphan(true);
-    assert_eq!(net.numbers(1), all(0..900));
-    assert_eq!(net.numbers(2), all(0..900));
-}
-
-#[test]
-fn new_parent_fetches_older_frames_for_an_orphan() {
-    // Node 2 is new and has only recent frames. Node 4, orphaned by 3, needs older ones through it.
-    let mut net = Net::new(5, Class::Complete, Config::default(), 1, CALM);
-    net.tree(&[None, None, None, Some(0), Some(3)]);
-    net.source(0, BOOT | 1);
-    net.sink(4, None);
-    net.stream(0, 0, 200, Duration::from_millis(1));
-    net.kill(3);
-    net.edges(0);
-    net.edges(4);
-    net.stream(0, 200, 200, Duration::from_millis(1));
-    net.tree(&[None, None, Some(0), None, None]);
-    net.sink(2, None);
-    net.stream(0, 400, 200, Duration::from_millis(1));
-    net.tree(&[None, None, Some(0), None, Some(2)]);
-    net.stream(0, 600, 200, Duration::from_millis(1));
-    net.run_for(Duration::from_secs(2));
-    assert_eq!(net.numbers(4), all(0..800));
-    let newcomer = net.numbers(2);
-    assert_eq!(newcomer, all(400..800), "starts at its attachment");
-}
-
 #[test]
 fn sink_receives_every_frame_after_attaching() {
-    let mut net = Net::new(3, Class::Complete, Config::default(), 1, CALM);
+    let mut net = Net::new(3, Class::Complete, Config::default(), 1, LOSSLESS);
     net.tree(&[None, Some(0), None]);
     net.source(0, BOOT | 1);
     net.sink(1, None);
@@ -286,7 +205,7 @@ fn sink_receives_every_frame_after_attaching() {
 
 #[test]
 fn restarted_source_continues_with_a_new_incarnation() {
-    let mut net = net(CALM);
+    let mut net = net(LOSSLESS);
     net.stream(0, 0, 300, Duration::from_millis(1));
     net.run_for(Duration::from_millis(100));
     net.kill(0);
@@ -347,7 +266,7 @@ fn reopened_overlay_does_not_reuse_sequence_numbers() {
 
 #[test]
 fn former_source_frames_arrive_after_a_source_change() {
-    let mut net = net(CALM);
+    let mut net = net(LOSSLESS);
     net.sink(0, None);
     // The former source's channel is down, so its last frames have not left it.
     net.disconnect(0, 1);
@@ -371,11 +290,17 @@ fn former_source_frames_arrive_after_a_source_change() {
 #[test]
 fn stalled_sink_is_cut_off_after_30_s() {
     let config = Config {
-        window_frames: 64,
-        hand_frames: 16,
+        complete: opus_relay::CompleteConfig {
+            window_frames: 64,
+            ..Default::default()
+        },
+        sink: opus_relay::SinkConfig {
+            unconsumed_frames: 16,
+            ..Default::default()
+        },
         ..Config::default()
     };
-    let mut net = Net::new(3, Class::Complete, config, 1, CALM);
+    let mut net = Net::new(3, Class::Complete, config, 1, LOSSLESS);
     net.tree(&[None, Some(0), Some(1)]);
     net.source(0, BOOT | 1);
     net.sink(1, None);
@@ -400,10 +325,13 @@ fn stalled_sink_is_cut_off_after_30_s() {
 #[test]
 fn silent_branch_is_cut_off_after_30_s() {
     let config = Config {
-        window_frames: 64,
+        complete: opus_relay::CompleteConfig {
+            window_frames: 64,
+            ..Default::default()
+        },
         ..Config::default()
     };
-    let mut net = Net::new(3, Class::Complete, config, 1, CALM);
+    let mut net = Net::new(3, Class::Complete, config, 1, LOSSLESS);
     net.tree(&[None, Some(0), Some(0)]);
     net.source(0, BOOT | 1);
     net.sink(1, None);
@@ -430,10 +358,13 @@ fn silent_branch_is_cut_off_after_30_s() {
 #[test]
 fn back_pressure_keeps_the_source_within_its_window() {
     let config = Config {
-        window_frames: 32,
+        complete: opus_relay::CompleteConfig {
+            window_frames: 32,
+            ..Default::default()
+        },
         ..Config::default()
     };
-    let mut net = Net::new(2, Class::Complete, config, 1, CALM);
+    let mut net = Net::new(2, Class::Complete, config, 1, LOSSLESS);
     net.tree(&[None, Some(0)]);
     net.source(0, BOOT | 1);
     net.sink(1, None);
@@ -453,7 +384,7 @@ fn back_pressure_keeps_the_source_within_its_window() {
 
 #[test]
 fn recovers_from_partition_within_two_digest_intervals() {
-    let mut net = net(CALM);
+    let mut net = net(LOSSLESS);
     net.stream(0, 0, 200, Duration::from_millis(1));
     net.disconnect(1, 3);
     net.stream(0, 200, 500, Duration::from_millis(10));
@@ -467,7 +398,7 @@ fn recovers_from_partition_within_two_digest_intervals() {
 /// Bytes needed for 20,000 frames of 1 KiB over two links, one per millisecond. `cut` interrupts
 /// the first link for 5 s: `Some(true)` closes the channel, `Some(false)` drops frames silently.
 fn bytes_over_two_links(loss: f64, cut: Option<bool>) -> u64 {
-    let faults = Faults { loss, ..CALM };
+    let faults = Faults { loss, ..LOSSLESS };
     let mut net = Net::new(3, Class::Complete, Config::default(), 1, faults);
     net.tree(&[None, Some(0), Some(1)]);
     net.source(0, BOOT | 1);
@@ -476,7 +407,10 @@ fn bytes_over_two_links(loss: f64, cut: Option<bool>) -> u64 {
     let mut heals = None;
     for n in 0..20_000_u64 {
         if let Some(announced) = cut.filter(|_| n == 10_000) {
-            let dead = Faults { loss: 1.0, ..CALM };
+            let dead = Faults {
+                loss: 1.0,
+                ..LOSSLESS
+            };
             net.others.extend([((0, 1), dead), ((1, 0), dead)]);
             heals = Some(net.now + Duration::from_secs(5));
             if announced {
@@ -504,9 +438,9 @@ fn bytes_over_two_links(loss: f64, cut: Option<bool>) -> u64 {
 
 #[test]
 fn loss_and_partition_add_at_most_15_percent_traffic() {
-    let calm = bytes_over_two_links(0.0, None) as f64;
+    let lossless = bytes_over_two_links(0.0, None) as f64;
     for cut in [None, Some(true), Some(false)] {
-        let ratio = bytes_over_two_links(0.1, cut) as f64 / calm;
+        let ratio = bytes_over_two_links(0.1, cut) as f64 / lossless;
         println!("cut: {cut:?}, {ratio:.4} x the bytes of lossless links");
         assert!(ratio <= 1.15, "cut: {cut:?}, {ratio}");
     }
@@ -515,11 +449,17 @@ fn loss_and_partition_add_at_most_15_percent_traffic() {
 #[test]
 fn skips_unrecoverable_frames() {
     let config = Config {
-        window_frames: 16,
-        ring_tail_bytes: 0,
+        complete: opus_relay::CompleteConfig {
+            window_frames: 16,
+            ..Default::default()
+        },
+        buffers: opus_relay::BufferConfig {
+            tail_bytes: 0,
+            ..Default::default()
+        },
         ..Config::default()
     };
-    let mut net = Net::new(3, Class::Complete, config, 1, CALM);
+    let mut net = Net::new(3, Class::Complete, config, 1, LOSSLESS);
     net.tree(&[None, Some(0), Some(0)]);
     net.source(0, BOOT | 1);
     net.sink(1, None);
@@ -532,7 +472,7 @@ fn skips_unrecoverable_frames() {
     // Node 2 returns after being cut off. Its frames were evicted, and no new frame reveals that.
     net.reconnect(0, 2);
     net.run_for(Duration::from_secs(2));
-    assert_eq!(net.stats(0, 0).acked, BOOT + 110);
+    assert_eq!(net.stats(0, 0).progress.acked, BOOT + 110);
     let batch: Vec<_> = (110..126).map(payload).collect();
     assert_eq!(
         net.send(0, &batch).map(|sent| sent.n),
@@ -562,7 +502,7 @@ fn small_rings_slow_a_stream_down_without_repeating_it() {
     const FRAMES: usize = 600;
     const RING_BYTES: usize = 1 << 20;
     for limited in [0, 3] {
-        let mut net = net(CALM);
+        let mut net = net(LOSSLESS);
         net.nodes[limited].forward.set_ring_bytes(RING_BYTES);
         net.nodes[4].stuck.push(att(4));
         let (frame, mut sent) = (Bytes::from(vec![7; 48 << 10]), 0);

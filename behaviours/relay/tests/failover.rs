@@ -5,7 +5,7 @@ mod net;
 use std::time::Duration;
 
 use net::{
-    CALM, Faults, Net, att, id, number,
+    Faults, LOSSLESS, Net, att, id, number,
     plans::{diamond, planned, reach, with_standby},
 };
 use opus_model::flow::Plan;
@@ -38,7 +38,10 @@ fn missed(plan: &Plan, deadline_ms: f64, fault: impl FnOnce(&mut Net)) -> (Vec<u
 
 /// Drops all frames between two nodes. With `closed`, their channel closes too.
 fn cut(net: &mut Net, (a, b): (usize, usize), closed: bool) {
-    let dead = Faults { loss: 1.0, ..CALM };
+    let dead = Faults {
+        loss: 1.0,
+        ..LOSSLESS
+    };
     net.others.insert((a, b), dead);
     net.others.insert((b, a), dead);
     if closed {
@@ -107,7 +110,7 @@ fn stalled_neighbour_does_not_delay_other_paths() {
     let slowest = net.stats(3, 0).latency.max().unwrap();
     assert!(slowest <= Duration::from_millis(21), "{slowest:?}");
     let (frames, _) = net.nodes[0].forward.queued(id(1));
-    assert!(frames <= Config::default().queue_frames, "{frames}");
+    assert!(frames <= Config::default().timed.queue_frames, "{frames}");
     // The queued frames have expired by the time the neighbour reads again.
     let before = net.sends[&(0, 1)];
     net.read_again(0, 1);

@@ -400,10 +400,13 @@ fn false_tops_and_digests_do_not_move_the_flow() {
 fn memory_is_bounded_whatever_the_parent_sends() {
     // The parent sends large frames, skips every other one, and never fills the gaps.
     let config = Config {
-        window_frames: 1_024,
+        complete: opus_relay::CompleteConfig {
+            window_frames: 1_024,
+            ..Default::default()
+        },
         ..Config::default()
     };
-    let bound = 2 * config.window_bytes + (128 << 10);
+    let bound = 2 * config.complete.window_bytes + (128 << 10);
     let mut forward = node(Class::Complete);
     forward.command(
         Time(1),
@@ -437,7 +440,7 @@ fn memory_is_bounded_whatever_the_parent_sends() {
     }
     let (frames, bytes) = timed.queued(id(2));
     assert!(
-        frames <= config.queue_frames && bytes <= config.queue_bytes,
+        frames <= config.timed.queue_frames && bytes <= config.timed.queue_bytes,
         "{frames} {bytes}"
     );
 }

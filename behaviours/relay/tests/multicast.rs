@@ -5,7 +5,7 @@ mod net;
 use std::time::Duration;
 
 use bytes::Bytes;
-use net::{BOOT, CALM, Faults, Net, att, flow_of, id, payload};
+use net::{BOOT, Faults, LOSSLESS, Net, att, flow_of, id, payload};
 use opus_core::NodeId;
 use opus_model::{
     Class, Link, Network,
@@ -48,14 +48,17 @@ fn each_sink_reaches_its_predicted_reliability() {
         let reach = flow.reach(&network, &many.plan);
         let deadline = Duration::from_millis(55);
         let config = Config {
-            order_frames: 65_536,
+            timed: opus_relay::TimedConfig {
+                reorder_frames: 65_536,
+                ..Default::default()
+            },
             ..Config::default()
         };
-        let mut net = Net::new(7, Class::Timed { deadline }, config, 5, CALM);
+        let mut net = Net::new(7, Class::Timed { deadline }, config, 5, LOSSLESS);
         for link in network.links() {
             let faults = Faults {
                 loss: link.loss,
-                ..CALM
+                ..LOSSLESS
             };
             net.others.insert((link.from, link.to), faults);
             net.connect(link.from, link.to);

@@ -4,7 +4,7 @@ mod net;
 
 use std::time::Duration;
 
-use net::{BOOT, CALM, Net, OVERLAY, flow_of, id};
+use net::{BOOT, LOSSLESS, Net, OVERLAY, flow_of, id};
 use opus_core::NodeId;
 use opus_model::{
     Class, Flow, Link, Network,
@@ -18,7 +18,7 @@ const PERIOD: Duration = Duration::from_millis(1);
 /// Source 0 has children 1 and 2; 3 is below 1, and 4 below 3. All but the source have sinks.
 fn net() -> Net {
     let class = Class::Timed { deadline: DEADLINE };
-    let mut net = Net::new(5, class, Config::default(), 3, CALM);
+    let mut net = Net::new(5, class, Config::default(), 3, LOSSLESS);
     net.tree(&[None, Some(0), Some(0), Some(1), Some(3)]);
     for (from, to) in [(2, 3), (1, 2)] {
         net.connect(from, to);
@@ -88,8 +88,12 @@ fn plan_and_tree_together_deliver_every_frame() {
         let late = 20;
         assert!(net.sends[&link] - before <= sends + late, "{link:?}");
     }
-    let blamed = |event: &Event| matches!(event, Event::Offence { .. });
-    assert!(!net.nodes.iter().any(|node| node.events.iter().any(blamed)));
+    let is_offence = |event: &Event| matches!(event, Event::Offence { .. });
+    assert!(
+        !net.nodes
+            .iter()
+            .any(|node| node.events.iter().any(is_offence))
+    );
 }
 
 #[test]
@@ -132,8 +136,8 @@ fn frames_of_a_forgotten_plan_are_no_offence() {
     net.command(3, Command::Root { overlay, source });
     net.sink(3, None);
     net.stream(0, 0, 5_000, PERIOD);
-    let blamed = |event: &&Event| matches!(event, Event::Offence { .. });
-    assert_eq!(net.nodes[3].events.iter().find(blamed), None);
+    let is_offence = |event: &&Event| matches!(event, Event::Offence { .. });
+    assert_eq!(net.nodes[3].events.iter().find(is_offence), None);
 }
 
 #[test]

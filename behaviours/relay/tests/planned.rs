@@ -44,7 +44,10 @@ struct Outcome {
 fn run(reach: &Reach<'_>, plan: &Plan, config: &Config, frames: u32) -> Outcome {
     let config = Config {
         // Thousands of frames arrive while a missing one is awaited.
-        order_frames: 65_536,
+        timed: opus_relay::TimedConfig {
+            reorder_frames: 65_536,
+            ..Default::default()
+        },
         ..config.clone()
     };
     let mut net = planned(reach, plan, config);
@@ -265,8 +268,11 @@ fn floods_of_frames_and_replies_use_bounded_memory() {
         links: vec![],
     }];
     let config = Config {
-        ring_bytes: 64 << 10,
-        ring_share_bytes: 16 << 10,
+        buffers: opus_relay::BufferConfig {
+            total_bytes: 64 << 10,
+            share_bytes: 16 << 10,
+            ..Default::default()
+        },
         ..Config::default()
     };
     let mut net = planned(&reach, &plan, config);

@@ -60,8 +60,11 @@ impl World {
             copies: 0.02,
         };
         let config = Config {
-            window_frames: schedule.window,
-            hold: Duration::from_secs(5),
+            complete: opus_relay::CompleteConfig {
+                window_frames: schedule.window,
+                hold: Duration::from_secs(5),
+                ..Default::default()
+            },
             ..Config::default()
         };
         let mut rng = Seed::new(schedule.seed).derive("schedule", 0).rng();
@@ -254,13 +257,13 @@ fn check(schedule: &Schedule) {
                 .iter()
                 .any(|event| matches!(event, Event::Lost { .. }));
             assert!(!lost);
-            assert_eq!(world.net.stats(node, 0).stable, BOOT + world.sent);
+            assert_eq!(world.net.stats(node, 0).progress.stable, BOOT + world.sent);
         }
-        let blamed = here
+        let is_offence = here
             .events
             .iter()
             .find(|event| matches!(event, Event::Offence { .. }));
-        assert_eq!(blamed, None);
+        assert_eq!(is_offence, None);
     }
     let before = world.net.bytes_sent;
     world.net.run_for(Duration::from_secs(20));

@@ -4,7 +4,7 @@ mod net;
 
 use std::time::Duration;
 
-use net::{BOOT, CALM, Faults, Net, OVERLAY, att, id, payload};
+use net::{BOOT, Faults, LOSSLESS, Net, OVERLAY, att, id, payload};
 use opus_core::NodeId;
 use opus_model::Class;
 use opus_relay::{Command, Config, Event};
@@ -15,7 +15,7 @@ const SENDERS: [usize; 3] = [0, 3, 7];
 /// A ring of ten nodes with chords, in which three send and all receive.
 fn net(copies: usize, loss: f64) -> Net {
     let class = Class::Timed { deadline: DEADLINE };
-    let faults = Faults { loss, ..CALM };
+    let faults = Faults { loss, ..LOSSLESS };
     let mut net = Net::new(10, class, Config::default(), 9, faults);
     let edges = (0..10)
         .map(|a| (a, (a + 1) % 10))
@@ -84,8 +84,12 @@ fn pruning_leaves_one_tree_per_sender() {
     assert_eq!(got(&net), [990; 10]);
     assert!(first > 12.0, "floods all edges at first: {first}");
     assert!(later < 9.5, "nine sends reach nine others: {later}");
-    let blamed = |event: &Event| matches!(event, Event::Offence { .. });
-    assert!(!net.nodes.iter().any(|node| node.events.iter().any(blamed)));
+    let is_offence = |event: &Event| matches!(event, Event::Offence { .. });
+    assert!(
+        !net.nodes
+            .iter()
+            .any(|node| node.events.iter().any(is_offence))
+    );
 }
 
 #[test]
@@ -221,7 +225,7 @@ fn mesh_is_pruned_again_after_a_lossy_period() {
         deadline: Duration::from_secs(2),
     };
     let delay = Duration::from_millis(110);
-    let faults = Faults { delay, ..CALM };
+    let faults = Faults { delay, ..LOSSLESS };
     let mut net = Net::new(5, class, Config::default(), 9, faults);
     let pairs = (0..5).flat_map(|a| (a + 1..5).map(move |b| (a, b)));
     pairs.for_each(|(a, b)| net.connect(a, b));
@@ -257,9 +261,9 @@ fn mesh_is_pruned_again_after_a_lossy_period() {
         (net.sends.values().sum::<u64>() - before) as f64 / frames as f64
     };
     sends_of(400, 0.0);
-    let calm = sends_of(200, 0.0);
+    let lossless = sends_of(200, 0.0);
     sends_of(20, 0.2);
     sends_of(400, 0.0);
     let after = sends_of(200, 0.0);
-    assert!(after <= calm * 1.1, "{after} instead of {calm}");
+    assert!(after <= lossless * 1.1, "{after} instead of {lossless}");
 }

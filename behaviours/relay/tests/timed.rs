@@ -4,7 +4,7 @@ mod net;
 
 use std::time::Duration;
 
-use net::{BOOT, CALM, Faults, Net, OVERLAY, att, number, payload};
+use net::{BOOT, Faults, LOSSLESS, Net, OVERLAY, att, number, payload};
 use opus_core::Time;
 use opus_model::Class;
 use opus_relay::{Command, Config, Event};
@@ -24,7 +24,7 @@ fn net(faults: Faults) -> Net {
 }
 
 /// Streams frames and checks order and deadlines at each sink. Returns the delivery counts.
-/// `extra_delay` is the minimum link delay beyond what the nodes know of.
+/// `extra_delay` is the minimum link delay beyond the configured one.
 fn stream_and_check(net: &mut Net, count: u64, extra_delay: Duration) -> [u64; 2] {
     let first = net.now;
     net.stream(0, 0, count, PERIOD);
@@ -53,7 +53,7 @@ fn stream_and_check(net: &mut Net, count: u64, extra_delay: Duration) -> [u64; 2
 
 #[test]
 fn lossless_links_deliver_all_frames_in_time() {
-    let mut net = net(CALM);
+    let mut net = net(LOSSLESS);
     assert_eq!(
         stream_and_check(&mut net, 10_000, Duration::ZERO),
         [10_000, 10_000]
@@ -70,7 +70,7 @@ fn loss_and_reordering_make_no_frame_late() {
         jitter: Duration::from_millis(8),
         loss: 0.01,
         copies: 0.02,
-        ..CALM
+        ..LOSSLESS
     };
     let mut net = net(faults);
     let got = stream_and_check(&mut net, 10_000, Duration::ZERO);
@@ -94,7 +94,7 @@ fn loss_and_reordering_make_no_frame_late() {
 
 #[test]
 fn missing_frame_delays_successors_only_until_its_deadline() {
-    let mut net = net(CALM);
+    let mut net = net(LOSSLESS);
     net.stream(0, 0, 100, PERIOD);
     net.run_for(Duration::from_millis(100));
     let before = net.numbers(2).len();
@@ -117,7 +117,7 @@ fn missing_frame_delays_successors_only_until_its_deadline() {
 
 #[test]
 fn overloaded_link_drops_excess_and_delivers_the_rest() {
-    let mut net = net(CALM);
+    let mut net = net(LOSSLESS);
     // Half the offered 1,000 frames/s of 72 bytes. Writing a frame takes 2 ms on each of three
     // links.
     net.rate = Some(36_000);
@@ -134,7 +134,7 @@ fn overloaded_link_drops_excess_and_delivers_the_rest() {
 
 #[test]
 fn top_reveals_frames_lost_at_the_end() {
-    let mut net = net(CALM);
+    let mut net = net(LOSSLESS);
     net.stream(0, 0, 100, PERIOD);
     net.run_for(Duration::from_millis(100));
     net.faults.loss = 1.0;
@@ -151,12 +151,15 @@ fn top_reveals_frames_lost_at_the_end() {
 #[test]
 fn stalled_sink_keeps_the_latest_frames() {
     let config = Config {
-        hand_frames: 8,
-        sink_bytes: 160,
+        sink: opus_relay::SinkConfig {
+            unconsumed_frames: 8,
+            buffer_bytes: 160,
+            ..Default::default()
+        },
         ..Config::default()
     };
     let class = Class::Timed { deadline: DEADLINE };
-    let mut net = Net::new(2, class, config, 1, CALM);
+    let mut net = Net::new(2, class, config, 1, LOSSLESS);
     net.tree(&[None, Some(0)]);
     net.source(0, BOOT | 1);
     net.sink(1, None);
@@ -182,7 +185,7 @@ fn stalled_sink_keeps_the_latest_frames() {
 
 #[test]
 fn parent_switch_delivers_no_duplicates() {
-    let mut net = net(CALM);
+    let mut net = net(LOSSLESS);
     net.stream(0, 0, 100, PERIOD);
     net.tree(&[None, Some(0), Some(0), Some(1), Some(2)]);
     net.stream(0, 100, 200, PERIOD);
@@ -206,7 +209,7 @@ fn parent_switch_delivers_no_duplicates() {
 
 #[test]
 fn source_restart_causes_no_delay_or_loss() {
-    let mut net = net(CALM);
+    let mut net = net(LOSSLESS);
     net.stream(0, 0, 100, PERIOD);
     net.run_for(Duration::from_millis(100));
     net.kill(0);
@@ -224,7 +227,7 @@ fn source_restart_causes_no_delay_or_loss() {
 
 #[test]
 fn the_last_frame_of_a_stream_is_marked() {
-    let mut net = net(CALM);
+    let mut net = net(LOSSLESS);
     let frames: Vec<_> = (0..3).map(payload).collect();
     let now = net.now;
     net.nodes[0]
@@ -243,7 +246,7 @@ fn the_last_frame_of_a_stream_is_marked() {
 #[test]
 fn late_joiner_receives_unexpired_frames() {
     let class = Class::Timed { deadline: DEADLINE };
-    let mut net = Net::new(3, class, Config::default(), 1, CALM);
+    let mut net = Net::new(3, class, Config::default(), 1, LOSSLESS);
     net.source(0, BOOT | 1);
     net.sink(2, None);
     // There are no edges yet, so the first two frames expire.
@@ -260,7 +263,7 @@ fn late_joiner_receives_unexpired_frames() {
 #[test]
 fn buffers_frames_until_their_edge_is_known() {
     let class = Class::Timed { deadline: DEADLINE };
-    let mut net = Net::new(2, class, Config::default(), 1, CALM);
+    let mut net = Net::new(2, class, Config::default(), 1, LOSSLESS);
     net.source(0, BOOT | 1);
     net.sink(1, None);
     net.set_parent(1, 0);
@@ -277,7 +280,7 @@ fn buffers_frames_until_their_edge_is_known() {
 #[test]
 fn expired_early_frames_do_not_displace_later_ones() {
     let class = Class::Timed { deadline: DEADLINE };
-    let mut net = Net::new(2, class, Config::default(), 1, CALM);
+    let mut net = Net::new(2, class, Config::default(), 1, LOSSLESS);
     net.source(0, BOOT | 1);
     net.sink(1, None);
     net.set_parent(1, 0);
@@ -294,7 +297,7 @@ fn expired_early_frames_do_not_displace_later_ones() {
 #[test]
 fn early_frames_from_a_non_parent_are_never_delivered() {
     let class = Class::Timed { deadline: DEADLINE };
-    let mut net = Net::new(3, class, Config::default(), 1, CALM);
+    let mut net = Net::new(3, class, Config::default(), 1, LOSSLESS);
     net.source(0, BOOT | 1);
     net.sink(1, None);
     net.connect(0, 1);

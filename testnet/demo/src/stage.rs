@@ -61,7 +61,7 @@ impl Stage {
         let network = TransitStub::new(&parameters, seed.derive("world", 0))?;
         let topology = Topology::of_transit_stub(network, nodes, seed.derive("places", 0))?;
         let mut config = LabConfig::new(topology, seed);
-        config.machines.relay.hold = HOLD;
+        config.machines.relay.complete.hold = HOLD;
         config.machines.trader.slots = SLOTS;
         let lab = Lab::start(config)?;
         let alpha = Stretch::new(f64::from(ticker::spec()?.knob_milli()) / 1e3)?;

@@ -279,7 +279,7 @@ impl<'a> Experiment<'a> {
     fn host(&self, node: usize, boots: u64) -> OverlayNode {
         let seed = self.seed.derive("node", node as u64);
         let mut config = OverlayConfig::default();
-        config.probe.datagrams = self.scenario.datagrams;
+        config.probe.datagram.enabled = self.scenario.datagrams;
         config.site.cap = self.scenario.app.cap;
         config.site.cost_price = self.scenario.app.cost_price;
         config.site.secret = seed.derive("secret", 0).bytes();

@@ -120,7 +120,7 @@ impl Star {
             for frame in star.fetch_source() {
                 star.relay.on_frame(star.now, id(0), frame);
             }
-            star.feed_leaves();
+            star.forward_to_leaves();
             star.acknowledge();
         }
         star
@@ -138,7 +138,7 @@ impl Star {
         self.fetch_source()
     }
 
-    fn feed_leaves(&mut self) {
+    fn forward_to_leaves(&mut self) {
         for (child, leaf) in (2..).zip(&mut self.leaves) {
             for frame in fetch(&mut self.relay, self.now, child, &mut self.out) {
                 leaf.on_frame(self.now, id(1), frame);
@@ -197,7 +197,7 @@ fn relay(bencher: Bencher<'_, '_>, class: Class, children: u32, bytes: usize) {
                 *out = BytesMut::with_capacity(8 << 20);
             }
             star.acknowledge();
-            star.feed_leaves();
+            star.forward_to_leaves();
             let rest = star.fetch_source();
             for frame in rest {
                 star.relay.on_frame(star.now, id(0), frame);

@@ -6,26 +6,23 @@
 
 use opus_core::NodeId;
 
-use crate::{
-    ack::Digest,
-    command::Event,
-    complete::Complete,
-    flow::Ctx,
-    link::{Downstream, Presence, Sinks, SyncState, short_id_of},
-    peer::PeerIndex,
+use super::{
+    Complete,
+    downstream::{Downstream, Presence, Sinks, SyncState, short_id_of},
 };
+use crate::{command::Event, context::Ctx, digest::Digest, peer::PeerIndex};
 
 impl Complete {
     /// Starts a hold for each attached child that is missing from `downstreams`.
     pub(crate) fn hold_all_but(&mut self, ctx: &mut Ctx<'_>, downstreams: &[(NodeId, PeerIndex)]) {
-        let lost = ctx.now + ctx.config.hold;
-        let moved = ctx.now + ctx.config.moved;
+        let lost = ctx.now + ctx.config.complete.hold;
+        let moved = ctx.now + ctx.config.complete.moved;
         for link in &mut self.links {
             let is_down = downstreams.iter().any(|(down, _)| link.is_of(*down));
             if link.peer().is_some() && !is_down {
                 link.presence = Presence::Held(if link.moved { moved } else { lost });
                 link.queued = false;
-                link.top_queued = false;
+                link.top.queued = false;
             }
         }
     }
@@ -33,7 +30,7 @@ impl Complete {
     /// Shortens the hold of a child that switched parents, since the new parent takes over. The
     /// hold stays long if the new parent could be a lost child of this node.
     pub(crate) fn on_child_moved(&mut self, ctx: &mut Ctx<'_>, child: NodeId) {
-        let moved = ctx.now + ctx.config.moved;
+        let moved = ctx.now + ctx.config.complete.moved;
         for link in self.links.iter_mut().filter(|link| link.is_of(child)) {
             link.moved = true;
             if let Presence::Held(until) = &mut link.presence {
@@ -48,7 +45,7 @@ impl Complete {
         if !self.links.iter().any(|link| link.is_held() && !link.moved) {
             return;
         }
-        let lost = ctx.now + ctx.config.hold;
+        let lost = ctx.now + ctx.config.complete.hold;
         for link in self.links.iter_mut().filter(|link| link.moved) {
             if let Presence::Held(until) = &mut link.presence {
                 *until = lost;
@@ -82,7 +79,7 @@ impl Complete {
         if orphans.is_empty() {
             return;
         }
-        let (id, until) = (link.id, ctx.now + ctx.config.hold);
+        let (id, until) = (link.id, ctx.now + ctx.config.complete.hold);
         let orphans = link.orphans(ctx.now, orphans, until);
         // Keep one orphan hold per child, however often it restarts.
         let same = |link: &Downstream| link.id == id && link.is_orphans();

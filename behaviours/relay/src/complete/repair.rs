@@ -3,14 +3,16 @@
 use bytes::BytesMut;
 use opus_core::NodeId;
 
+use super::{
+    Complete, Cursor, LastDigest, Role, Upstream,
+    downstream::{Downstream, Presence, SyncState, is_overtaken},
+    slots_max,
+};
 use crate::{
-    ack::{BRANCHES_MAX, Digest, Top, WORDS_MAX},
-    command::Event,
-    complete::{Complete, Cursor, LastDigest, Role, Upstream, slots_max},
-    flow::{ControlHeader, Ctx, Timer},
-    forward::Verdict,
+    command::{Event, Verdict},
+    context::{ControlHeader, Ctx, Timer},
+    digest::{BRANCHES_MAX, Digest, Top, WORDS_MAX},
     header::{FLAG_ACK_NOW, FLAG_COMPLETE, Header, Kind},
-    link::{Downstream, Presence, SyncState, is_overtaken},
     peer::{PeerIndex, PendingControl},
     sink::LocalSink,
 };
@@ -98,9 +100,9 @@ impl Complete {
         if top.stable > self.stable && self.role != Role::Source {
             self.stable = top.stable;
             self.evict_stable(ctx);
-            let behind = ctx.config.window_frames as u64 / 8;
+            let behind = ctx.config.complete.window_frames as u64 / 8;
             for index in 0..self.links.len() {
-                if self.links[index].stable_sent.saturating_add(behind) <= self.stable {
+                if self.links[index].top.stable_sent.saturating_add(behind) <= self.stable {
                     self.queue_top(ctx, index);
                 }
             }
@@ -137,7 +139,11 @@ impl Complete {
             },
             ack: self.acked().unwrap_or(0),
             stable: self.stable,
-            hop_seen: ctx.peers.get(up).hop_settled(ctx.now, ctx.config.gap),
+            hop_seen: ctx
+                .peers
+                .get(up)
+                .receiver
+                .hop_settled(ctx.now, ctx.config.complete.gap_delay),
             has_sink: !self.cursors.is_empty(),
             credit: self.credit(ctx),
             words,
@@ -193,14 +199,15 @@ impl Complete {
         let Some(link) = self
             .links
             .iter_mut()
-            .find(|link| link.presence == here && link.top_queued)
+            .find(|link| link.presence == here && link.top.queued)
         else {
             return;
         };
-        link.top_queued = false;
-        link.stable_sent = self.stable;
-        let needs_digest =
-            link.is_unconfirmed() || link.is_behind(&self.ring) || link.stable_seen < self.stable;
+        link.top.queued = false;
+        link.top.stable_sent = self.stable;
+        let needs_digest = link.is_unconfirmed()
+            || link.is_behind(&self.ring)
+            || link.top.stable_seen < self.stable;
         let top = Top {
             stable: self.stable,
             start: link
@@ -246,11 +253,12 @@ impl Complete {
         ctx.arm_tick();
         let position = self.ring.position().unwrap_or(0);
         let per_frame = self.ring.bytes() / self.ring.frames().max(1);
-        let eighth = (ctx.config.window_bytes / 8 / per_frame.max(1)).max(1);
+        let eighth = (ctx.config.complete.window_bytes / 8 / per_frame.max(1)).max(1);
         let every = ctx
             .config
+            .complete
             .digest_frames
-            .min(ctx.config.window_frames as u64 / 8);
+            .min(ctx.config.complete.window_frames as u64 / 8);
         let every = every.clamp(1, eighth as u64);
         let ahead = position.saturating_sub(self.last_digest.position.unwrap_or(0)) >= every;
         if ahead
@@ -267,8 +275,8 @@ impl Complete {
     pub(crate) fn queue_top(&mut self, ctx: &mut Ctx<'_>, index: usize) {
         let at = self.name.at;
         let link = &mut self.links[index];
-        if let Some(peer) = link.peer().filter(|_| !link.top_queued) {
-            link.top_queued = ctx.queue_control(peer, PendingControl::Top(at));
+        if let Some(peer) = link.peer().filter(|_| !link.top.queued) {
+            link.top.queued = ctx.queue_control(peer, PendingControl::Top(at));
         }
     }
 
@@ -282,8 +290,10 @@ impl Complete {
     pub(crate) fn schedule_gap(&mut self, ctx: &mut Ctx<'_>) {
         if !self.gap_set {
             self.gap_set = true;
-            ctx.timers
-                .set(Timer::Gap(self.name.at), ctx.now + ctx.config.gap);
+            ctx.timers.set(
+                Timer::Gap(self.name.at),
+                ctx.now + ctx.config.complete.gap_delay,
+            );
         }
         ctx.arm_tick();
     }
@@ -316,7 +326,7 @@ impl Complete {
                 link.reset_stall_timers(ctx.now);
             } else if self.role != Role::Former
                 && link.sync != SyncState::Cut
-                && link.is_slow(ctx.now, ctx.config.slow)
+                && link.is_slow(ctx.now, ctx.config.complete.stall_timeout)
             {
                 link.sync = SyncState::Cut;
                 changed = true;
@@ -325,7 +335,7 @@ impl Complete {
                 ctx.out.emit(Event::SlowBranch { overlay, child });
             }
             let link = &self.links[index];
-            let needs_top = link.is_unconfirmed() || behind || link.stable_seen < self.stable;
+            let needs_top = link.is_unconfirmed() || behind || link.top.stable_seen < self.stable;
             let has_start = self.ring.position().or(self.promised).is_some();
             if needs_top && link.sync != SyncState::Cut && has_start {
                 busy |= ctx.peers.get(peer).up || behind;
@@ -454,22 +464,5 @@ impl Complete {
     pub(crate) fn retire(&mut self, ctx: &mut Ctx<'_>, all: &[(NodeId, PeerIndex)]) {
         self.role = Role::Former;
         self.set_neighbours(ctx, all, all);
-    }
-}
-
-impl Upstream {
-    pub(crate) fn new(id: NodeId, peer: PeerIndex) -> Self {
-        Self {
-            id,
-            peer,
-            confirmed: false,
-            segments: crate::segments::Segments::default(),
-            start: None,
-            echoed_position: None,
-            last_hop: None,
-            digest_queued: false,
-            unanswered: 0,
-            backoff_ticks: 0,
-        }
     }
 }

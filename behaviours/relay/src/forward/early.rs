@@ -8,7 +8,6 @@ use std::{collections::VecDeque, time::Duration};
 use bytes::Bytes;
 use opus_core::{NodeId, Time};
 
-use super::Forward;
 use crate::header::{FLAG_COMPLETE, FRAME_MAX, Header, Kind, LEFT_UNIT_US};
 
 /// Maximum buffered frames. Overflow: the oldest is dropped.
@@ -30,14 +29,15 @@ pub(super) struct EarlyFrames {
     bytes: usize,
 }
 
+/// A buffered frame, which is dropped at `until`.
 #[derive(Debug)]
-struct EarlyFrame {
-    from: NodeId,
-    arrived: Time,
-    until: Time,
+pub(super) struct EarlyFrame {
+    pub(super) from: NodeId,
+    pub(super) arrived: Time,
+    pub(super) until: Time,
     /// Time spent on the last link.
-    transit: Duration,
-    frame: Bytes,
+    pub(super) transit: Duration,
+    pub(super) frame: Bytes,
 }
 
 impl EarlyFrames {
@@ -66,8 +66,7 @@ impl EarlyFrames {
             return;
         }
         let left = Duration::from_micros(u64::from(header.left) * LEFT_UNIT_US);
-        self.bytes += frame.len();
-        self.frames.push_back(EarlyFrame {
+        self.push(EarlyFrame {
             from,
             arrived: now,
             until: now + left.min(WAIT_MAX),
@@ -79,38 +78,20 @@ impl EarlyFrames {
         }
     }
 
-    fn pop(&mut self) -> Option<EarlyFrame> {
+    pub(super) fn len(&self) -> usize {
+        self.frames.len()
+    }
+
+    /// Appends a frame without checking the limits, as when returning one from [`Self::pop`].
+    pub(super) fn push(&mut self, early: EarlyFrame) {
+        self.bytes += early.frame.len();
+        self.frames.push_back(early);
+    }
+
+    pub(super) fn pop(&mut self) -> Option<EarlyFrame> {
         let waiting = self.frames.pop_front()?;
         self.bytes -= waiting.frame.len();
         Some(waiting)
-    }
-}
-
-impl Forward {
-    /// Retries the buffered frames after edges, senders or overlays have changed.
-    pub(super) fn take_early(&mut self, now: Time) {
-        for _ in 0..self.early.frames.len() {
-            let Some(waiting) = self.early.pop() else {
-                return;
-            };
-            let Ok(header) = Header::read(&waiting.frame) else {
-                continue;
-            };
-            let peer = self.peers.find(waiting.from);
-            let Some(peer) = peer.filter(|&peer| self.peers.get(peer).up) else {
-                continue;
-            };
-            if waiting.until <= now {
-                continue;
-            }
-            if let Some((at, true)) = self.may_send(now, peer, &header) {
-                let transit = waiting.transit + (now - waiting.arrived);
-                self.dispatch_frame(now, at, peer, &header, waiting.frame, transit);
-            } else {
-                self.early.bytes += waiting.frame.len();
-                self.early.frames.push_back(waiting);
-            }
-        }
     }
 }
 

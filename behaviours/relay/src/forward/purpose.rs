@@ -64,7 +64,7 @@ impl Forward {
     /// Sets [`crate::BufferConfig::total_bytes`]. Buffers above the new limit shrink as their
     /// frames become stable.
     pub fn set_ring_bytes(&mut self, bytes: usize) {
-        self.config.ring_bytes = bytes;
+        self.config.buffers.total_bytes = bytes;
     }
 
     fn purpose(&self, at: FlowRef) -> Option<(OverlayId, Purpose)> {

@@ -1,15 +1,15 @@
-//! Frames in and out: control frames, and the queue of timed ones.
+//! Handles received control frames, and frames that arrived early.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use opus_core::{Offence, Time};
 
-use super::{Forward, Verdict};
+use super::Forward;
 use crate::{
-    ack::{Digest, Top},
-    command::Event,
+    command::Verdict,
+    digest::{Digest, Top},
     flow::FlowRef,
-    header::{BODY_BYTES, DELAY_ACK, Header, Hop, Kind, PARALLEL, rewrite, tag_and_seq},
-    peer::{PeerIndex, PendingControl},
+    header::{BODY_BYTES, Header, Kind, low, u64_at},
+    peer::PeerIndex,
 };
 
 impl Forward {
@@ -27,7 +27,7 @@ impl Forward {
             return self.offence(from, Offence::Malformed);
         };
         // If the peer has received nothing yet, all written frames may be in flight.
-        let hop_received = digest.hop_seen.map_or(0, |seen| state.hop_received(seen));
+        let hop_received = digest.hop_seen.map_or(0, |seen| state.sender.expand(seen));
         let verdict = self.with_slot(now, at.overlay, |overlay, ctx| {
             overlay.on_digest(ctx, at, peer, header, &digest, hop_received)
         });
@@ -52,86 +52,88 @@ impl Forward {
         verdict.unwrap_or(Verdict::Dropped)
     }
 
-    pub(super) fn write_control(
+    /// Handles an `Ack`, `Nack` or `Cannot` frame.
+    pub(super) fn on_reply(
         &mut self,
         now: Time,
+        at: FlowRef,
         peer: PeerIndex,
-        pending: PendingControl,
-        out: &mut BytesMut,
-    ) {
-        let (at, kind) = match pending {
-            PendingControl::Digest(at) => (at, Kind::Digest),
-            PendingControl::Top(at) => (at, Kind::Top),
-            PendingControl::Ack(at, _)
-            | PendingControl::Cannot(at, _)
-            | PendingControl::Nack(at, ..) => {
-                return self.write_reply(now, at, peer, pending, out);
-            }
-        };
+        header: &Header,
+        frame: &Bytes,
+    ) -> Verdict {
+        let body = &frame[BODY_BYTES..];
+        let expected = if header.kind == Kind::Cannot { 0 } else { 8 };
+        if body.len() != expected {
+            let from = self.peers.get(peer).id;
+            return self.offence(from, Offence::Malformed);
+        }
+        self.peers.get_mut(peer).losses.on_reply(now);
+        if header.kind == Kind::Nack {
+            self.on_nack(now, peer, low(header.seq), u64_at(body, 0));
+            return Verdict::Accepted;
+        }
         self.with_slot(now, at.overlay, |overlay, ctx| {
-            overlay.write_control(ctx, at, kind, peer, out);
+            overlay.with_route(at, |route, stats| {
+                if header.kind == Kind::Ack {
+                    route.on_ack(ctx.now, peer, header.seq, u64_at(body, 0));
+                } else {
+                    route.on_cannot(ctx, peer, header.seq, stats);
+                }
+            });
         });
+        Verdict::Accepted
     }
 
-    pub(super) fn write_timed(
-        &mut self,
-        now: Time,
-        at: PeerIndex,
-        out: &mut BytesMut,
-        budget: usize,
-    ) {
-        while out.len() < budget {
-            let peer = self.peers.get_mut(at);
-            let Some(item) = peer.timed.pop() else { return };
-            if !item.fits(now, peer.delay) {
-                self.on_expired(&item.frame);
+    /// Retransmits frames that `peer` reports as lost. Bit i of `lost` stands for hop sequence
+    /// number `highest - i`.
+    fn on_nack(&mut self, now: Time, peer: PeerIndex, highest: u32, mut lost: u64) {
+        while lost != 0 {
+            let hop = highest.wrapping_sub(lost.trailing_zeros());
+            lost &= lost - 1;
+            let state = self.peers.get_mut(peer);
+            let Some((tag, seq)) = state.sender.written(hop) else {
                 continue;
+            };
+            state.losses.on_lost(state.sender.expand(hop));
+            if let Some(&at) = self.tags.get(&tag) {
+                self.with_slot(now, at.overlay, |overlay, ctx| {
+                    overlay.with_route(at, |route, stats| route.on_lost(ctx, peer, seq, stats));
+                });
             }
-            let seq = if item.retransmittable {
-                let seq = peer.next_hop_of(tag_and_seq(&item.frame));
-                // A parallel stream loses no frames, so the peer never requests any.
-                if peer.hop_flags & PARALLEL == 0 {
-                    peer.losses.written(now, seq);
-                }
-                seq
-            } else {
-                peer.next_hop()
-            };
-            let hop = Hop {
-                seq,
-                clock_us: now.0,
-                left: item.left(now),
-                limit: item.hop_limit,
-                flags: peer.hop_flags | if item.delay_ack { DELAY_ACK } else { 0 },
-            };
-            out.extend_from_slice(&rewrite(&item.frame, hop));
-            out.extend_from_slice(&item.frame[BODY_BYTES..]);
         }
     }
 
-    /// Emits the loss counts of the link to `at` for all slots whose outcome is known.
-    pub(super) fn report_losses(&mut self, now: Time, at: PeerIndex) {
-        let peer = self.peers.get_mut(at);
-        let round_trip = 2 * peer.delay;
-        while let Some(slot) = peer.losses.settled(now, round_trip) {
-            self.out.emit(Event::Tried {
-                peer: peer.id,
-                sent_at: slot.sent_at,
-                first: slot.first,
-                sent: slot.sent,
-                lost: slot.lost,
+    /// Requests lost frames from `peer` when a frame of the planned flow `at` arrives.
+    pub(super) fn request_lost(&mut self, now: Time, at: FlowRef, peer: PeerIndex) {
+        if self.peers.get(peer).receiver.has_gaps() {
+            self.with_slot(now, at.overlay, |overlay, ctx| {
+                overlay.with_route(at, |route, _| route.request_lost(ctx, peer));
             });
         }
     }
 
-    pub(super) fn on_expired(&mut self, frame: &Bytes) {
-        let at = Header::read(frame)
-            .ok()
-            .and_then(|header| self.tags.get(&header.flow).copied());
-        if let Some(at) = at
-            && let Some(overlay) = &mut self.overlays[at.overlay as usize]
-        {
-            overlay.on_expired(at);
+    /// Retries the buffered frames after edges, senders or overlays have changed.
+    pub(super) fn take_early(&mut self, now: Time) {
+        for _ in 0..self.early.len() {
+            let Some(early) = self.early.pop() else {
+                return;
+            };
+            let Ok(header) = Header::read(&early.frame) else {
+                continue;
+            };
+            let peer = self.peers.find(early.from);
+            let Some(peer) = peer.filter(|&peer| self.peers.get(peer).up) else {
+                continue;
+            };
+            if early.until <= now {
+                continue;
+            }
+            if let Some((at, true)) = self.may_send(now, peer, &header) {
+                let transit = early.transit + (now - early.arrived);
+                self.dispatch_frame(now, at, peer, &header, early.frame, transit);
+            } else {
+                self.early.push(early);
+            }
         }
     }
 }

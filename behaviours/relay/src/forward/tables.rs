@@ -7,9 +7,10 @@ use super::Forward;
 use crate::{
     command::Event,
     config::Config,
-    flow::FlowRef,
+    flow::{FlowId, FlowRef},
     header::flow_tag,
-    overlay::{OpenOverlay, SourceFlows},
+    install::{Install, InstallError},
+    overlay::{OpenOverlay, flows::SourceFlows},
 };
 
 impl Forward {
@@ -105,7 +106,7 @@ impl Forward {
         true
     }
 
-    /// Sets the senders of a multi-sender overlay, omitting those whose flow tags collide.
+    /// Sets the senders of a multi-sender overlay, omitting any with a colliding flow tag.
     pub(super) fn set_senders(
         &mut self,
         now: Time,
@@ -172,5 +173,52 @@ impl Forward {
                 reason,
             });
         }
+    }
+
+    /// Installs this node's part of a plan, received from `signer`. Installing it again renews its
+    /// one-minute lease. The overlay must be open and know its source.
+    ///
+    /// Errors: [`InstallError`]; state is unchanged.
+    pub fn install(
+        &mut self,
+        now: Time,
+        signer: NodeId,
+        install: &Install,
+    ) -> Result<(), InstallError> {
+        install.check()?;
+        if signer != install.flow.source {
+            return Err(InstallError::NotSource);
+        }
+        let me = self.me;
+        let before = install.before.0.iter().map(|before| before.peer);
+        let mut peers = before.chain(install.after.0.iter().map(|after| after.peer));
+        if peers.any(|peer| peer == me) {
+            return Err(InstallError::Invalid("links this node to itself"));
+        }
+        let overlay = install.flow.overlay;
+        self.with(now, overlay, |overlay, ctx| overlay.install(ctx, install))
+            .unwrap_or(Err(InstallError::NoFlow))
+    }
+
+    pub(super) fn on_install(&mut self, now: Time, signer: NodeId, part: &Install) {
+        let refused = self.install(now, signer, part).err();
+        self.out.emit(Event::Installed {
+            flow: part.flow,
+            epoch: part.epoch,
+            refused,
+        });
+    }
+
+    /// Switches the local source's `flow` to the plan of `epoch`. Returns `false` if that plan is
+    /// not installed here. Call this once all nodes of the plan have their parts.
+    pub fn follow(&mut self, now: Time, flow: FlowId, epoch: u64) -> bool {
+        let followed = self.with(now, flow.overlay, |overlay, _| overlay.follow(flow, epoch));
+        followed == Some(true)
+    }
+
+    pub(super) fn stop_relaying(&mut self, now: Time, overlay: OverlayId) {
+        self.with(now, overlay, |overlay, ctx| {
+            overlay.each_route(|route, _| route.stop_relaying(ctx));
+        });
     }
 }

@@ -10,12 +10,15 @@
 //! means a loss, and a delayed stream triggers no retransmission request. If a parallel stream
 //! breaks, acknowledgement timeouts recover its frames.
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use opus_core::{NodeId, Time};
 
 use super::Forward;
 use crate::{
-    header::PARALLEL,
+    command::Event,
+    context::ControlHeader,
+    flow::FlowRef,
+    header::{BODY_BYTES, DELAY_ACK, Header, Hop, Kind, PARALLEL, rewrite, tag_and_seq},
     peer::{PeerIndex, PendingControl},
 };
 
@@ -44,16 +47,16 @@ impl Forward {
         // again.
         self.peers.drained(at);
         if !outs.is_empty() {
-            self.peers.get_mut(at).hop_flags = PARALLEL;
+            self.peers.get_mut(at).sender.set_parallel(true);
             self.write_parallel(now, at, outs, budget);
-            self.peers.get_mut(at).hop_flags = 0;
+            self.peers.get_mut(at).sender.set_parallel(false);
         }
         let state = self.peers.get(at);
         !state.timed.is_empty() || state.control.iter().any(PendingControl::is_reply)
     }
 
     fn write_parallel(&mut self, now: Time, at: PeerIndex, outs: &mut [BytesMut], budget: usize) {
-        let mut turn = self.peers.get(at).turn + 1;
+        let mut turn = self.peers.get(at).sender.next_turn();
         self.write_replies(now, at, &mut outs[turn % outs.len()], budget);
         let mut written = 0;
         loop {
@@ -66,7 +69,7 @@ impl Forward {
             }
             turn += 1;
         }
-        self.peers.get_mut(at).turn = turn % outs.len();
+        self.peers.get_mut(at).sender.end_turn(turn % outs.len());
     }
 
     /// Writes the per-frame replies and leaves other control frames queued in order.
@@ -82,14 +85,116 @@ impl Forward {
             }
         }
     }
-}
 
-impl PendingControl {
-    /// Whether this is a per-frame reply, which tolerates reordering.
-    const fn is_reply(&self) -> bool {
-        match self {
-            Self::Ack(..) | Self::Cannot(..) | Self::Nack(..) => true,
-            Self::Digest(_) | Self::Top(_) => false,
+    pub(super) fn write_control(
+        &mut self,
+        now: Time,
+        peer: PeerIndex,
+        pending: PendingControl,
+        out: &mut BytesMut,
+    ) {
+        let (at, kind) = match pending {
+            PendingControl::Digest(at) => (at, Kind::Digest),
+            PendingControl::Top(at) => (at, Kind::Top),
+            PendingControl::Ack(at, _)
+            | PendingControl::Cannot(at, _)
+            | PendingControl::Nack(at, ..) => {
+                return self.write_reply(now, at, peer, pending, out);
+            }
+        };
+        self.with_slot(now, at.overlay, |overlay, ctx| {
+            overlay.write_control(ctx, at, kind, peer, out);
+        });
+    }
+
+    pub(super) fn write_timed(
+        &mut self,
+        now: Time,
+        at: PeerIndex,
+        out: &mut BytesMut,
+        budget: usize,
+    ) {
+        while out.len() < budget {
+            let peer = self.peers.get_mut(at);
+            let Some(item) = peer.timed.pop() else { return };
+            if !item.fits(now, peer.delay) {
+                self.on_expired(&item.frame);
+                continue;
+            }
+            let seq = if item.retransmittable {
+                let seq = peer.sender.next_hop_of(tag_and_seq(&item.frame));
+                // A parallel stream loses no frames, so the peer never requests any.
+                if peer.sender.hop_flags() & PARALLEL == 0 {
+                    peer.losses.written(now, seq);
+                }
+                seq
+            } else {
+                peer.sender.next_hop()
+            };
+            let hop = Hop {
+                seq,
+                clock_us: now.0,
+                left: item.left(now),
+                limit: item.hop_limit,
+                flags: peer.sender.hop_flags() | if item.delay_ack { DELAY_ACK } else { 0 },
+            };
+            out.extend_from_slice(&rewrite(&item.frame, hop));
+            out.extend_from_slice(&item.frame[BODY_BYTES..]);
         }
+    }
+
+    /// Emits the loss counts of the link to `at` for all slots whose outcome is known.
+    pub(super) fn report_losses(&mut self, now: Time, at: PeerIndex) {
+        let peer = self.peers.get_mut(at);
+        let round_trip = 2 * peer.delay;
+        while let Some(slot) = peer.losses.settled(now, round_trip) {
+            self.out.emit(Event::Tried {
+                peer: peer.id,
+                sent_at: slot.sent_at,
+                first: slot.first,
+                sent: slot.sent,
+                lost: slot.lost,
+            });
+        }
+    }
+
+    pub(super) fn on_expired(&mut self, frame: &Bytes) {
+        let at = Header::read(frame)
+            .ok()
+            .and_then(|header| self.tags.get(&header.flow).copied());
+        if let Some(at) = at
+            && let Some(overlay) = &mut self.overlays[at.overlay as usize]
+        {
+            overlay.on_expired(at);
+        }
+    }
+
+    pub(super) fn write_reply(
+        &mut self,
+        now: Time,
+        at: FlowRef,
+        peer: PeerIndex,
+        pending: PendingControl,
+        out: &mut BytesMut,
+    ) {
+        self.with_slot(now, at.overlay, |overlay, ctx| {
+            let Some(flow) = overlay.timed(at) else {
+                return;
+            };
+            let (kind, seq, payload) = match pending {
+                PendingControl::Ack(_, seq) => (Kind::Ack, seq, Some(flow.seen_before(seq))),
+                PendingControl::Nack(_, highest, lost) => (Kind::Nack, highest.into(), Some(lost)),
+                PendingControl::Cannot(_, seq) => (Kind::Cannot, seq, None),
+                PendingControl::Digest(_) | PendingControl::Top(_) => return,
+            };
+            let control = ControlHeader {
+                kind,
+                flags: 0,
+                seq,
+            };
+            let payload = payload.map(u64::to_le_bytes);
+            let payload = payload.as_ref().map_or(&[][..], |bytes| bytes);
+            ctx.write_control(peer, flow.name.tag, control, payload, out);
+        });
     }
 }

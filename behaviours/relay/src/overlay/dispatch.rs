@@ -5,15 +5,19 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use opus_core::NodeId;
 
-use super::{Flow, OpenOverlay, STREAMS, SourceFlows};
+use super::{
+    OpenOverlay, STREAMS,
+    flows::{Flow, SourceFlows},
+};
 use crate::{
-    ack::{Digest, Top},
-    flow::{Ctx, FlowRef},
-    forward::Verdict,
+    command::Verdict,
+    complete::ring::RingEntry,
+    context::Ctx,
+    digest::{Digest, Top},
+    flow::FlowRef,
     header::{Header, Kind, LEFT_UNIT_US},
     peer::PeerIndex,
     queue::Queued,
-    ring::RingEntry,
     stats::FlowStats,
 };
 
@@ -33,7 +37,7 @@ impl OpenOverlay {
         }
         // A planned frame can arrive from any node. The parent has its own supply, so skip it.
         let is_down = header.epoch != 0 && at.stream as usize == self.current;
-        let mesh = self.mesh.as_ref().map_or(&[][..], |mesh| &mesh.neighbours);
+        let mesh = self.mesh.as_ref().map_or(&[][..], |mesh| mesh.neighbours());
         let targets = if Self::is_mesh_slot(at.stream as usize) {
             mesh
         } else if is_down {
@@ -79,7 +83,7 @@ impl OpenOverlay {
         if self.flow(ctx, at).is_none() {
             return Verdict::Dropped;
         }
-        let mesh = self.mesh.as_ref().map(|mesh| &mesh.neighbours);
+        let mesh = self.mesh.as_ref().map(|mesh| mesh.neighbours());
         let mesh = mesh.filter(|_| Self::is_mesh_slot(at.stream as usize));
         let targets = mesh.unwrap_or(&self.children);
         let stream = self.streams[at.stream as usize].as_mut();
@@ -133,7 +137,7 @@ impl OpenOverlay {
     pub(crate) fn on_reorder_timeout(&mut self, ctx: &mut Ctx<'_>, at: FlowRef) {
         let stream = self.streams[at.stream as usize].as_mut();
         match stream.and_then(|stream| stream.flows[at.flow as usize].as_mut()) {
-            Some(Flow::Timed(flow)) => flow.on_order(ctx, &mut self.sinks),
+            Some(Flow::Timed(flow)) => flow.release(ctx, &mut self.sinks),
             Some(Flow::Complete(_)) | None => {}
         }
     }

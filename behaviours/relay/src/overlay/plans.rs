@@ -3,10 +3,13 @@
 use opus_core::Time;
 use opus_model::Class;
 
-use super::{Flow, OpenOverlay};
+use super::{
+    OpenOverlay,
+    flows::{Flow, SourceFlows},
+};
 use crate::{
-    command::FlowId,
-    flow::{Ctx, FlowRef},
+    context::Ctx,
+    flow::{FlowId, FlowRef},
     header::{Header, Kind},
     install::{Install, InstallError},
     peer::{PeerIndex, PendingControl},
@@ -35,11 +38,11 @@ impl OpenOverlay {
 
     /// Notifies the parent that a plan serves this node, so that the tree can skip it.
     fn report_served(&self, ctx: &mut Ctx<'_>, at: FlowRef) {
-        let want = PendingControl::Digest(at);
+        let pending = PendingControl::Digest(at);
         if let Some(parent) = self.parent
-            && !ctx.peers.get(parent).control.contains(&want)
+            && !ctx.peers.get(parent).control.contains(&pending)
         {
-            ctx.queue_control(parent, want);
+            ctx.queue_control(parent, pending);
         }
     }
 
@@ -50,7 +53,7 @@ impl OpenOverlay {
         for (stream, of) in self.streams.iter_mut().enumerate() {
             for (number, flow) in of.iter_mut().flat_map(|of| of.flows.iter_mut().enumerate()) {
                 if let Some(Flow::Timed(flow)) = flow {
-                    flow.served.keep(&self.children);
+                    flow.retain_served(&self.children);
                     let is_planned = flow.route.is_some();
                     planned.extend(is_planned.then_some((stream, number)));
                 }
@@ -71,7 +74,7 @@ impl OpenOverlay {
         for stream in self.streams.iter_mut().flatten() {
             for flow in stream.flows.iter_mut().flatten() {
                 if let Flow::Timed(flow) = flow {
-                    flow.served.forget(peer);
+                    flow.forget_served(peer);
                 }
             }
         }
@@ -158,7 +161,7 @@ impl OpenOverlay {
     }
 
     fn flow_ref(&self, flow: FlowId) -> Option<FlowRef> {
-        let of = |slot: &Option<super::SourceFlows>| {
+        let of = |slot: &Option<SourceFlows>| {
             slot.as_ref()
                 .is_some_and(|stream| stream.source == flow.source)
         };

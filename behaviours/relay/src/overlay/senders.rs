@@ -2,40 +2,20 @@
 //!
 //! Each sender has a slot for its flows, after the slots of the current and the former source.
 
-use opus_core::{NodeId, Time};
+use opus_core::NodeId;
 
-use super::{OpenOverlay, STREAMS, SourceFlows, close_stream};
-use crate::{config::Config, flow::Ctx, peer::PeerIndex};
-
-/// This node's view of the mesh.
-#[derive(Debug, Default)]
-pub(crate) struct Mesh {
-    pub(super) neighbours: Vec<PeerIndex>,
-    /// The previous neighbours, which may still send until `until`.
-    former: Vec<PeerIndex>,
-    until: Time,
-    /// Slot of the local source, if this node is a listed sender.
-    pub(super) own: Option<usize>,
-    /// Target number of eager peers per flow.
-    pub(super) copies: usize,
-}
+use super::{
+    OpenOverlay, STREAMS,
+    flows::{Flow, SourceFlows, close_stream},
+    mesh::MeshChange,
+};
+use crate::{config::Config, context::Ctx, peer::PeerIndex, timed::Timed};
 
 /// Senders that were removed or added, so that the caller can update the flow tags.
 pub(crate) struct SenderChanges {
     pub(crate) removed: Vec<SourceFlows>,
     /// New senders with their slots.
     pub(crate) added: Vec<(u8, NodeId)>,
-}
-
-impl Mesh {
-    /// All peers that the mesh holds a reference to.
-    pub(super) fn held(self) -> impl Iterator<Item = PeerIndex> {
-        self.neighbours.into_iter().chain(self.former)
-    }
-
-    pub(super) fn may_send(&self, now: Time, peer: PeerIndex) -> bool {
-        self.neighbours.contains(&peer) || (now < self.until && self.former.contains(&peer))
-    }
 }
 
 impl OpenOverlay {
@@ -46,39 +26,25 @@ impl OpenOverlay {
 
     /// Whether this node is a listed sender.
     pub(crate) fn is_mesh_sender(&self) -> bool {
-        self.mesh.as_ref().is_some_and(|mesh| mesh.own.is_some())
+        self.mesh
+            .as_ref()
+            .is_some_and(|mesh| mesh.own_slot().is_some())
     }
 
     /// Replaces the mesh neighbours.
     pub(crate) fn set_mesh(&mut self, ctx: &mut Ctx<'_>, neighbours: &[NodeId]) {
-        let most = ctx.config.children_max;
-        let mut peers: Vec<PeerIndex> = Vec::new();
-        for &id in neighbours.iter().take(most) {
-            let peer = ctx.peers.intern(id, ctx.config);
-            peers.extend(peer.filter(|peer| !peers.contains(peer)));
-        }
         let mesh = self.mesh.get_or_insert_default();
-        if mesh.neighbours == peers {
-            // A repeated list must not end the grace period of the former neighbours.
+        let Some(MeshChange { added, released }) = mesh.set_neighbours(ctx, neighbours) else {
             return;
-        }
-        for &peer in &peers {
-            ctx.peers.add_edge(peer);
-        }
-        let before = std::mem::replace(&mut mesh.neighbours, peers);
-        let mut added = mesh.neighbours.clone();
-        added.retain(|peer| !before.contains(peer));
-        // Former neighbours may still send, so they are released at the next change.
-        let former = std::mem::replace(&mut mesh.former, before);
-        mesh.until = ctx.now + ctx.config.grace;
-        let neighbours = mesh.neighbours.clone();
+        };
+        let neighbours = mesh.neighbours().to_vec();
         self.each_mesh_flow(|flow| {
             flow.on_neighbours(ctx, &neighbours);
             for &peer in &added {
                 flow.send_recent(ctx, peer);
             }
         });
-        for peer in former {
+        for peer in released {
             ctx.peers.remove_edge(peer);
         }
     }
@@ -91,8 +57,6 @@ impl OpenOverlay {
         senders: &[NodeId],
         copies: usize,
     ) -> SenderChanges {
-        let mesh = self.mesh.get_or_insert_default();
-        mesh.copies = copies;
         let mut changed = SenderChanges {
             removed: Vec::new(),
             added: Vec::new(),
@@ -123,9 +87,8 @@ impl OpenOverlay {
         }
         let own = |slot: &Option<SourceFlows>| slot.as_ref().is_some_and(|at| at.source == me);
         let own = self.streams.iter().skip(STREAMS).position(own);
-        if let Some(mesh) = &mut self.mesh {
-            mesh.own = own.map(|own| own + STREAMS);
-        }
+        let mesh = self.mesh.get_or_insert_default();
+        mesh.configure(own.map(|own| own + STREAMS), copies);
         self.each_mesh_flow(|flow| flow.set_copies(copies));
         changed
     }
@@ -136,10 +99,10 @@ impl OpenOverlay {
     }
 
     /// Calls `act` on the flows of all mesh senders.
-    pub(super) fn each_mesh_flow(&mut self, mut act: impl FnMut(&mut crate::timed::Timed)) {
+    pub(super) fn each_mesh_flow(&mut self, mut act: impl FnMut(&mut Timed)) {
         for stream in self.streams.iter_mut().skip(STREAMS).flatten() {
             for flow in stream.flows.iter_mut().flatten() {
-                if let super::Flow::Timed(flow) = flow {
+                if let Flow::Timed(flow) = flow {
                     act(flow);
                 }
             }

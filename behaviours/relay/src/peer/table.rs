@@ -1,11 +1,58 @@
-//! Neighbours that only plans name: whoever makes up names takes nobody's room.
+//! The table of neighbours, and the queue of wake-ups for the driver.
+
+use std::{
+    collections::{HashMap, VecDeque},
+    hash::BuildHasherDefault,
+};
 
 use opus_core::NodeId;
 
-use super::{PeerIndex, Peers};
-use crate::config::Config;
+use super::{PeerIndex, RelayPeer};
+use crate::{config::Config, hasher::IdHasher};
+
+/// Table of at most `peers_max` neighbours. Overflow: new neighbours are rejected.
+#[derive(Debug)]
+pub(crate) struct Peers {
+    slots: Vec<RelayPeer>,
+    free: Vec<PeerIndex>,
+    index: HashMap<NodeId, PeerIndex, BuildHasherDefault<IdHasher>>,
+    wakes: VecDeque<PeerIndex>,
+}
 
 impl Peers {
+    pub(crate) fn new() -> Self {
+        Self {
+            slots: Vec::new(),
+            free: Vec::new(),
+            index: HashMap::default(),
+            wakes: VecDeque::new(),
+        }
+    }
+
+    pub(crate) fn find(&self, id: NodeId) -> Option<PeerIndex> {
+        self.index.get(&id).copied()
+    }
+
+    /// Returns the index of `id`, adding it if the table has space.
+    pub(crate) fn intern(&mut self, id: NodeId, config: &Config) -> Option<PeerIndex> {
+        if let Some(found) = self.find(id) {
+            self.get_mut(found).planned_by = None;
+            return Some(found);
+        }
+        if self.index.len() >= config.peers_max {
+            return None;
+        }
+        let at = if let Some(at) = self.free.pop() {
+            self.slots[at as usize] = RelayPeer::new(id, config);
+            at
+        } else {
+            self.slots.push(RelayPeer::new(id, config));
+            u32::try_from(self.slots.len() - 1).ok()?
+        };
+        self.index.insert(id, at);
+        Some(at)
+    }
+
     /// Like [`Self::intern`], for a neighbour listed in a plan of `source`.
     ///
     /// A source can invent node ids, so such neighbours are admitted only while the table is less
@@ -30,11 +77,137 @@ impl Peers {
         self.get_mut(at).planned_by = Some(source);
         Some(at)
     }
+
+    pub(crate) fn get(&self, at: PeerIndex) -> &RelayPeer {
+        &self.slots[at as usize]
+    }
+
+    pub(crate) fn get_mut(&mut self, at: PeerIndex) -> &mut RelayPeer {
+        &mut self.slots[at as usize]
+    }
+
+    pub(crate) fn set_up(&mut self, at: PeerIndex, up: bool) {
+        let peer = self.get_mut(at);
+        peer.clear();
+        peer.up = up;
+        self.open(at);
+    }
+
+    /// Asks the driver to open the channel to `at` if an edge needs it.
+    fn open(&mut self, at: PeerIndex) {
+        let peer = self.get_mut(at);
+        peer.opens = peer.up && peer.edges > 0;
+        if peer.opens {
+            self.wake(at);
+        }
+    }
+
+    /// Removes a neighbour that has neither a channel nor an edge.
+    pub(crate) fn release(&mut self, at: PeerIndex) {
+        let peer = self.get_mut(at);
+        if peer.up || peer.edges > 0 {
+            return;
+        }
+        peer.clear();
+        peer.planned_by = None;
+        let id = peer.id;
+        if self.index.remove(&id).is_some() {
+            self.free.push(at);
+        }
+    }
+
+    /// Adds an edge reference to `at` and clears its record of stray frames.
+    pub(crate) fn add_edge(&mut self, at: PeerIndex) {
+        let peer = self.get_mut(at);
+        peer.edges += 1;
+        peer.stray = None;
+        if peer.edges == 1 {
+            self.open(at);
+        }
+    }
+
+    /// Removes an edge reference.
+    pub(crate) fn remove_edge(&mut self, at: PeerIndex) {
+        let peer = self.get_mut(at);
+        peer.edges = peer.edges.saturating_sub(1);
+        self.release(at);
+    }
+
+    /// Notifies the driver of frames for `at`, once until it has drained them.
+    pub(crate) fn wake(&mut self, at: PeerIndex) {
+        let peer = &mut self.slots[at as usize];
+        if peer.up && !peer.woken {
+            peer.woken = true;
+            self.wakes.push_back(at);
+        }
+    }
+
+    /// Records that the driver has drained the queues of `at`.
+    pub(crate) fn drained(&mut self, at: PeerIndex) {
+        self.get_mut(at).woken = false;
+    }
+
+    pub(crate) fn poll_wake(&mut self) -> Option<NodeId> {
+        while let Some(at) = self.wakes.pop_front() {
+            let peer = self.get_mut(at);
+            let opens = std::mem::take(&mut peer.opens);
+            if peer.up && peer.woken && (opens || peer.has_work()) {
+                return Some(peer.id);
+            }
+            self.drained(at);
+        }
+        None
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{flow::FlowRef, peer::PendingControl};
+
+    #[test]
+    fn channel_opens_as_soon_as_it_has_an_edge() {
+        let config = Config::default();
+        let mut peers = Peers::new();
+        let at = peers.intern(NodeId::from_index(1), &config).unwrap();
+        peers.set_up(at, true);
+        assert_eq!(peers.poll_wake(), None, "no edge needs the channel");
+        peers.add_edge(at);
+        assert_eq!(peers.poll_wake(), Some(NodeId::from_index(1)));
+        peers.drained(at);
+        assert_eq!(peers.poll_wake(), None);
+        peers.set_up(at, false);
+        peers.set_up(at, true);
+        assert!(
+            peers.poll_wake().is_some(),
+            "an edge needs the reopened channel"
+        );
+    }
+
+    #[test]
+    fn wakes_driver_once_until_drained() {
+        let config = Config::default();
+        let mut peers = Peers::new();
+        let at = peers.intern(NodeId::from_index(4), &config).unwrap();
+        peers.set_up(at, true);
+        let flow = FlowRef {
+            overlay: 0,
+            stream: 0,
+            flow: 0,
+        };
+        peers
+            .get_mut(at)
+            .control
+            .push_back(PendingControl::Top(flow));
+        peers.wake(at);
+        peers.wake(at);
+        assert_eq!(peers.poll_wake(), Some(NodeId::from_index(4)));
+        peers.wake(at);
+        assert_eq!(peers.poll_wake(), None);
+        peers.drained(at);
+        peers.wake(at);
+        assert_eq!(peers.poll_wake(), Some(NodeId::from_index(4)));
+    }
 
     /// Adds eight nodes for a plan of `source`, and returns how many were admitted.
     fn add_planned(peers: &mut Peers, source: u32, config: &Config) -> usize {

@@ -8,8 +8,8 @@ use std::{collections::VecDeque, time::Duration};
 
 use bytes::Bytes;
 
-use super::part::FrameMarks;
-use crate::{flow::Ctx, peer::PeerIndex, queue::Queued};
+use super::rule::FrameMarks;
+use crate::{context::Ctx, peer::PeerIndex, queue::Queued};
 
 /// Maximum frames per flow. Overflow: the oldest is dropped.
 const FRAMES_MAX: usize = 65_536;
@@ -100,9 +100,9 @@ impl RetransmitBuffer {
     }
 
     fn is_full(&self, ctx: &Ctx<'_>, bytes: usize) -> bool {
-        let is_over_share = self.bytes + bytes > ctx.config.ring_share_bytes;
+        let is_over_share = self.bytes + bytes > ctx.config.buffers.share_bytes;
         self.frames.len() >= FRAMES_MAX
-            || (is_over_share && *ctx.ring_bytes + bytes > ctx.config.ring_bytes)
+            || (is_over_share && *ctx.ring_bytes + bytes > ctx.config.buffers.total_bytes)
     }
 
     fn pop(&mut self, ctx: &mut Ctx<'_>) -> bool {
@@ -146,7 +146,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::{config::Config, flow::Outputs, peer::Peers};
+    use crate::{config::Config, context::Outputs, peer::table::Peers};
 
     /// Calls `act` with the context of an otherwise empty node.
     fn with_node(

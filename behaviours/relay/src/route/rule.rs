@@ -12,7 +12,7 @@ use std::{collections::VecDeque, time::Duration};
 
 use opus_core::Time;
 
-use super::answers;
+use super::delayed_acks::ACK_DELAY;
 use crate::{install::Install, peer::PeerIndex};
 
 /// A set of links of a part: bit i is link i.
@@ -65,7 +65,7 @@ pub(super) struct PlanLink {
     last_strike: u64,
 }
 
-/// How long the acknowledgement of a frame may be delayed.
+/// Permitted delay of a frame's acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AckMode {
     /// The receiver must reply immediately.
@@ -83,8 +83,8 @@ impl AckMode {
     fn extra_time(self) -> Duration {
         match self {
             Self::Immediate => Duration::ZERO,
-            Self::Delayed => answers::DELAY,
-            Self::Relaxed => answers::DELAY + LATENESS,
+            Self::Delayed => ACK_DELAY,
+            Self::Relaxed => ACK_DELAY + LATENESS,
         }
     }
 }
@@ -348,7 +348,7 @@ impl PlanLink {
         is_due.then(|| awaited.pop_front()).flatten()
     }
 
-    /// Which of the 64 frames before `seq` the last acknowledgement covered.
+    /// Bitmap of the 64 frames before `seq` that the last acknowledgement covered.
     pub(super) fn noted_before(&self, seq: u64) -> u64 {
         let (last, before) = self.noted;
         match u32::try_from(seq.saturating_sub(last)) {

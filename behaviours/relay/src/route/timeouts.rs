@@ -6,10 +6,10 @@ use opus_core::Time;
 
 use super::{
     PlanRouter, earliest,
-    part::{AckMode, Awaited, RetryPath},
+    rule::{AckMode, Awaited, RetryPath},
 };
 use crate::{
-    flow::{Ctx, Timer},
+    context::{Ctx, Timer},
     stats::FlowStats,
 };
 

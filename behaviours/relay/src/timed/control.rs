@@ -1,17 +1,15 @@
-//! Control traffic of a timed flow: digests to neighbours and counts for the local node.
+//! Control traffic of a timed flow: tops and digests for neighbours, and counts for the local node.
 //!
 //! Timed flows reuse the digest frame for two messages. In a tree, it reports a plan that serves
 //! the sender (see `served`). In a mesh, it is a prune or a graft (see `eager`).
 
 use bytes::BytesMut;
 
-use super::{ReportedCounts, TOP_PERIOD, Timed};
+use super::{ReportedCounts, Timed, eager::MeshRequest, source::TOP_PERIOD};
 use crate::{
-    ack::Digest,
-    command::Event,
-    feeds::MeshRequest,
-    flow::{ControlHeader, Ctx},
-    forward::Verdict,
+    command::{Event, Verdict},
+    context::{ControlHeader, Ctx},
+    digest::{Digest, Top},
     header::{Header, Kind},
     peer::{PeerIndex, PendingControl},
     queue::Queued,
@@ -124,7 +122,7 @@ impl Timed {
 
     /// Sets the target number of eager peers.
     pub(crate) fn set_copies(&mut self, copies: usize) {
-        let is_own = self.local_next.is_some();
+        let is_own = self.source.next().is_some();
         if let Some(eager) = self.eager.as_mut().filter(|_| !is_own) {
             eager.set_target(copies);
         }
@@ -162,5 +160,82 @@ impl Timed {
         if eager.is_some_and(|eager| eager.forget(peer)) {
             self.graft(ctx, self.window.top().saturating_add(1));
         }
+    }
+
+    /// Handles a top: all earlier frames were sent and are past their deadline.
+    pub(crate) fn on_top(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        top: &Top,
+        targets: &[PeerIndex],
+    ) -> Verdict {
+        let Some(&(_, end)) = top.segments.runs().last() else {
+            return Verdict::Accepted;
+        };
+        // Tops are not authenticated. One may count up to a window of frames as lost, but never
+        // moves the window.
+        let is_plausible = end.saturating_sub(self.window.top()) < self.window.bits();
+        if end <= self.top || !is_plausible {
+            return Verdict::Dropped;
+        }
+        self.top = end;
+        // Tops also arrive from pruned neighbours, so they reveal missing frames.
+        if end > self.window.top() {
+            self.graft(ctx, end);
+        }
+        self.queue_tops(ctx, targets);
+        Verdict::Accepted
+    }
+
+    fn queue_tops(&mut self, ctx: &mut Ctx<'_>, targets: &[PeerIndex]) {
+        let heads = self
+            .route
+            .as_ref()
+            .map_or_else(Vec::new, |route| route.next_hops());
+        for &target in targets.iter().chain(&heads) {
+            let pending = PendingControl::Top(self.name.at);
+            if !ctx.peers.get(target).control.contains(&pending) {
+                ctx.queue_control(target, pending);
+            }
+        }
+    }
+
+    /// Writes the top queued for `peer`.
+    pub(crate) fn write_top(&self, ctx: &mut Ctx<'_>, peer: PeerIndex, out: &mut BytesMut) {
+        if self.top > 0 {
+            let mut top = Top::default();
+            top.segments.push(self.top, self.top);
+            let control = ControlHeader {
+                kind: Kind::Top,
+                flags: 0,
+                seq: self.top,
+            };
+            ctx.write_control(peer, self.name.tag, control, &top.encode(), out);
+        }
+    }
+
+    /// At the source: records a checkpoint and announces the frames that are past their deadline.
+    /// Returns whether some frames are still unannounced.
+    pub(super) fn announce_top(&mut self, ctx: &mut Ctx<'_>, targets: &[PeerIndex]) -> bool {
+        let Some(next) = self.source.next() else {
+            return false;
+        };
+        let has_frames = self.stats.offered > 0;
+        let Some(top) = self.source.poll_top(ctx.now, self.deadline, has_frames) else {
+            return true;
+        };
+        self.top = self.top.max(top);
+        self.queue_tops(ctx, targets);
+        self.top < next
+    }
+
+    /// Forgets the plan reports of all peers except `children`.
+    pub(crate) fn retain_served(&mut self, children: &[PeerIndex]) {
+        self.served.keep(children);
+    }
+
+    /// Forgets the plan reports of `peer`.
+    pub(crate) fn forget_served(&mut self, peer: PeerIndex) {
+        self.served.forget(peer);
     }
 }

@@ -112,7 +112,7 @@ impl EagerPeers {
         let is_pruned = supplier.pruned_at.is_some();
         let is_ignored = supplier
             .pruned_at
-            .is_some_and(|asked| now.since(asked) > PRUNE_GRACE);
+            .is_some_and(|pruned| now.since(pruned) > PRUNE_GRACE);
         let is_redundant = supplier.late >= LATE_MAX && eager_count > self.target;
         let is_due = is_ignored || (!is_pruned && is_redundant);
         if is_due {
@@ -128,7 +128,7 @@ impl EagerPeers {
     pub(crate) fn graft(&mut self, now: Time, missing: u64) -> Vec<PeerIndex> {
         if self
             .grafted_at
-            .is_some_and(|called| now.since(called) < GRAFT_INTERVAL_MIN)
+            .is_some_and(|grafted| now.since(grafted) < GRAFT_INTERVAL_MIN)
         {
             return Vec::new();
         }
@@ -162,17 +162,17 @@ impl EagerPeers {
         if !is_eager || is_soon || missing <= self.missing {
             return Vec::new();
         }
-        let called = self.graft(now, missing);
-        if !called.is_empty() {
+        let grafted = self.graft(now, missing);
+        if !grafted.is_empty() {
             self.propagated_at = Some(now);
         }
-        called
+        grafted
     }
 
     /// The request to send to `peer`.
     pub(crate) fn request_for(&self, peer: PeerIndex) -> MeshRequest {
-        let asked = self.suppliers.iter().find(|supplier| supplier.peer == peer);
-        if asked.is_some_and(|supplier| supplier.pruned_at.is_some()) {
+        let pruned = self.suppliers.iter().find(|supplier| supplier.peer == peer);
+        if pruned.is_some_and(|supplier| supplier.pruned_at.is_some()) {
             MeshRequest::Prune
         } else {
             MeshRequest::Graft
@@ -221,15 +221,15 @@ mod tests {
 
     /// Delivers each frame from peers 1, 2 and 3 in that order. Returns the pruned peers.
     fn flood(eager: &mut EagerPeers, from: u64, frames: u64) -> Vec<PeerIndex> {
-        let mut asked = Vec::new();
+        let mut pruned = Vec::new();
         for frame in from..from + frames {
             let now = Time::from_millis(frame * 10);
             for peer in 1..=3 {
                 let stops = eager.on_copy(now, peer, peer == 1);
-                asked.extend(stops.then_some(peer));
+                pruned.extend(stops.then_some(peer));
             }
         }
-        asked
+        pruned
     }
 
     #[test]

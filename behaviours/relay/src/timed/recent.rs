@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use opus_core::Time;
 
-use crate::{config::Config, flow::Ctx, queue::Queued};
+use crate::{config::Config, context::Ctx, queue::Queued};
 
 /// Maximum frames per flow: a quarter of a second at 50 frames/s, and too few to trigger a prune.
 /// Overflow: the oldest is dropped.
@@ -30,7 +30,7 @@ impl RecentFrames {
         let is_full = |recent: &Self, ctx: &Ctx<'_>| {
             recent.frames.len() >= FRAMES_MAX
                 || recent.bytes + bytes > BYTES_MAX
-                || *ctx.ring_bytes + bytes > ctx.config.ring_bytes / 2
+                || *ctx.ring_bytes + bytes > ctx.config.buffers.total_bytes / 2
         };
         while is_full(self, ctx) {
             if !self.pop(ctx) {

@@ -37,7 +37,7 @@ pub(crate) struct Faults {
     pub(crate) copies: f64,
 }
 
-pub(crate) const CALM: Faults = Faults {
+pub(crate) const LOSSLESS: Faults = Faults {
     delay: Duration::from_millis(10),
     jitter: Duration::ZERO,
     loss: 0.0,

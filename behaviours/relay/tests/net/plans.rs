@@ -9,7 +9,7 @@ use opus_model::{
 };
 use opus_relay::{Config, Terms, parts};
 
-use super::{BOOT, CALM, Faults, Net, flow_of, id};
+use super::{BOOT, Faults, LOSSLESS, Net, flow_of, id};
 
 /// Frames per batch; batches are 1 ms apart.
 pub(crate) const BATCH: u32 = 50;
@@ -27,12 +27,12 @@ pub(crate) fn reach(network: &Network, destination: usize, deadline_ms: f64) -> 
 pub(crate) fn planned(reach: &Reach<'_>, plan: &Plan, config: Config) -> Net {
     let nodes = reach.network.nodes();
     let deadline = Duration::from_secs_f64(reach.flow.deadline_ms / 1_000.0);
-    let mut net = Net::new(nodes, Class::Timed { deadline }, config, 5, CALM);
+    let mut net = Net::new(nodes, Class::Timed { deadline }, config, 5, LOSSLESS);
     for link in reach.network.links() {
         let faults = Faults {
             loss: link.loss,
             delay: Duration::from_secs_f64(link.delay_ms / 1_000.0),
-            ..CALM
+            ..LOSSLESS
         };
         net.others.insert((link.from, link.to), faults);
         net.connect(link.from, link.to);

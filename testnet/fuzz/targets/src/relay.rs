@@ -40,15 +40,24 @@ struct CoreUnderTest {
 fn script(bytes: &[u8]) -> u64 {
     let mut draw = Draw::new(bytes);
     let config = Config {
-        window_frames: 64,
-        ring_bytes: 64 << 10,
-        ring_share_bytes: 8 << 10,
-        queue_frames: 64,
-        queue_bytes: 16 << 10,
+        complete: opus_relay::CompleteConfig {
+            window_frames: 64,
+            ..Default::default()
+        },
+        buffers: opus_relay::BufferConfig {
+            total_bytes: 64 << 10,
+            share_bytes: 8 << 10,
+            ..Default::default()
+        },
+        timed: opus_relay::TimedConfig {
+            queue_frames: 64,
+            queue_bytes: 16 << 10,
+            ..Default::default()
+        },
         ..Config::default()
     };
-    let (queue_frames, queue_bytes) = (config.queue_frames, config.queue_bytes);
-    let rings_max = config.ring_bytes + config.window_bytes;
+    let (queue_frames, queue_bytes) = (config.timed.queue_frames, config.timed.queue_bytes);
+    let rings_max = config.buffers.total_bytes + config.complete.window_bytes;
     let mut node = CoreUnderTest {
         forward: Forward::new(config, NodeId::from_index(0)),
         now: Time(1),

@@ -108,7 +108,7 @@ async fn a_measurement_by_a_dial_costs_at_least_four_times_what_datagrams_do() {
     } = wires.carried();
     println!("{bytes} bytes in {writes} pieces, both ways, of {dials} dial");
     assert_eq!(dials, 1);
-    let questions = u64::from(opus_probe::Config::default().pings);
+    let questions = u64::from(opus_probe::Config::default().measure.pings);
     let by_datagrams = 2 * questions * datagram::BYTES as u64;
     assert!(bytes >= 4 * by_datagrams, "{bytes} and {by_datagrams}");
 }

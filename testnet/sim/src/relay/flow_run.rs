@@ -59,7 +59,10 @@ impl<'a> FlowRun<'a> {
             reach,
             parts,
             config: Config {
-                digest: EXPIRY_INTERVAL,
+                complete: opus_relay::CompleteConfig {
+                    digest_interval: EXPIRY_INTERVAL,
+                    ..Default::default()
+                },
                 ..Config::default()
             },
             frames,

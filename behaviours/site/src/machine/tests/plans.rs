@@ -8,7 +8,7 @@ use opus_model::Class;
 use opus_probe::{
     delay::Quantiles,
     ring::Word,
-    state::{LinkState, LinkStates, Told},
+    state::{LinkState, LinkStates, ReportedLoss},
 };
 use opus_relay::FlowId;
 
@@ -214,8 +214,8 @@ fn job(net: &mut Net<Site>, overlay: OverlayId) -> Job {
             let link = LinkState {
                 to: node(to),
                 delay,
-                planned: Told::default(),
-                expected: Told::default(),
+                planned: ReportedLoss::default(),
+                expected: ReportedLoss::default(),
                 slots: Word {
                     known: u64::MAX,
                     up: u64::MAX,

@@ -1,0 +1,151 @@
+//! The node state that all flows share, and the timers and output queues in it.
+
+use std::collections::VecDeque;
+
+use bytes::BytesMut;
+use opus_core::{NodeId, Offence, Time, Timers};
+
+use crate::{
+    command::{Delivery, Event},
+    config::Config,
+    flow::FlowRef,
+    header::{Header, Kind, is_authentic, low},
+    peer::{PeerIndex, PendingControl, table::Peers},
+};
+
+/// Maximum pending events; the driver drains them after each call. Overflow: the oldest is dropped.
+const EVENTS_MAX: usize = 4_096;
+
+/// Named deadlines of the forwarding core.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Timer {
+    /// Periodic work of all flows: digests, tops, hold expiry and stall detection.
+    Tick,
+    /// A gap in a complete flow is old enough to report.
+    Gap(FlowRef),
+    /// A frame in the reorder buffer has waited long enough.
+    Reorder(FlowRef),
+    /// An acknowledgement for a planned flow is overdue.
+    AckTimeout(FlowRef),
+    /// A delayed acknowledgement for a planned flow is due.
+    DelayedAck(FlowRef),
+}
+
+impl Timer {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Tick => "digests and holds",
+            Self::Gap(_) => "gap in a complete flow",
+            Self::Reorder(_) => "missing timed frame",
+            Self::AckTimeout(_) => "missing acknowledgement",
+            Self::DelayedAck(_) => "acknowledgement due",
+        }
+    }
+}
+
+/// Output queues of the forwarding core.
+#[derive(Debug, Default)]
+pub(crate) struct Outputs {
+    pub(crate) events: VecDeque<Event>,
+    /// Bounded by each sink's `unconsumed_frames`.
+    pub(crate) deliveries: VecDeque<Delivery>,
+}
+
+impl Outputs {
+    pub(crate) fn emit(&mut self, event: Event) {
+        if self.events.len() >= EVENTS_MAX {
+            self.events.pop_front();
+        }
+        self.events.push_back(event);
+    }
+}
+
+/// The shared node state that a flow can use while it handles one input.
+pub(crate) struct Ctx<'a> {
+    pub(crate) now: Time,
+    pub(crate) config: &'a Config,
+    pub(crate) peers: &'a mut Peers,
+    pub(crate) out: &'a mut Outputs,
+    pub(crate) timers: &'a mut Timers<Timer>,
+    /// Whether the tick timer is set.
+    pub(crate) ticking: &'a mut bool,
+    /// Bytes in all retransmission buffers.
+    pub(crate) ring_bytes: &'a mut usize,
+    /// Key of the overlay's frame tags.
+    pub(crate) key: [u8; 32],
+    /// The previous key, which is still accepted.
+    pub(crate) former_key: Option<[u8; 32]>,
+}
+
+impl Ctx<'_> {
+    /// Schedules a tick in one digest interval, unless one is pending.
+    pub(crate) fn arm_tick(&mut self) {
+        if !*self.ticking {
+            *self.ticking = true;
+            self.timers
+                .set(Timer::Tick, self.now + self.config.complete.digest_interval);
+        }
+    }
+
+    /// Verifies the tag of `frame` against the current and the previous key.
+    pub(crate) fn is_authentic(&self, frame: &[u8]) -> bool {
+        is_authentic(&self.key, frame)
+            || self
+                .former_key
+                .as_ref()
+                .is_some_and(|key| is_authentic(key, frame))
+    }
+
+    /// Queues a control frame for `peer`. Returns `false` if its channel is down.
+    pub(crate) fn queue_control(&mut self, peer: PeerIndex, pending: PendingControl) -> bool {
+        let state = self.peers.get_mut(peer);
+        if !state.up {
+            return false;
+        }
+        state.control.push_back(pending);
+        self.peers.wake(peer);
+        true
+    }
+
+    /// Writes a single-hop control frame for the flow with `tag`.
+    pub(crate) fn write_control(
+        &mut self,
+        peer: PeerIndex,
+        tag: u64,
+        control: ControlHeader,
+        payload: &[u8],
+        out: &mut BytesMut,
+    ) {
+        let state = self.peers.get_mut(peer);
+        let hop_flags = state.sender.hop_flags();
+        let header = Header {
+            hop_seq: low(state.sender.next_hop()),
+            hop_clock: low(self.now.0),
+            left: 0,
+            hop_limit: 1,
+            kind: control.kind,
+            flags: control.flags,
+            flow: tag,
+            seq: control.seq,
+            epoch: 0,
+            ms: 0,
+        };
+        let mut head = header.write(payload.len());
+        head[17] = hop_flags;
+        out.extend_from_slice(&head);
+        out.extend_from_slice(payload);
+    }
+
+    pub(crate) fn offence(&mut self, peer: PeerIndex, offence: Offence) {
+        let peer: NodeId = self.peers.get(peer).id;
+        self.out.emit(Event::Offence { peer, offence });
+    }
+}
+
+/// Header fields that vary between control frames.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ControlHeader {
+    pub(crate) kind: Kind,
+    pub(crate) flags: u16,
+    pub(crate) seq: u64,
+}
