@@ -10,7 +10,7 @@ use crate::{
     local::{Local, Timer},
     member::Member,
     price::LocalPrices,
-    spanner::MeshChannel,
+    spanner::MeshCtx,
     wire::{
         ALPHA_MILLI, Body, Heartbeat, LeaveReason, Purpose, Reason, SwitchDecision, SwitchReply,
         UNBOUNDED,
@@ -267,9 +267,9 @@ impl Overlay {
             Body::Gossip(gossip) => member.on_gossip(local, from, &gossip),
             Body::Offer(offer) => member.on_offer(local, from, epoch, &offer),
             Body::Claim(claim) => member.on_claim(local, from, &claim),
-            Body::Flip(flip) => member.on_reversal(local, from, *flip),
-            Body::Verdict(verdict) => member.on_switch_reply(local, from, epoch, *verdict),
-            Body::Beat(beat) => match *beat {
+            Body::Flip(reversal) => member.on_reversal(local, from, *reversal),
+            Body::Verdict(reply) => member.on_switch_reply(local, from, epoch, *reply),
+            Body::Beat(heartbeat) => match *heartbeat {
                 Heartbeat::Down(down) => member.on_down(local, from, epoch, down),
                 Heartbeat::Up(up) => member.on_up(local, from, epoch, &up),
             },
@@ -293,7 +293,7 @@ impl Overlay {
             Body::Beat(_) | Body::Claim(_) => no_edge(),
             Body::Gossip(gossip) if gossip.purpose != Purpose::Answer => no_edge(),
             Body::Mesh(message) => {
-                MeshChannel::new(overlay, 0).refuse(&mut self.local, from, message);
+                MeshCtx::new(&mut self.local, overlay, 0).refuse(from, message);
                 return;
             }
             Body::Gossip(_) | Body::Verdict(_) | Body::Flip(_) | Body::Leave(_) => return,

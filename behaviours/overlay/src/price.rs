@@ -169,7 +169,7 @@ impl LocalPrices {
 
     /// Cost of a link with RTT `rtt_us` to `peer`, which has announced the price `theirs`.
     pub(crate) fn cost_us(&self, peer: NodeId, theirs: Price, rtt_us: u32) -> u32 {
-        let provider = self.provider.filter(|ours| ours.label == theirs.provider);
+        let provider = self.provider.filter(|own| own.label == theirs.provider);
         let link = CostInputs {
             rtt_us,
             weight_permille: provider.map_or(1_000, |provider| provider.permille),

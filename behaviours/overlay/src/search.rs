@@ -96,7 +96,7 @@ impl ParentSearch {
         }
     }
 
-    /// Moves on to the next candidate, or ends the round if there is none.
+    /// Moves on to the next candidate, or ends the round if the queue is empty.
     pub(crate) fn advance(&mut self, cx: &mut Ctx<'_>, known: &Discovery) -> Option<SearchStep> {
         self.measuring = None;
         while let Some(contact) = self.queue.pop_front() {

@@ -12,8 +12,7 @@
 //! - **Link state** (`table.rs`, `graph.rs`). Each member publishes its edges as a row, and keeps
 //!   the rows of the 256 nearest members. It computes all paths itself.
 //! - **Adding** (`add.rs`). A member offers an edge to the closest measured peer that needs one.
-//!   The peer searches both tables and the landmark distances for a detour, and accepts if there is
-//!   none.
+//!   The peer searches both tables and the landmark distances for a detour before it accepts.
 //! - **Threshold** (`rule.rs`). At first only very short edges may be added, then longer ones.
 //! - **Dropping** (`drop.rs`). The longest redundant edge is dropped once its detour is pinned.
 //! - **Probing** (`probing.rs`). Coordinates suggest which unmeasured pairs may need an edge.
@@ -25,7 +24,7 @@
 //! Source: Opus 3.1; Althöfer et al. 1993, "On sparse spanners of weighted graphs".
 
 mod add;
-mod channel;
+mod ctx;
 mod drop;
 mod graph;
 mod landmarks;
@@ -43,7 +42,7 @@ pub mod wire;
 
 use opus_core::{NodeId, Time};
 
-pub(crate) use self::channel::MeshChannel;
+pub(crate) use self::ctx::MeshCtx;
 pub use self::sums::MeshSums;
 use self::{
     graph::{Rank, ShortestPaths},
@@ -118,7 +117,6 @@ impl Spanner {
         if cx.tree.limited_cap().is_none() && !is_early {
             self.probe(cx, known);
         }
-        let channel = MeshChannel::of(cx.tree);
         let (now, rtt_age) = (cx.local.now, cx.local.config.rtt_age);
         // A new member changes its parent too often for the mesh to follow.
         self.tree_parent = cx.tree.parent_id().filter(|_| !is_early);
@@ -136,59 +134,54 @@ impl Spanner {
         self.table.prune(now);
         self.landmarks.tick(now);
         self.measured.expire(now, rtt_age * RTT_AGES_MAX);
-        self.publish(cx.local, channel);
+        let mesh_cx = &mut MeshCtx::of(cx);
+        self.publish(mesh_cx);
         self.stretch = self
             .measured
             .stretch(now, rtt_age, self.k_milli, self.table.paths());
-        self.request_probes(cx.local, channel);
-        self.step(cx.local, channel);
+        self.request_probes(mesh_cx);
+        self.step(mesh_cx);
         self.probe_if_isolated(cx, known);
     }
 
     /// Closes silent edges, and sends a heartbeat on the others.
     pub(crate) fn on_heartbeat_timer(&mut self, cx: &mut Ctx<'_>) {
-        let channel = MeshChannel::of(cx.tree);
+        let cx = &mut MeshCtx::of(cx);
         for peer in self.neighbours.silent(cx.local) {
-            self.remove_edge(cx.local, channel, peer);
+            self.remove_edge(cx, peer);
         }
-        self.flush(cx.local, channel, true);
+        self.flush(cx, true);
     }
 
     /// Sends the table changes that have been collected.
     pub(crate) fn on_flush_timer(&mut self, cx: &mut Ctx<'_>) {
         self.table.prune_if_full(cx.local.now);
-        self.flush(cx.local, MeshChannel::of(cx.tree), false);
+        self.flush(&mut MeshCtx::of(cx), false);
     }
 
     /// Handles a message from another member of the spanner.
-    pub(crate) fn dispatch(
-        &mut self,
-        local: &mut Local,
-        channel: MeshChannel,
-        from: NodeId,
-        message: MeshMessage,
-    ) {
+    pub(crate) fn dispatch(&mut self, cx: &mut MeshCtx<'_>, from: NodeId, message: MeshMessage) {
         match message {
-            MeshMessage::Offer(offer) => self.on_offer(local, channel, from, &offer),
-            MeshMessage::Verdict(reply) => self.on_offer_reply(local, channel, from, reply),
-            MeshMessage::News(update) => self.on_update(local, channel, from, update),
-            MeshMessage::Ask(query) => self.on_detour_query(local, channel, from, &query),
-            MeshMessage::Way(reply) => self.on_detour_reply(local, channel, from, reply),
-            MeshMessage::Drop(walk) => self.on_walk(local, channel, from, walk),
-            MeshMessage::Clear { serial } => self.on_walk_arrived(local, channel, from, serial),
-            MeshMessage::Meet(request) => self.on_probe_request(local, channel, from, request),
-            MeshMessage::Gone => self.remove_edge(local, channel, from),
+            MeshMessage::Offer(offer) => self.on_offer(cx, from, &offer),
+            MeshMessage::Verdict(reply) => self.on_offer_reply(cx, from, reply),
+            MeshMessage::News(update) => self.on_update(cx, from, update),
+            MeshMessage::Ask(query) => self.on_detour_query(cx, from, &query),
+            MeshMessage::Way(reply) => self.on_detour_reply(cx, from, reply),
+            MeshMessage::Drop(walk) => self.on_walk(cx, from, walk),
+            MeshMessage::Clear { serial } => self.on_walk_arrived(cx, from, serial),
+            MeshMessage::Meet(request) => self.on_probe_request(cx, from, request),
+            MeshMessage::Gone => self.remove_edge(cx, from),
         }
     }
 
     /// Records the RTT to `peer`, measured by either end.
     pub(crate) fn on_rtt(&mut self, cx: &mut Ctx<'_>, peer: NodeId, rtt_us: u32) {
-        let channel = MeshChannel::of(cx.tree);
+        let cx = &mut MeshCtx::of(cx);
         if self.record_rtt(cx.local.now, peer, rtt_us) {
-            self.publish(cx.local, channel);
+            self.publish(cx);
         }
         if self.neighbours.is_isolated() {
-            self.step(cx.local, channel);
+            self.step(cx);
         }
     }
 
@@ -206,7 +199,7 @@ impl Spanner {
         if is_down || had_request || self.neighbours.contains(peer) {
             self.measured.remove(peer);
         }
-        self.remove_edge(cx.local, MeshChannel::of(cx.tree), peer);
+        self.remove_edge(&mut MeshCtx::of(cx), peer);
         self.probe_if_isolated(cx, known);
     }
 
@@ -226,17 +219,17 @@ impl Spanner {
             let children = cx.tree.live_children().map(|(id, _)| id);
             cx.tree.parent_id().into_iter().chain(children).collect()
         });
-        let channel = MeshChannel::of(cx.tree);
+        let cx = &mut MeshCtx::of(cx);
         for peer in self.neighbours.restrict(allowed) {
-            channel.send(cx.local, peer, MeshMessage::Gone);
-            self.remove_edge(cx.local, channel, peer);
+            cx.send(peer, MeshMessage::Gone);
+            self.remove_edge(cx, peer);
         }
     }
 
     /// Notifies all neighbours that their edges are closed.
     pub(crate) fn leave(&self, cx: &mut Ctx<'_>) {
         for peer in self.neighbours() {
-            MeshChannel::of(cx.tree).send(cx.local, peer, MeshMessage::Gone);
+            MeshCtx::of(cx).send(peer, MeshMessage::Gone);
         }
     }
 
@@ -275,36 +268,30 @@ impl Spanner {
     }
 
     /// Starts the next request, if none is pending. Adding edges takes precedence over dropping.
-    fn step(&mut self, local: &mut Local, channel: MeshChannel) {
-        self.request.expire(local.now);
-        if self.request.target().is_none() && !self.offer_edge(local, channel) {
-            self.drop_longest(local, channel);
+    fn step(&mut self, cx: &mut MeshCtx<'_>) {
+        self.request.expire(cx.local.now);
+        if self.request.target().is_none() && !self.offer_edge(cx) {
+            self.drop_longest(cx);
         }
     }
 
-    fn on_update(
-        &mut self,
-        local: &mut Local,
-        channel: MeshChannel,
-        from: NodeId,
-        update: TableUpdate,
-    ) {
-        let Some(edge_us) = self.neighbours.on_update(local.now, from, &update) else {
+    fn on_update(&mut self, cx: &mut MeshCtx<'_>, from: NodeId, update: TableUpdate) {
+        let Some(edge_us) = self.neighbours.on_update(cx.local.now, from, &update) else {
             // Only the sender has this edge. Unless it has just accepted an offer, correct that.
             if !self.request.is(RequestKind::Add) || self.request.target() != Some(from) {
-                channel.send(local, from, MeshMessage::Gone);
+                cx.send(from, MeshMessage::Gone);
             }
             return;
         };
         for distance in update.marks {
-            self.landmarks.learn(local.now, edge_us, distance);
+            self.landmarks.learn(cx.local.now, edge_us, distance);
         }
         let mut has_changed = false;
         for row in update.rows {
-            has_changed |= self.table.learn(local.now, from.folded(), row);
+            has_changed |= self.table.learn(cx.local.now, from.folded(), row);
         }
         if has_changed {
-            channel.schedule_flush(local);
+            cx.schedule_flush();
         }
     }
 
@@ -314,15 +301,15 @@ impl Spanner {
         self.neighbours.update_rtt(peer, rtt_us)
     }
 
-    fn add_edge(&mut self, local: &mut Local, channel: MeshChannel, peer: NodeId, rtt_us: u32) {
-        self.neighbours.insert(local, peer, rtt_us);
-        local.hold(peer);
-        self.publish(local, channel);
+    fn add_edge(&mut self, cx: &mut MeshCtx<'_>, peer: NodeId, rtt_us: u32) {
+        self.neighbours.insert(cx.local, peer, rtt_us);
+        cx.local.hold(peer);
+        self.publish(cx);
     }
 
-    fn remove_edge(&mut self, local: &mut Local, channel: MeshChannel, peer: NodeId) {
+    fn remove_edge(&mut self, cx: &mut MeshCtx<'_>, peer: NodeId) {
         if self.neighbours.remove(peer) {
-            self.publish(local, channel);
+            self.publish(cx);
         }
         if self.neighbours.is_isolated() {
             // All earlier refusals were based on paths that no longer exist.
@@ -331,22 +318,22 @@ impl Spanner {
     }
 
     /// Updates the own row, and schedules its distribution if necessary.
-    fn publish(&mut self, local: &mut Local, channel: MeshChannel) {
+    fn publish(&mut self, cx: &mut MeshCtx<'_>) {
         let edges = self
             .neighbours
             .iter()
             .map(|(id, rtt_us)| Distance(id.folded(), rtt_us));
         if self
             .table
-            .set_own(local.now, edges.collect(), local.position)
+            .set_own(cx.local.now, edges.collect(), cx.local.position)
         {
-            channel.schedule_flush(local);
+            cx.schedule_flush();
         }
     }
 
-    fn flush(&mut self, local: &mut Local, channel: MeshChannel, is_heartbeat: bool) {
+    fn flush(&mut self, cx: &mut MeshCtx<'_>, is_heartbeat: bool) {
         self.neighbours
-            .send_updates(local, channel, &self.table, &self.landmarks, is_heartbeat);
+            .send_updates(cx, &self.table, &self.landmarks, is_heartbeat);
     }
 
     /// Maximum RTT of a new edge, in microseconds.

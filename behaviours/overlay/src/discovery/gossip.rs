@@ -170,7 +170,7 @@ impl Discovery {
         list.entries
     }
 
-    /// The known members whose bearings are closest to those of `to`.
+    /// The known members closest to `to`, judging by their bearings.
     fn closest_to(&self, to: NodeId) -> Vec<&Contact> {
         // A distant sender has been pruned from the view, but has just entered the pool.
         let in_view = self.view.get(to).and_then(|peer| peer.bearings.as_ref());

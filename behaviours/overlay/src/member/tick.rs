@@ -9,7 +9,7 @@ use crate::{
     drift::Choice,
     local::Local,
     reversal,
-    spanner::{MeshChannel, wire::MeshMessage},
+    spanner::{MeshCtx, wire::MeshMessage},
     switch::SwitchRequest,
     wire::{Gossip, Purpose, Reversal},
 };
@@ -107,10 +107,10 @@ impl Member {
     }
 
     pub(crate) fn on_mesh(&mut self, local: &mut Local, from: NodeId, message: MeshMessage) {
-        let channel = MeshChannel::of(&self.tree);
+        let cx = &mut MeshCtx::new(local, self.tree.overlay(), self.tree.epoch());
         match &mut self.spanner {
-            Some(spanner) => spanner.dispatch(local, channel, from, message),
-            None => channel.refuse(local, from, &message),
+            Some(spanner) => spanner.dispatch(cx, from, message),
+            None => cx.refuse(from, &message),
         }
     }
 

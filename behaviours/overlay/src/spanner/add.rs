@@ -11,7 +11,7 @@ use rand::RngExt;
 
 use super::{
     Spanner,
-    channel::MeshChannel,
+    ctx::MeshCtx,
     request::RequestKind,
     rule,
     table::PathCache,
@@ -25,11 +25,11 @@ const FRESH: Duration = Duration::from_secs(30);
 
 impl Spanner {
     /// Offers an edge to the closest measured peer that needs one. Returns whether there was one.
-    pub(super) fn offer_edge(&mut self, local: &mut Local, channel: MeshChannel) -> bool {
+    pub(super) fn offer_edge(&mut self, cx: &mut MeshCtx<'_>) -> bool {
         if self.offers_left == 0 || self.neighbours.is_full() {
             return false;
         }
-        let Some((rtt_us, target)) = self.closest_unserved(local) else {
+        let Some((rtt_us, target)) = self.closest_unserved(cx.local) else {
             return false;
         };
         self.offers_left -= 1;
@@ -39,24 +39,20 @@ impl Spanner {
         } else {
             (self.detour_distances(target, rtt_us), self.landmarks.all())
         };
-        let serial = self.request.begin(local, RequestKind::Add, target, rtt_us);
+        let serial = self
+            .request
+            .begin(cx.local, RequestKind::Add, target, rtt_us);
         let offer = EdgeOffer {
             serial,
             rtt_us,
             ball,
             marks,
         };
-        channel.send(local, target, MeshMessage::Offer(offer));
+        cx.send(target, MeshMessage::Offer(offer));
         true
     }
 
-    pub(super) fn on_offer(
-        &mut self,
-        local: &mut Local,
-        channel: MeshChannel,
-        from: NodeId,
-        offer: &EdgeOffer,
-    ) {
+    pub(super) fn on_offer(&mut self, cx: &mut MeshCtx<'_>, from: NodeId, offer: &EdgeOffer) {
         // A local measurement is more trustworthy than the sender's.
         let rtt_us = self
             .measured
@@ -70,30 +66,20 @@ impl Spanner {
             Some(_) | None => EdgeDecision::Accept,
         };
         if answer == EdgeDecision::Accept {
-            self.neighbours.reset(local, from, rtt_us);
-            self.add_edge(local, channel, from, rtt_us);
+            self.neighbours.reset(cx.local, from, rtt_us);
+            self.add_edge(cx, from, rtt_us);
         }
         let serial = offer.serial;
-        channel.send(
-            local,
-            from,
-            MeshMessage::Verdict(EdgeReply { serial, answer }),
-        );
+        cx.send(from, MeshMessage::Verdict(EdgeReply { serial, answer }));
     }
 
-    pub(super) fn on_offer_reply(
-        &mut self,
-        local: &mut Local,
-        channel: MeshChannel,
-        from: NodeId,
-        reply: EdgeReply,
-    ) {
+    pub(super) fn on_offer_reply(&mut self, cx: &mut MeshCtx<'_>, from: NodeId, reply: EdgeReply) {
         if !self.request.on_reply(RequestKind::Add, from, reply.serial)
             || !self.neighbours.allows(from)
         {
             // The offer was abandoned, so the other end must remove the edge again.
             if reply.answer == EdgeDecision::Accept && !self.neighbours.contains(from) {
-                channel.send(local, from, MeshMessage::Gone);
+                cx.send(from, MeshMessage::Gone);
             }
             return;
         }
@@ -102,9 +88,9 @@ impl Spanner {
             EdgeDecision::Accept => None,
             EdgeDecision::Detour(_) => {
                 let refusals = peer.map_or(0, |peer| peer.refusals);
-                Some(local.rng.random_range(10..=14_u32) << refusals.min(4))
+                Some(cx.local.rng.random_range(10..=14_u32) << refusals.min(4))
             }
-            EdgeDecision::Full => Some(local.rng.random_range(3..=6)),
+            EdgeDecision::Full => Some(cx.local.rng.random_range(3..=6)),
             EdgeDecision::NotMember => Some(24),
         };
         let Some(peer) = peer else {
@@ -112,12 +98,12 @@ impl Spanner {
         };
         if let Some(ticks) = pause_ticks {
             self.measured
-                .on_refused(from, local.now + local.config.tick * ticks);
+                .on_refused(from, cx.local.now + cx.local.config.tick * ticks);
         } else {
             self.measured.on_accepted(from);
-            self.add_edge(local, channel, from, peer.rtt_us);
+            self.add_edge(cx, from, peer.rtt_us);
         }
-        self.step(local, channel);
+        self.step(cx);
     }
 
     /// RTT and id of the closest eligible peer that has no path within the bound.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use opus_core::{NodeId, Time};
 
 use super::{
-    channel::MeshChannel,
+    ctx::MeshCtx,
     landmarks::LandmarkTable,
     table::LinkStateTable,
     wire::{EDGES_MAX, MeshMessage, ShortId, TableUpdate},
@@ -131,34 +131,33 @@ impl MeshNeighbours {
     /// repeats the rows that have been unacknowledged for two intervals.
     pub(super) fn send_updates(
         &mut self,
-        local: &mut Local,
-        channel: MeshChannel,
+        cx: &mut MeshCtx<'_>,
         table: &LinkStateTable,
         landmarks: &LandmarkTable,
         is_heartbeat: bool,
     ) {
-        let timeout = local.config.heartbeat.period * 2;
+        let timeout = cx.local.config.heartbeat.period * 2;
         let mut has_more = false;
         for (&peer, edge) in &mut self.edges {
-            let is_lost = edge.sent > edge.acked && edge.rows_sent_at + timeout <= local.now;
+            let is_lost = edge.sent > edge.acked && edge.rows_sent_at + timeout <= cx.local.now;
             if is_heartbeat && is_lost {
                 edge.sent = edge.acked;
             }
             let mut update = table.update_for(peer.folded(), edge.sent);
             if edge.sent != update.upto && !update.rows.is_empty() {
-                edge.rows_sent_at = local.now;
+                edge.rows_sent_at = cx.local.now;
             }
             edge.sent = update.upto;
             has_more |= update.upto < table.version();
             if is_heartbeat || !update.rows.is_empty() {
                 update.heard = edge.received;
                 update.marks = landmarks.changes(edge.landmarks_sent_at);
-                edge.landmarks_sent_at = local.now;
-                channel.send(local, peer, MeshMessage::News(update));
+                edge.landmarks_sent_at = cx.local.now;
+                cx.send(peer, MeshMessage::News(update));
             }
         }
         if has_more {
-            channel.schedule_flush(local);
+            cx.schedule_flush();
         }
     }
 

@@ -7,11 +7,11 @@ use opus_core::{Contact, NodeId};
 
 use super::{
     Spanner,
-    channel::MeshChannel,
+    ctx::MeshCtx,
     probe_requests::ProbeSearch,
     wire::{MeshMessage, ProbeRequest},
 };
-use crate::{ctx::Ctx, discovery::Discovery, local::Local};
+use crate::{ctx::Ctx, discovery::Discovery};
 
 /// Number of initial ticks that each measure a random member.
 const SAMPLE_TICKS: u32 = 24;
@@ -67,29 +67,28 @@ impl Spanner {
     }
 
     /// Asks the members that most likely need an edge to measure this member.
-    pub(super) fn request_probes(&mut self, local: &mut Local, channel: MeshChannel) {
-        let Some(position) = local.position else {
+    pub(super) fn request_probes(&mut self, cx: &mut MeshCtx<'_>) {
+        let Some(position) = cx.local.position else {
             return;
         };
         let search = ProbeSearch {
-            now: local.now,
+            now: cx.local.now,
             tick: self.ticks,
             me: self.me,
             position,
             k_milli: self.k_milli,
-            threshold_us: self.threshold_us(local),
+            threshold_us: self.threshold_us(cx.local),
         };
         for route in self
             .probe_requests
             .select(&search, &mut self.table, &self.measured)
         {
             let contact = Contact {
-                id: local.id,
-                hint: local.hint.clone(),
+                id: cx.local.id,
+                hint: cx.local.hint.clone(),
             };
             self.forward_probe_request(
-                local,
-                channel,
+                cx,
                 ProbeRequest {
                     contact,
                     route,
@@ -102,8 +101,7 @@ impl Spanner {
     /// Forwards a probe request, or measures its origin if this member is the destination.
     pub(super) fn on_probe_request(
         &mut self,
-        local: &mut Local,
-        channel: MeshChannel,
+        cx: &mut MeshCtx<'_>,
         from: NodeId,
         request: ProbeRequest,
     ) {
@@ -113,24 +111,19 @@ impl Spanner {
         }
         let origin = request.contact.id;
         if at + 1 < request.route.len() {
-            self.forward_probe_request(local, channel, request);
+            self.forward_probe_request(cx, request);
         } else if !self.measured.contains(origin)
-            && self.probe_requests.grant(local.now, origin.folded())
+            && self.probe_requests.grant(cx.local.now, origin.folded())
         {
-            local.measure(channel.overlay(), &request.contact);
+            cx.measure(&request.contact);
         }
     }
 
-    fn forward_probe_request(
-        &self,
-        local: &mut Local,
-        channel: MeshChannel,
-        mut request: ProbeRequest,
-    ) {
+    fn forward_probe_request(&self, cx: &mut MeshCtx<'_>, mut request: ProbeRequest) {
         let next = usize::from(request.at) + 1;
         if let Some((peer, _)) = self.neighbours.on_route(&request.route, next) {
             request.at += 1;
-            channel.send(local, peer, MeshMessage::Meet(request));
+            cx.send(peer, MeshMessage::Meet(request));
         }
     }
 }

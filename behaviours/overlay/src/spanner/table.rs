@@ -220,8 +220,7 @@ impl LinkStateTable {
         self.shape
     }
 
-    /// The rows changed after version `since`, for the neighbour `to`, as far as they fit into one
-    /// message.
+    /// The rows changed after version `since`, for the neighbour `to`. Limited to one message.
     pub(crate) fn update_for(&self, to: ShortId, since: u64) -> TableUpdate {
         let is_current = since >= self.version;
         let mut fresh: Vec<(u64, ShortId)> = self

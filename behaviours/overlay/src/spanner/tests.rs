@@ -15,7 +15,7 @@ use proptest::prelude::*;
 use rand::RngExt;
 
 use super::{
-    MeshChannel, Spanner, drop,
+    MeshCtx, Spanner, drop,
     graph::{Graph, Rank},
     request::RequestKind,
     rule,
@@ -23,8 +23,6 @@ use super::{
     wire::{DetourQuery, Distance, DropWalk, LinkStateRow, MeshMessage, TableUpdate},
 };
 use crate::{Config, local::Local, wire::Body};
-
-const CHANNEL: MeshChannel = MeshChannel::new(OverlayId(7), 1);
 
 /// The members, and the messages in flight between them.
 struct TestMesh {
@@ -57,15 +55,15 @@ impl TestMesh {
         };
         for &(a, b, us) in edges {
             for (one, other) in [(a, b), (b, a)] {
-                net.act(one, |mesh, local| {
-                    mesh.record_rtt(local.now, id(other), us);
-                    mesh.add_edge(local, CHANNEL, id(other), us);
+                net.act(one, |mesh, cx| {
+                    mesh.record_rtt(cx.local.now, id(other), us);
+                    mesh.add_edge(cx, id(other), us);
                 });
             }
         }
         for _ in 0..edges.len() {
             for &index in &ids {
-                net.act(index, |mesh, local| mesh.flush(local, CHANNEL, true));
+                net.act(index, |mesh, cx| mesh.flush(cx, true));
             }
             net.settle();
         }
@@ -76,9 +74,9 @@ impl TestMesh {
         net
     }
 
-    fn act(&mut self, index: u32, act: impl FnOnce(&mut Spanner, &mut Local)) {
+    fn act(&mut self, index: u32, act: impl FnOnce(&mut Spanner, &mut MeshCtx<'_>)) {
         let (local, mesh) = self.parts.get_mut(&id(index)).expect("a part");
-        act(mesh, local);
+        act(mesh, &mut MeshCtx::new(local, OverlayId(7), 1));
         while let Some(output) = local.outputs.pop_front() {
             if let Output::Send { to, message, .. } = output
                 && let Body::Mesh(message) = message.body
@@ -88,13 +86,13 @@ impl TestMesh {
         }
     }
 
-    /// Delivers the oldest message. Returns `false` if there is none in flight.
+    /// Delivers the oldest message. Returns `false` if the queue is empty.
     fn deliver(&mut self) -> bool {
         let Some((from, to, message)) = self.in_flight.pop_front() else {
             return false;
         };
-        self.act(to.index(), |mesh, local| {
-            mesh.dispatch(local, CHANNEL, from, message);
+        self.act(to.index(), |mesh, cx| {
+            mesh.dispatch(cx, from, message);
         });
         true
     }
@@ -138,9 +136,9 @@ fn concurrent_drops() -> TestMesh {
         ],
     );
     for index in [2, 1] {
-        net.act(index, |mesh, local| {
+        net.act(index, |mesh, cx| {
             mesh.drops_left = 1;
-            mesh.drop_longest(local, CHANNEL);
+            mesh.drop_longest(cx);
         });
     }
     assert_eq!(net.in_flight.len(), 2, "two walks are in flight");
@@ -150,9 +148,9 @@ fn concurrent_drops() -> TestMesh {
 #[test]
 fn drops_edge_with_a_detour_at_both_ends() {
     let mut net = TestMesh::new(2_000, &[(1, 2, 50_000), (2, 3, 50_000), (1, 3, 90_000)]);
-    net.act(1, |mesh, local| {
+    net.act(1, |mesh, cx| {
         mesh.drops_left = 1;
-        mesh.drop_longest(local, CHANNEL);
+        mesh.drop_longest(cx);
     });
     net.settle();
     assert_eq!(net.path_us(1, 3), Some(100_000));
@@ -165,9 +163,9 @@ fn breaks_ties_between_pairs_with_equal_rtt() {
     // With three members 40 ms apart, any two edges provide a detour for the third pair.
     let mut net = TestMesh::new(2_000, &[(1, 2, 40_000), (2, 3, 40_000), (1, 3, 40_000)]);
     for index in [1, 2, 3, 1, 2, 3] {
-        net.act(index, |mesh, local| {
+        net.act(index, |mesh, cx| {
             mesh.drops_left = 4;
-            mesh.drop_longest(local, CHANNEL);
+            mesh.drop_longest(cx);
         });
         net.settle();
     }
@@ -182,9 +180,9 @@ fn breaks_ties_between_pairs_with_equal_rtt() {
     }
     // The dropped edge is not added again.
     for index in [1, 2, 3] {
-        net.act(index, |mesh, local| {
+        net.act(index, |mesh, cx| {
             mesh.offers_left = 4;
-            assert!(!mesh.offer_edge(local, CHANNEL));
+            assert!(!mesh.offer_edge(cx));
         });
     }
 }
@@ -192,9 +190,9 @@ fn breaks_ties_between_pairs_with_equal_rtt() {
 #[test]
 fn keeps_edge_without_a_detour() {
     let mut net = TestMesh::new(1_050, &[(1, 2, 50_000), (2, 3, 50_000), (1, 3, 90_000)]);
-    net.act(1, |mesh, local| {
+    net.act(1, |mesh, cx| {
         mesh.drops_left = 4;
-        mesh.drop_longest(local, CHANNEL);
+        mesh.drop_longest(cx);
     });
     assert!(net.in_flight.is_empty());
     assert_eq!(net.path_us(1, 3), Some(90_000));
@@ -209,8 +207,10 @@ fn drops_edge_when_each_end_knows_half_the_detour() {
         (1, 4, 90_000),
     ];
     let mut net = TestMesh::new(2_000, &edges);
-    net.act(1, |mesh, local| {
-        let serial = mesh.request.begin(local, RequestKind::Query, id(4), 90_000);
+    net.act(1, |mesh, cx| {
+        let serial = mesh
+            .request
+            .begin(cx.local, RequestKind::Query, id(4), 90_000);
         // Pretend that the table of member 1 ends at member 2.
         let ball = vec![
             Distance(id(1).folded(), 0),
@@ -222,7 +222,7 @@ fn drops_edge_when_each_end_knows_half_the_detour() {
             rtt_us,
             ball,
         };
-        CHANNEL.send(local, id(4), MeshMessage::Ask(ask));
+        cx.send(id(4), MeshMessage::Ask(ask));
     });
     net.settle();
     assert_eq!(net.path_us(1, 4), Some(120_000));
@@ -238,8 +238,8 @@ fn forged_walk_drops_no_edge() {
         left_us: 0,
         failed: false,
     };
-    net.act(3, |mesh, local| {
-        mesh.dispatch(local, CHANNEL, id(2), MeshMessage::Drop(walk));
+    net.act(3, |mesh, cx| {
+        mesh.dispatch(cx, id(2), MeshMessage::Drop(walk));
     });
     net.settle();
     assert_eq!(net.path_us(1, 3), Some(90_000));
@@ -267,12 +267,12 @@ fn concurrent_drops_break_the_bound_without_pins() {
 fn adds_edge_only_for_pair_without_a_short_path() {
     let mut net = TestMesh::new(2_000, &[(1, 2, 50_000), (2, 3, 50_000), (4, 5, 9_000)]);
     for (one, other, us) in [(1, 3, 90_000), (1, 4, 80_000)] {
-        net.act(one, |mesh, local| {
-            mesh.record_rtt(local.now, id(other), us);
+        net.act(one, |mesh, cx| {
+            mesh.record_rtt(cx.local.now, id(other), us);
             mesh.offers_left = 4;
         });
     }
-    net.act(1, |mesh, local| assert!(mesh.offer_edge(local, CHANNEL)));
+    net.act(1, |mesh, cx| assert!(mesh.offer_edge(cx)));
     net.settle();
     assert!(
         net.parts[&id(4)].1.involves(id(1)),
@@ -290,14 +290,14 @@ fn placed(ms: &[i32]) -> TestMesh {
     let edges: Vec<_> = (1..nodes).map(|a| (a, a + 1, 40_000)).collect();
     let mut net = TestMesh::new(2_000, &edges);
     for (index, &ms) in (1..).zip(ms) {
-        net.act(index, |mesh, local| {
-            local.position = Some(Position([ms * 1_000, 0, 0], 500, 100));
-            mesh.publish(local, CHANNEL);
+        net.act(index, |mesh, cx| {
+            cx.local.position = Some(Position([ms * 1_000, 0, 0], 500, 100));
+            mesh.publish(cx);
         });
     }
     for _ in 0..nodes {
         for index in 1..=nodes {
-            net.act(index, |mesh, local| mesh.flush(local, CHANNEL, true));
+            net.act(index, |mesh, cx| mesh.flush(cx, true));
             net.settle();
         }
     }
@@ -311,9 +311,9 @@ fn measures(net: &TestMesh, index: u32) -> usize {
 #[test]
 fn requests_probe_from_close_member_with_long_path() {
     let mut net = placed(&[0, 40, 50, 10]);
-    net.act(1, |mesh, local| {
+    net.act(1, |mesh, cx| {
         mesh.probe_requests.on_tick();
-        mesh.request_probes(local, CHANNEL);
+        mesh.request_probes(cx);
     });
     for index in 1..=4 {
         net.act(index, |mesh, _| mesh.probe_requests.on_tick());
@@ -325,7 +325,7 @@ fn requests_probe_from_close_member_with_long_path() {
         [0, 0, 0, 1],
         "120 ms over the mesh, 10 ms by coordinates"
     );
-    net.act(1, |mesh, local| mesh.request_probes(local, CHANNEL));
+    net.act(1, Spanner::request_probes);
     assert!(
         net.in_flight.is_empty(),
         "the request is not repeated at once"
@@ -337,10 +337,10 @@ fn repeats_lost_probe_request_with_backoff() {
     let mut net = placed(&[0, 40, 50, 10]);
     let mut asked_after_s = Vec::new();
     for second in 0..100 {
-        net.act(1, |mesh, local| {
+        net.act(1, |mesh, cx| {
             mesh.ticks += 1;
-            mesh.request_probes(local, CHANNEL);
-            local.now = local.now + Duration::from_secs(1);
+            mesh.request_probes(cx);
+            cx.local.now = cx.local.now + Duration::from_secs(1);
         });
         if !net.in_flight.is_empty() {
             asked_after_s.push(second);
@@ -358,7 +358,7 @@ fn repeats_lost_probe_request_with_backoff() {
 fn skips_probe_when_a_neighbouring_pair_is_shorter() {
     // By coordinates, 1 and 5 are 20 ms apart, but their neighbours 2 and 4 only 10 ms.
     let mut net = placed(&[0, 5, 60, 15, 20]);
-    net.act(1, |mesh, local| mesh.request_probes(local, CHANNEL));
+    net.act(1, Spanner::request_probes);
     let wanted = net
         .in_flight
         .iter()

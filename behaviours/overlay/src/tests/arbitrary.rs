@@ -59,7 +59,7 @@ pub(super) fn message(rng: &mut Rng, longest: bool) -> Message {
         })),
         4 => Body::Beat(Box::new(Heartbeat::Down(down(rng, longest)))),
         5 | 6 => Body::Beat(Box::new(Heartbeat::Up(up(rng)))),
-        7 => Body::Flip(Box::new(flip(rng, longest))),
+        7 => Body::Flip(Box::new(reversal(rng, longest))),
         _ => Body::Leave(Leave {
             why: [
                 LeaveReason::Moved,
@@ -82,10 +82,10 @@ pub(super) fn message(rng: &mut Rng, longest: bool) -> Message {
 
 /// A random spanner message.
 fn mesh_message(rng: &mut Rng, longest: bool) -> MeshMessage {
-    let far = |rng: &mut Rng, max| -> Vec<Distance> {
+    let distances = |rng: &mut Rng, max| -> Vec<Distance> {
         let len = len(rng, max, longest);
-        let far = |_| Distance(node(rng).folded(), rng.random());
-        (0..len).map(far).collect()
+        let distances = |_| Distance(node(rng).folded(), rng.random());
+        (0..len).map(distances).collect()
     };
     let route = |rng: &mut Rng, least: usize| -> Vec<u64> {
         let len = len(rng, ROUTE_MAX, longest).max(least);
@@ -95,8 +95,8 @@ fn mesh_message(rng: &mut Rng, longest: bool) -> MeshMessage {
         0 => MeshMessage::Offer(mesh::EdgeOffer {
             serial: rng.random_range(0..4),
             rtt_us: rng.random(),
-            ball: far(rng, ROWS_MAX),
-            marks: far(rng, MARKS_MAX),
+            ball: distances(rng, ROWS_MAX),
+            marks: distances(rng, MARKS_MAX),
         }),
         1 => MeshMessage::Verdict(mesh::EdgeReply {
             serial: rng.random_range(0..4),
@@ -111,7 +111,7 @@ fn mesh_message(rng: &mut Rng, longest: bool) -> MeshMessage {
         4 => MeshMessage::Ask(mesh::DetourQuery {
             serial: rng.random(),
             rtt_us: rng.random(),
-            ball: far(rng, ROWS_MAX),
+            ball: distances(rng, ROWS_MAX),
         }),
         5 => MeshMessage::Way(mesh::DetourReply {
             serial: rng.random_range(0..4),
@@ -298,7 +298,7 @@ pub(super) fn down(rng: &mut Rng, longest: bool) -> Down {
     }
 }
 
-fn flip(rng: &mut Rng, longest: bool) -> Reversal {
+fn reversal(rng: &mut Rng, longest: bool) -> Reversal {
     match rng.random_range(0..3) {
         0 => Reversal::Climb(Climb {
             of: node(rng),

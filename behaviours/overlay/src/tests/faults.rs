@@ -210,19 +210,19 @@ fn storm(seed: u64, nodes: usize, loss: u32) -> World {
     rough(&mut world, Seed::new(seed), loss, true);
     world.join_all(Duration::from_secs(2));
     let mut rng = Seed::new(seed).derive("storm", 0).rng();
-    let mut gone: Vec<usize> = Vec::new();
+    let mut crashed: Vec<usize> = Vec::new();
     let mut looped_before = None;
     for second in 0..90_u64 {
         match rng.random_range(0..6) {
-            0 if gone.len() < nodes / 3 => {
+            0 if crashed.len() < nodes / 3 => {
                 let index = rng.random_range(1..nodes);
                 if world.net.crash(id(index)).is_some() {
-                    gone.push(index);
+                    crashed.push(index);
                 }
             }
             1 => {
-                if let Some(&index) = gone.choose(&mut rng) {
-                    gone.retain(|&other| other != index);
+                if let Some(&index) = crashed.choose(&mut rng) {
+                    crashed.retain(|&other| other != index);
                     world
                         .net
                         .insert(id(index), machine(world.seed, index, second + 1));

@@ -26,7 +26,7 @@ impl World {
     }
 
     /// The neighbours that a live member reports.
-    fn claims(&self, index: usize) -> BTreeSet<usize> {
+    fn neighbours_of(&self, index: usize) -> BTreeSet<usize> {
         let mesh = self.status(index).and_then(|status| status.mesh);
         let edges = mesh.map(|mesh| mesh.edges).unwrap_or_default();
         edges.iter().map(|(id, _)| id.index() as usize).collect()
@@ -35,11 +35,11 @@ impl World {
     /// Edges that only one end reports.
     fn one_sided(&self) -> Vec<(usize, usize)> {
         let living = self.living();
-        let claimed = living
+        let reported = living
             .iter()
-            .flat_map(|&a| self.claims(a).into_iter().map(move |b| (a, b)));
-        claimed
-            .filter(|&(a, b)| !self.claims(b).contains(&a))
+            .flat_map(|&a| self.neighbours_of(a).into_iter().map(move |b| (a, b)));
+        reported
+            .filter(|&(a, b)| !self.neighbours_of(b).contains(&a))
             .collect()
     }
 
@@ -50,7 +50,7 @@ impl World {
         let mut us = vec![vec![u32::MAX / 4; nodes]; nodes];
         for &a in &living {
             us[a][a] = 0;
-            for b in self.claims(a) {
+            for b in self.neighbours_of(a) {
                 us[a][b] = self.rtt_us(id(a), id(b));
             }
         }
@@ -74,7 +74,7 @@ impl World {
     fn close_idle_connections(&mut self) {
         for a in self.living() {
             let status = self.status(a).expect("the member is alive");
-            let mut neighbours: BTreeSet<usize> = self.claims(a);
+            let mut neighbours: BTreeSet<usize> = self.neighbours_of(a);
             let children = status.children.iter().map(|&(child, _)| child);
             neighbours.extend(children.chain(status.parent).map(|id| id.index() as usize));
             for b in (0..a).filter(|b| !neighbours.contains(b)) {
@@ -85,10 +85,10 @@ impl World {
 
     fn mesh_cost_us(&self) -> u32 {
         let living = self.living();
-        let claimed = living
+        let reported = living
             .iter()
-            .flat_map(|&a| self.claims(a).into_iter().map(move |b| (a, b)));
-        claimed
+            .flat_map(|&a| self.neighbours_of(a).into_iter().map(move |b| (a, b)));
+        reported
             .filter(|(a, b)| a < b)
             .map(|(a, b)| self.rtt_us(id(a), id(b)))
             .sum()
@@ -100,7 +100,10 @@ fn two_members_have_one_edge() {
     let mut world = World::meshed(test_seed(1), 2, 2_000);
     world.join_all(Duration::from_millis(100));
     world.run_secs(10);
-    assert_eq!((world.claims(0), world.claims(1)), ([1].into(), [0].into()));
+    assert_eq!(
+        (world.neighbours_of(0), world.neighbours_of(1)),
+        ([1].into(), [0].into())
+    );
 }
 
 #[test]
@@ -109,13 +112,13 @@ fn forty_members_are_all_within_k_over_few_edges() {
     world.join_all(Duration::from_secs(1));
     world.run_secs(10);
     assert!(
-        (0..40).all(|index| !world.claims(index).is_empty()),
+        (0..40).all(|index| !world.neighbours_of(index).is_empty()),
         "the tree edges seed the mesh"
     );
     world.run_secs(240);
     assert_eq!(world.one_sided(), []);
     assert_eq!(world.late_pairs(), []);
-    let edges: usize = (0..40).map(|index| world.claims(index).len()).sum();
+    let edges: usize = (0..40).map(|index| world.neighbours_of(index).len()).sum();
     println!("{} edges", edges / 2);
     assert!(edges / 2 < 80, "{} edges", edges / 2);
     let reached = world.status(7).unwrap().mesh.unwrap().reached;
@@ -142,13 +145,15 @@ fn root_sums_count_each_mesh_edge_once() {
     world.join_all(Duration::from_secs(1));
     world.run_secs(240);
     assert_eq!(world.late_pairs(), []);
-    let claims: Vec<_> = (0..60).map(|index| world.claims(index).len()).collect();
+    let degrees: Vec<_> = (0..60)
+        .map(|index| world.neighbours_of(index).len())
+        .collect();
     let root = world.status(0).unwrap().sums;
     let mesh = root.mesh.unwrap();
     assert_eq!(root.covered, 60);
-    assert_eq!(mesh.edges as usize, claims.iter().sum::<usize>() / 2);
+    assert_eq!(mesh.edges as usize, degrees.iter().sum::<usize>() / 2);
     assert_eq!(mesh.cost_us, u64::from(world.mesh_cost_us()));
-    assert_eq!(mesh.degree_max as usize, *claims.iter().max().unwrap());
+    assert_eq!(mesh.degree_max as usize, *degrees.iter().max().unwrap());
     assert!(mesh.pairs > 60 * 10, "{mesh:?}");
     assert_eq!(mesh.late, 0, "no member reports a late pair: {mesh:?}");
     assert!(
@@ -195,10 +200,10 @@ fn removes_edges_of_crashed_and_departed_members() {
     world.net.command(id(6), leave);
     world.run_secs(60);
     for index in world.living() {
-        let claims = world.claims(index);
+        let neighbours = world.neighbours_of(index);
         assert!(
-            !claims.contains(&5) && !claims.contains(&6),
-            "{index}: {claims:?}"
+            !neighbours.contains(&5) && !neighbours.contains(&6),
+            "{index}: {neighbours:?}"
         );
     }
     assert_eq!(world.one_sided(), []);
@@ -223,18 +228,18 @@ fn storm(seed: u64, nodes: usize, loss: u32) -> World {
         });
     world.join_all(Duration::from_secs(2));
     let mut rng = Seed::new(seed).derive("storm", 0).rng();
-    let mut gone: Vec<usize> = Vec::new();
+    let mut crashed: Vec<usize> = Vec::new();
     for second in 0..60_u64 {
         match rng.random_range(0..6) {
-            0 if gone.len() < nodes / 3 => {
+            0 if crashed.len() < nodes / 3 => {
                 let index = rng.random_range(1..nodes);
                 if world.net.crash(id(index)).is_some() {
-                    gone.push(index);
+                    crashed.push(index);
                 }
             }
             1 => {
-                if let Some(&index) = gone.choose(&mut rng) {
-                    gone.retain(|&other| other != index);
+                if let Some(&index) = crashed.choose(&mut rng) {
+                    crashed.retain(|&other| other != index);
                     let restarted = machine(world.seed, index, second + 1);
                     world.net.insert(id(index), restarted);
                     world.join(index);

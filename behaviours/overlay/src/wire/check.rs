@@ -26,9 +26,9 @@ impl Wire for Message {
                 clamp_delay(&mut claim.seen_us);
                 Ok(())
             }
-            Body::Verdict(verdict) => verdict.check(),
-            Body::Flip(flip) => flip.check(),
-            Body::Beat(beat) => match &mut **beat {
+            Body::Verdict(reply) => reply.check(),
+            Body::Flip(reversal) => reversal.check(),
+            Body::Beat(heartbeat) => match &mut **heartbeat {
                 Heartbeat::Down(down) => down.check(),
                 Heartbeat::Up(up) => {
                     up.check();
