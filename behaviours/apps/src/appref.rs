@@ -5,6 +5,8 @@ use std::{fmt, str::FromStr};
 use data_encoding::BASE32_NOPAD;
 use opus_core::OverlayId;
 
+use crate::spec::check_label;
+
 /// Length of an owner's key in base32: 32 bytes at 5 bits per character.
 const OWNER_LETTERS: usize = 52;
 
@@ -62,7 +64,7 @@ impl FromStr for AppRef {
             Some((name, owner)) => (name, Some(parse_owner(owner)?)),
             None => (text, None),
         };
-        super::label("the name", name).map_err(|error| AppRefError::Name(error.to_string()))?;
+        check_label("the name", name).map_err(|error| AppRefError::Name(error.to_string()))?;
         Ok(Self {
             name: name.to_owned(),
             owner,

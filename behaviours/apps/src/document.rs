@@ -1,17 +1,91 @@
 //! The serialized form of a spec. The TOML tables and the signed CBOR maps have the same keys.
 
 use data_encoding::HEXLOWER;
-use opus_model::utility::{Curve, Shape};
+use opus_core::{
+    Limits,
+    codec::{self, Malformed},
+};
+use opus_model::{
+    availability::Consistency,
+    utility::{Curve, Shape},
+};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use super::{
-    Component, Consistency, DEADLINE_MS_DEFAULT, Kind, LATENCY_MS_DEFAULT, Region, SignedGrant,
-    Sla, Spec, error::SpecError,
+use crate::{
+    error::SpecError,
+    grant::SignedGrant,
+    spec::{Component, DEADLINE_MS_DEFAULT, Kind, LATENCY_MS_DEFAULT, Region, Sla, Spec},
 };
+
+mod keys;
+
+/// Maximum size of an encoded spec, in bytes. A spec must fit into one message between sites.
+pub const SPEC_BYTES_MAX: usize = 8 << 10;
+/// Bounds on an encoded spec.
+const LIMITS: Limits = Limits {
+    bytes: SPEC_BYTES_MAX,
+    depth: 8,
+    items: 1_024,
+    text_keys: true,
+};
+
+impl Spec {
+    /// Parses the TOML form.
+    ///
+    /// Errors: [`SpecError`], which names the field, and suggests a replacement for an unknown key.
+    pub fn from_toml(text: &str) -> Result<Self, SpecError> {
+        let table: toml::Table = text
+            .parse()
+            .map_err(|error: toml::de::Error| SpecError::Toml(error.to_string()))?;
+        keys::check(&table)?;
+        let document: Document =
+            toml::from_str(text).map_err(|error| SpecError::Toml(error.to_string()))?;
+        document.try_into()
+    }
+
+    /// Decodes the CBOR map that a signature covers. Unknown keys are ignored.
+    ///
+    /// Errors: [`SpecError`].
+    pub fn from_cbor(bytes: &[u8]) -> Result<Self, SpecError> {
+        let document: Document = codec::decode(bytes, LIMITS)?;
+        document.try_into()
+    }
+
+    /// Encodes the spec as a CBOR map with the keys and order of the TOML form.
+    ///
+    /// Defaults are written out, lengths are definite, and whole numbers are encoded as integers.
+    ///
+    /// Errors: [`SpecError`] when a value is out of range, NaN included.
+    pub fn to_cbor(&self) -> Result<Vec<u8>, SpecError> {
+        self.check()?;
+        let bytes = codec::encode(&Document::from(self.clone()));
+        if bytes.len() > SPEC_BYTES_MAX {
+            return Err(SpecError::Malformed(Malformed::TooLarge {
+                bytes: bytes.len(),
+                limit: SPEC_BYTES_MAX,
+            }));
+        }
+        Ok(bytes)
+    }
+}
+
+impl Serialize for Spec {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        Document::from(self.clone()).serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Spec {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Document::deserialize(deserializer)?
+            .try_into()
+            .map_err(de::Error::custom)
+    }
+}
 
 /// An unvalidated spec. Omitted keys are `None`.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Document {
+struct Document {
     name: Option<String>,
     kind: Option<String>,
     version: Option<u64>,

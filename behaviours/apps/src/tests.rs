@@ -1,7 +1,9 @@
 //! Tests of spec parsing, validation and signatures.
 
+use std::time::Duration;
+
 use opus_core::codec;
-use opus_model::utility::Shape;
+use opus_model::{Class, utility::Shape};
 use proptest::prelude::*;
 
 use super::*;

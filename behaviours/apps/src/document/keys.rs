@@ -5,7 +5,7 @@
 
 use toml::{Table, Value};
 
-use super::error::SpecError;
+use crate::error::SpecError;
 
 const TOP: &[&str] = &[
     "name",

@@ -6,12 +6,12 @@
 
 use opus_model::utility::{Curve, CurveError, Shape};
 
-use super::{ROWS_MAX, error::SpecError};
+use crate::error::SpecError;
 
-pub(super) fn check(curve: &Curve) -> Result<(), SpecError> {
+pub(super) fn check(curve: &Curve, points_max: usize) -> Result<(), SpecError> {
     if let Shape::Pwl(points) = &curve.shape {
-        if !(2..=ROWS_MAX).contains(&points.len()) {
-            let problem = format!("must have 2 to {ROWS_MAX} points");
+        if !(2..=points_max).contains(&points.len()) {
+            let problem = format!("must have 2 to {points_max} points");
             return Err(SpecError::field("sla.points", problem));
         }
     } else if curve.cap.is_infinite() {

@@ -1,0 +1,341 @@
+//! The validated spec of an application.
+
+use std::time::Duration;
+
+use opus_model::{
+    Class,
+    availability::Consistency,
+    grant::{Cut, Grant},
+    money::micro,
+    service::Service,
+    terms::{Terms, Worth},
+    utility::Curve,
+};
+
+use crate::{error::SpecError, grant::SignedGrant};
+
+mod curve;
+
+/// Maximum number of regions, of components, and of curve points in one spec.
+pub const ROWS_MAX: usize = 64;
+/// Default knob of a tree, in thousandths. At 1.5 the tree costs about 9 % more than the minimum
+/// spanning tree, with a mean RDP of 1.14 (Opus 3.1).
+pub const KNOB_MILLI_DEFAULT: u32 = 1_500;
+/// Default deadline of timed frames, in milliseconds.
+pub const DEADLINE_MS_DEFAULT: u32 = 1_000;
+/// Default latency bound, in milliseconds.
+pub const LATENCY_MS_DEFAULT: u32 = 250;
+
+/// Default knob of a spanner, in thousandths. At 2 a spanner costs about 1.3 times as much as the
+/// minimum spanning tree, and at 1.5 about 2.5 times.
+pub const KNOB_MILLI_MULTI_SENDER: u32 = 2_000;
+
+const MS_MAX: u32 = 600_000;
+const DRAIN_MS_MAX: u32 = 3_600_000;
+const SLOTS_MAX: u32 = 1_000_000;
+
+/// A validated application spec.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Spec {
+    /// 1 to 32 of a-z, 0-9 and `-`.
+    pub name: String,
+    /// Communication pattern.
+    pub kind: Kind,
+    /// Version, starting at 1. An update must have a higher version.
+    pub version: u64,
+    /// Whether the owner has retired the application. Its attachments end, and the spec remains as
+    /// a tombstone.
+    pub retired: bool,
+    /// Programs that a slot of this application starts. Not empty.
+    pub components: Vec<Component>,
+    /// Expected demand, used only in dry runs. Nodes measure the real demand.
+    pub regions: Vec<Region>,
+    /// Service level and utility.
+    pub sla: Sla,
+    /// Limits granted by the network's authority.
+    pub grant: Option<SignedGrant>,
+}
+
+/// Communication pattern of an application.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+// RENAME-PUB Kind AppKind
+pub enum Kind {
+    /// One source, many sinks.
+    Multicast,
+    /// Every member sends to every other.
+    MultiSender,
+    /// One source, one sink.
+    Unicast,
+    /// Replicas answer requests.
+    Service,
+}
+
+/// A program that a slot of the application starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Component {
+    /// The node's built-in frame forwarding.
+    Relay,
+    /// A native program that the operator has approved, identified by its BLAKE3 digest.
+    Native([u8; 32]),
+    /// A WebAssembly module, identified by its BLAKE3 digest.
+    Wasm([u8; 32]),
+}
+
+/// Expected demand of one region.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Region {
+    /// 1 to 32 of a-z, 0-9 and `-`.
+    pub name: String,
+    /// Requests or frames per second.
+    pub rate: f64,
+}
+
+/// The service level of an application and its utility.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Sla {
+    /// Value per second as a function of the fraction served in time.
+    pub curve: Curve,
+    /// Latency bound in milliseconds. Slower responses count as late.
+    pub latency_ms: u32,
+    /// Fraction of frames that each joined sink must receive, 0 to 1. A value of 1 selects the
+    /// complete class.
+    pub reliability: f64,
+    /// Age in milliseconds at which frames of the timed class are dropped.
+    pub deadline_ms: u32,
+    /// Slots that are allocated before the market runs.
+    pub floor: u32,
+    /// Maximum number of slots.
+    pub ceiling_slots: Option<u32>,
+    /// Maximum price of a slot.
+    pub ceiling_price: Option<f64>,
+    /// Maximum cost of all slots together, per second.
+    pub budget: Option<f64>,
+    /// Priority, from 0 (must stay up) to 3 (best effort).
+    pub tier: u8,
+    /// Consistency requirement, which limits the number of replicas of a service.
+    pub consistency: Consistency,
+    /// LAST alpha or spanner k in thousandths, 1,000 to 16,000. With `None` the root chooses it.
+    pub knob_milli: Option<u32>,
+    /// Notice period before a lease ends, in milliseconds.
+    pub drain_ms: u32,
+}
+
+impl Spec {
+    /// Returns whether several sources may send at once. The complete class has a single source,
+    /// whatever the kind.
+    // RENAME-PUB has_many has_many_senders
+    pub fn has_many(&self) -> bool {
+        let many = matches!(self.kind, Kind::MultiSender | Kind::Service);
+        many && matches!(self.class(), Class::Timed { .. })
+    }
+
+    /// Returns the spec's utility and terms within the limits of `grant`, and the values that the
+    /// grant reduced.
+    pub fn granted(&self, grant: &Grant) -> (Worth, Terms, Vec<Cut>) {
+        let sla = &self.sla;
+        let mut worth = Worth {
+            curve: sla.curve.clone(),
+            service: Service::Linear,
+        };
+        let mut terms = Terms {
+            floor: sla.floor.into(),
+            tier: sla.tier,
+            ceiling: sla.ceiling_slots.map(u64::from),
+            price_max: sla.ceiling_price.map(micro),
+        };
+        let cuts = grant.limit(&mut worth, &mut terms);
+        (worth, terms, cuts)
+    }
+
+    /// Creates a spec with default values for all other fields.
+    ///
+    /// Errors: [`SpecError`] for a name or version out of range.
+    pub fn new(name: &str, kind: Kind, version: u64) -> Result<Self, SpecError> {
+        let spec = Self {
+            name: name.to_owned(),
+            kind,
+            version,
+            retired: false,
+            components: vec![Component::Relay],
+            regions: Vec::new(),
+            sla: Sla::default(),
+            grant: None,
+        };
+        spec.check()?;
+        Ok(spec)
+    }
+
+    /// Returns the delivery class of this application's flows.
+    ///
+    /// Traffic between the replicas of a service is always timed, because a complete flow has only
+    /// one source.
+    pub fn class(&self) -> Class {
+        if self.sla.reliability >= 1.0 && self.kind != Kind::Service {
+            return Class::Complete;
+        }
+        Class::Timed {
+            deadline: Duration::from_millis(u64::from(self.sla.deadline_ms)),
+        }
+    }
+
+    /// Returns the knob in thousandths: the spec's own, or else the default for its kind.
+    pub fn knob_milli(&self) -> u32 {
+        let default = match self.kind {
+            Kind::MultiSender | Kind::Service => KNOB_MILLI_MULTI_SENDER,
+            Kind::Multicast | Kind::Unicast => KNOB_MILLI_DEFAULT,
+        };
+        self.sla.knob_milli.unwrap_or(default)
+    }
+
+    /// Validates every field. Errors: [`SpecError`], which names the field.
+    pub fn check(&self) -> Result<(), SpecError> {
+        check_label("name", &self.name)?;
+        if self.version == 0 {
+            return Err(SpecError::field("version", "must be at least 1"));
+        }
+        self.check_components()?;
+        self.check_regions()?;
+        self.sla.check()
+    }
+
+    fn check_components(&self) -> Result<(), SpecError> {
+        if self.components.is_empty() {
+            return Err(SpecError::field("components", "must name at least one"));
+        }
+        check_rows("components", self.components.len())
+    }
+
+    fn check_regions(&self) -> Result<(), SpecError> {
+        check_rows("regions", self.regions.len())?;
+        for (index, region) in self.regions.iter().enumerate() {
+            let field = format!("regions[{index}]");
+            check_label(&format!("{field}.name"), &region.name)?;
+            if !region.rate.is_finite() || region.rate < 0.0 {
+                let problem = "must be a finite number of at least 0";
+                return Err(SpecError::field(format!("{field}.rate"), problem));
+            }
+            if self.regions[..index]
+                .iter()
+                .any(|other| other.name == region.name)
+            {
+                return Err(SpecError::field(
+                    format!("{field}.name"),
+                    "names a region twice",
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Sla {
+    fn check(&self) -> Result<(), SpecError> {
+        curve::check(&self.curve, ROWS_MAX)?;
+        check_range("sla.latency_ms", self.latency_ms, 1, MS_MAX)?;
+        check_range("sla.deadline_ms", self.deadline_ms, 1, MS_MAX)?;
+        if self.deadline_ms < self.latency_ms {
+            return Err(SpecError::field(
+                "sla.deadline_ms",
+                "must not be below latency_ms",
+            ));
+        }
+        if !(0.0..=1.0).contains(&self.reliability) {
+            return Err(SpecError::field("sla.reliability", "must be from 0 to 1"));
+        }
+        check_range("sla.floor", self.floor, 0, SLOTS_MAX)?;
+        if let Some(slots) = self.ceiling_slots {
+            check_range("sla.ceiling.slots", slots, 1, SLOTS_MAX)?;
+        }
+        let limits = [
+            ("sla.ceiling.price", self.ceiling_price),
+            ("sla.ceiling.budget", self.budget),
+        ];
+        for (field, limit) in limits {
+            if limit.is_some_and(|limit| !limit.is_finite() || limit < 0.0) {
+                let problem = "must be a finite number of at least 0";
+                return Err(SpecError::field(field, problem));
+            }
+        }
+        check_range("sla.tier", u32::from(self.tier), 0, 3)?;
+        if let Some(knob) = self.knob_milli
+            && !(1_000..=16_000).contains(&knob)
+        {
+            return Err(SpecError::field("sla.knob", "must be from 1 to 16"));
+        }
+        check_range("sla.drain_ms", self.drain_ms, 0, DRAIN_MS_MAX)
+    }
+}
+
+impl Default for Sla {
+    fn default() -> Self {
+        Self {
+            curve: Curve::linear(),
+            latency_ms: LATENCY_MS_DEFAULT,
+            reliability: 0.99,
+            deadline_ms: DEADLINE_MS_DEFAULT,
+            floor: 0,
+            ceiling_slots: None,
+            ceiling_price: None,
+            budget: None,
+            tier: 2,
+            consistency: Consistency::None,
+            knob_milli: None,
+            drain_ms: 10_000,
+        }
+    }
+}
+
+impl Kind {
+    /// All kinds, in the order of `docs/ipc.md`.
+    pub const ALL: [Self; 4] = [
+        Self::Multicast,
+        Self::MultiSender,
+        Self::Unicast,
+        Self::Service,
+    ];
+
+    /// Returns the name used in specs and over IPC.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Multicast => "multicast",
+            Self::MultiSender => "multi-sender",
+            Self::Unicast => "unicast",
+            Self::Service => "service",
+        }
+    }
+}
+
+/// Checks that an application or region name is a DNS label of at most 32 characters.
+pub(crate) fn check_label(field: &str, text: &str) -> Result<(), SpecError> {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    let problem = if text.is_empty() || text.len() > 32 {
+        "must have 1 to 32 letters"
+    } else if !text.bytes().all(is_allowed) {
+        "may only have a-z, 0-9 and -"
+    } else if text.starts_with('-') || text.ends_with('-') {
+        "must not begin or end with -"
+    } else {
+        return Ok(());
+    };
+    Err(SpecError::field(field, problem))
+}
+
+fn check_rows(field: &str, count: usize) -> Result<(), SpecError> {
+    if count > ROWS_MAX {
+        return Err(SpecError::field(
+            field,
+            format!("may have at most {ROWS_MAX} entries"),
+        ));
+    }
+    Ok(())
+}
+
+fn check_range(field: &str, value: u32, min: u32, max: u32) -> Result<(), SpecError> {
+    if (min..=max).contains(&value) {
+        return Ok(());
+    }
+    Err(SpecError::field(
+        field,
+        format!("must be from {min} to {max}"),
+    ))
+}
