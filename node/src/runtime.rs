@@ -4,70 +4,42 @@
 //! the data plane and the service. It runs over any transport: real sockets in the daemon, the
 //! emulated network in the lab.
 
-mod addresses;
-mod availability;
-mod bootstrap;
-mod choice;
-mod circuits;
-mod datagrams;
-mod directory;
-mod endpoints;
-mod followed;
-mod glue;
-mod handle;
-mod health;
-mod help;
-mod items;
-mod keys;
-mod leases;
-mod lending;
-mod limits;
-mod links;
-mod market;
-mod network;
-mod place;
-mod prices;
-mod reach;
-mod routes;
-mod told;
-mod tree;
-mod tunnels;
-
-use std::{collections::BTreeMap, sync::Arc};
+use std::{sync::Arc, time::Duration};
 
 use futures::StreamExt;
 use libp2p::{Multiaddr, PeerId, Swarm, identity};
-use opus_core::{Contact, Machine as _, NodeId, Seed, Time};
+use opus_core::{Contact, Hint, NodeId, Seed};
 use opus_dicast::Dicast;
 use opus_fetch::Fetch;
 use opus_market::cell::Trader;
 use opus_overlay::Overlay;
 use opus_probe::Probe;
 use opus_relay::Forward;
-use opus_site::{Command, Role, Site};
-use opus_swarm::{Clock, Stats};
-use tokio::sync::{broadcast, mpsc, oneshot};
+use opus_site::{Command, Site};
+use opus_stack::wiring::AppTracker;
+use opus_swarm::Clock;
+use tokio::sync::mpsc;
 
-use self::{
-    availability::Histories, circuits::Circuits, endpoints::Endpoints, keys::Keys, links::Links,
-    market::Market, routes::Routes, tree::Tree,
-};
 pub use self::{
+    addresses::Reachability,
+    attachments::{AttachReply, Attached, DeployReply, MemberChange},
     availability::Shares,
     directory::DirectoryCounts,
     endpoints::Sought,
-    followed::{Drawn, Followed, Found},
-    glue::{AttachReply, Attached, DeployReply, MemberChange},
+    event_log::{Level, Tellers, Told},
     handle::{Handle, Place, Stopped},
     health::Ailment,
     keys::KeyReply,
     leases::{Ends, LeaseNews, Stands},
     limits::{MONTH_USED_UP, Permits, SLOWED_EVENT},
-    links::PeerRow,
+    peers::PeerRow,
     prices::Prices,
-    reach::Reachability,
-    routes::Report,
-    told::{Level, Tellers, Told},
+    replicas::Report,
+    routes::{Drawn, Followed, Found},
+    state::Core,
+};
+use self::{
+    ctx::Ctx, handle::LoopRequest, keys::Keys, limits::LimitState, market::Market, peers::PeerTable,
 };
 use crate::{
     config::LinkPrices,
@@ -78,12 +50,40 @@ use crate::{
     },
 };
 
+mod addresses;
+mod attachments;
+mod availability;
+mod bootstrap;
+mod ctx;
+mod datagrams;
+mod directory;
+mod downloads;
+mod endpoints;
+mod event_log;
+mod handle;
+mod health;
+mod helpers;
+mod hierarchy;
+mod keys;
+mod leases;
+mod limits;
+mod market;
+mod peers;
+mod prices;
+mod records;
+mod replicas;
+mod routes;
+mod state;
+
 /// Most questions of the service that wait for the loop. Overflow: the asker waits.
-const ASKS_MAX: usize = 256;
+const REQUESTS_MAX: usize = 256;
 /// Most reckoned plans that wait for the loop: one of each overlay at a time. Overflow: they wait.
-const RECKONED_MAX: usize = 16;
-/// Most member changes that a slow watcher may lag behind before it is sent the whole set again.
-const MEMBER_LAG_MAX: usize = 256;
+const PLANS_MAX: usize = 16;
+
+/// Streams in negotiation at once; the default is 128.
+const NEGOTIATING_STREAMS_MAX: usize = 32;
+/// Time between two looks whether Kademlia should find neighbours.
+const SEEK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Each better address of a node begins a new life of its seat in the tree; so many of them fit
 /// between two starts.
@@ -158,58 +158,14 @@ pub enum StartError {
     },
 }
 
-/// The loop's state. Questions of the service get it by mutable reference.
-pub struct Core {
-    swarm: Swarm<Behaviour>,
-    data: Arc<Data>,
-    guard: Guard,
-    datagrams: Option<Datagrams>,
-    options: NetOptions,
-    me: NodeId,
-    clock: Clock,
-    links: Links,
-    limited: limits::Limited,
-    reach: Reachability,
-    circuits: Circuits,
-    around: addresses::Surroundings,
-    vigil: health::Vigil,
-    tree: Tree,
-    keys: Keys,
-    market: Market,
-    helpers: help::Helpers,
-    prices: Prices,
-    routes: Routes,
-    endpoints: Endpoints,
-    tellers: Tellers,
-    histories: Histories,
-    deploys: BTreeMap<u64, oneshot::Sender<DeployReply>>,
-    attaches: BTreeMap<u32, (Role, oneshot::Sender<AttachReply>)>,
-    ended: BTreeMap<u32, oneshot::Sender<String>>,
-    /// For programs that are fetched.
-    waiting: items::Waiting,
-    members: broadcast::Sender<MemberChange>,
-    /// Answers to the jobs of the site manager.
-    reckoned: mpsc::Sender<Command>,
-    ids: u64,
-    draining: bool,
-}
-
-impl std::fmt::Debug for Core {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Core")
-            .field("me", &self.me)
-            .finish_non_exhaustive()
-    }
-}
-
 /// A node that is not running yet.
 #[derive(Debug)]
 pub struct Runtime {
     core: Core,
-    asks: mpsc::Receiver<handle::Ask>,
+    requests: mpsc::Receiver<LoopRequest>,
     /// What came in by datagrams.
-    heard: mpsc::Receiver<Heard>,
-    reckoned: mpsc::Receiver<Command>,
+    received: mpsc::Receiver<Heard>,
+    plans: mpsc::Receiver<Command>,
 }
 
 impl Runtime {
@@ -219,12 +175,12 @@ impl Runtime {
         let peer = parts.keypair.public().to_peer_id();
         let me = opus_swarm::node_id(&peer).ok_or(StartError::Identity)?;
         let seed = parts.seed;
-        let rng = |purpose| seed.derive(purpose, 0).rng();
         let keys = Keys::new(me, parts.machines.site.keys_max);
-        let (datagrams, heard) = open_datagrams(&mut parts, clock);
+        let (datagrams, received) = open_datagrams(&mut parts, clock);
         let network = &parts.options.network;
         parts.machines.site.network.clone_from(network);
         let secret = secret_of(&parts.keypair).ok_or(StartError::Identity)?;
+        let epoch = parts.machines.probe.epoch;
         let market = open_market(&mut parts.machines, network, secret);
         let prices = std::mem::take(&mut parts.machines.prices);
         let machines = machines_of(parts.machines, me, parts.boots, seed, clock, &parts.guard);
@@ -240,48 +196,33 @@ impl Runtime {
         );
         let prices = Prices::begin(prices, &mut behaviour);
         let (swarm, limited) = start_swarm(parts.transport, behaviour, peer, &parts.options)?;
-        let (asks_in, asks) = mpsc::channel(ASKS_MAX);
-        let (reckoned_in, reckoned) = mpsc::channel(RECKONED_MAX);
-        let (members, _) = broadcast::channel(MEMBER_LAG_MAX);
+        let (requests_in, requests) = mpsc::channel(REQUESTS_MAX);
+        let (plans_in, plans) = mpsc::channel(PLANS_MAX);
         let tellers = Tellers::new(clock);
-        let handle = Handle::new(asks_in, Arc::clone(&data), me, clock, tellers.clone());
-        let core = Core {
+        let handle = Handle::new(requests_in, Arc::clone(&data), me, clock, tellers.clone());
+        let ctx = Ctx {
+            me,
+            clock,
+            epoch,
+            log: tellers,
+            options: parts.options,
+            prices,
             swarm,
             data,
             guard: parts.guard,
             datagrams,
-            options: parts.options,
-            me,
-            clock,
-            links: Links::default(),
-            limited,
-            reach: Reachability::default(),
-            circuits: Circuits::new(rng("circuits")),
-            around: addresses::Surroundings::default(),
-            vigil: health::Vigil::default(),
-            tree: Tree::new(rng("tree")),
-            keys,
-            market,
-            helpers: help::Helpers::default(),
-            prices,
-            routes: Routes::new(rng("routes")),
-            endpoints: Endpoints::new(&secret),
-            tellers,
-            histories: Histories::default(),
-            deploys: BTreeMap::new(),
-            attaches: BTreeMap::new(),
-            ended: BTreeMap::new(),
-            waiting: items::Waiting::new(),
-            members,
-            reckoned: reckoned_in,
-            ids: 0,
+            peers: PeerTable::new(),
+            hint: Hint::default(),
             draining: false,
+            ids: 0,
+            plans: plans_in,
         };
+        let core = Core::new(ctx, limited, keys, market, &seed, &secret);
         let runtime = Self {
             core,
-            asks,
-            heard,
-            reckoned,
+            requests,
+            received,
+            plans,
         };
         Ok((runtime, handle))
     }
@@ -290,49 +231,37 @@ impl Runtime {
     pub async fn run(self) {
         let Self {
             mut core,
-            mut asks,
-            mut heard,
-            mut reckoned,
+            mut requests,
+            mut received,
+            mut plans,
         } = self;
-        let data = Arc::clone(&core.data);
+        let data = core.shared_data();
         let mut timers = std::pin::pin!(data.run());
-        let mut looks = tokio::time::interval(network::SEEK_INTERVAL);
-        let mut addresses = tokio::time::interval(addresses::LOOK);
-        let mut seat = std::pin::pin!(tokio::time::sleep(core.seat_wait()));
-        let mut waits = true;
+        let mut mesh = tokio::time::interval(SEEK_INTERVAL);
+        let mut addresses = tokio::time::interval(addresses::POLL_INTERVAL);
+        let mut join = std::pin::pin!(tokio::time::sleep(core.join_delay()));
+        let mut is_waiting = true;
         let mut publish = tokio::time::interval(opus_site::summary::LOOK);
-        let mut flows = tokio::time::interval(availability::LOOK);
-        let mut trades = tokio::time::interval(market::LOOK);
+        let mut flows = tokio::time::interval(availability::SAMPLE_INTERVAL);
+        let mut trades = tokio::time::interval(AppTracker::INTERVAL);
         loop {
             tokio::select! {
-                event = core.swarm.select_next_some() => core.on_swarm_event(event),
-                ask = asks.recv() => match ask {
-                    Some(ask) => ask(&mut core),
+                event = core.swarm().select_next_some() => core.on_swarm_event(event),
+                request = requests.recv() => match request {
+                    Some(request) => request(&mut core),
                     None => return,
                 },
-                Some(heard) = heard.recv() => core.on_heard(heard),
-                Some(answer) = reckoned.recv() => core.behaviour().opus.site.command(answer),
+                Some(datagram) = received.recv() => core.on_datagram(datagram),
+                Some(result) = plans.recv() => core.behaviour().opus.site.command(result),
                 event = data.next_event() => core.on_relay_event(event),
-                _ = looks.tick() => core.fill_mesh(),
-                _ = addresses.tick() => {
-                    core.look_at_addresses();
-                    core.look_at_health();
-                    core.account();
-                }
-                _ = flows.tick() => core.look_at_flows(),
-                _ = trades.tick() => {
-                    core.look_at_market();
-                    core.look_at_helpers();
-                    core.look_at_routes();
-                }
-                _ = publish.tick() => {
-                    core.publish_summary();
-                    core.look_at_cell();
-                    core.look_at_keys();
-                }
-                () = &mut seat, if waits => {
-                    waits = false;
-                    core.seek_seat();
+                _ = mesh.tick() => core.fill_mesh(),
+                _ = addresses.tick() => core.tick_network(),
+                _ = flows.tick() => core.tick_flows(),
+                _ = trades.tick() => core.tick_market(),
+                _ = publish.tick() => core.tick_hierarchy(),
+                () = &mut join, if is_waiting => {
+                    is_waiting = false;
+                    core.join_hierarchy();
                 }
                 () = &mut timers => return,
             }
@@ -344,9 +273,9 @@ impl Runtime {
 fn open_datagrams(parts: &mut Parts, clock: Clock) -> (Option<Datagrams>, mpsc::Receiver<Heard>) {
     let line = parts.line.take();
     let (keypair, options, guard) = (&parts.keypair, &parts.options, &parts.guard);
-    let (datagrams, heard) = datagrams::start(line, keypair, options, guard, clock);
+    let (datagrams, received) = datagrams::start(line, keypair, options, guard, clock);
     parts.machines.probe.datagram.enabled &= datagrams.is_some();
-    (datagrams, heard)
+    (datagrams, received)
 }
 
 /// Tells the trader who it is, and when.
@@ -356,7 +285,7 @@ fn open_market(machines: &mut MachineConfigs, network: &str, secret: [u8; 32]) -
     network.clone_into(&mut trader.network);
     trader.clock_ms = u64::try_from(epoch.as_millis()).unwrap_or(u64::MAX);
     trader.secret = Some(secret);
-    Market::new(machines.authority, epoch)
+    Market::new(machines.authority)
 }
 
 /// The seed of an ed25519 key.
@@ -376,17 +305,17 @@ fn machines_of(
 ) -> Machines {
     let rng = |purpose| seed.derive(purpose, 0).rng();
     let contact = Contact::bare(me);
-    let life = u64::from(boots);
+    let incarnation = u64::from(boots);
     Machines {
         probe: Probe::new(configs.probe, rng("probe")),
         dicast: Dicast::new(
             configs.dicast,
             contact.clone(),
-            life << HINTS_BITS,
+            incarnation << HINTS_BITS,
             rng("dicast"),
         ),
         overlay: Overlay::new(me, configs.overlay, rng("overlay")),
-        site: Site::new(configs.site, contact, life, seed),
+        site: Site::new(configs.site, contact, incarnation, seed),
         trader: Trader::new(configs.trader, me, rng("trader")),
         fetch: Fetch::new(configs.fetch, rng("fetch")),
         data: Arc::new(Data::new(
@@ -402,7 +331,7 @@ fn start_swarm(
     behaviour: Behaviour,
     peer: PeerId,
     options: &NetOptions,
-) -> Result<(Swarm<Behaviour>, limits::Limited), StartError> {
+) -> Result<(Swarm<Behaviour>, LimitState), StartError> {
     let mut swarm = Swarm::new(transport, behaviour, peer, swarm_config(options));
     let mut listeners = Vec::new();
     for address in &options.listen {
@@ -413,68 +342,12 @@ fn start_swarm(
         })?;
         listeners.push((address.clone(), Some(id)));
     }
-    Ok((swarm, limits::Limited::new(listeners)))
+    Ok((swarm, LimitState::new(listeners)))
 }
 
 fn swarm_config(options: &NetOptions) -> libp2p::swarm::Config {
     libp2p::swarm::Config::with_tokio_executor()
         .with_idle_connection_timeout(options.idle_timeout)
-        .with_max_negotiating_inbound_streams(network::NEGOTIATING_STREAMS_MAX)
+        .with_max_negotiating_inbound_streams(NEGOTIATING_STREAMS_MAX)
         .with_smart_dial()
-}
-
-impl Core {
-    /// Since the node was built.
-    pub fn now(&self) -> Time {
-        self.clock.now()
-    }
-
-    /// This node.
-    pub fn me(&self) -> NodeId {
-        self.me
-    }
-
-    /// Its libp2p name.
-    pub fn peer_id(&self) -> PeerId {
-        *self.swarm.local_peer_id()
-    }
-
-    /// The data plane.
-    pub fn data(&self) -> &Data {
-        &self.data
-    }
-
-    /// All that the node speaks with its peers, to give orders to.
-    pub fn behaviour(&mut self) -> &mut Behaviour {
-        self.swarm.behaviour_mut()
-    }
-
-    /// The machines, to read.
-    pub fn site(&self) -> &Site {
-        self.swarm.behaviour().opus.site.machine()
-    }
-
-    /// The overlay machine, to read.
-    pub fn overlay(&self) -> &Overlay {
-        self.swarm.behaviour().opus.overlay.machine()
-    }
-
-    /// What each of the node's own protocols sent, received and refused since the start, by the
-    /// protocol's name: all but frames, which the data plane counts by flow.
-    pub fn protocols(&self) -> [(&'static str, Stats); 6] {
-        let behaviour = self.swarm.behaviour();
-        [
-            (Probe::PROTOCOL, behaviour.opus.probe.stats()),
-            (Dicast::PROTOCOL, behaviour.opus.dicast.stats()),
-            (Overlay::PROTOCOL, behaviour.opus.overlay.stats()),
-            (Site::PROTOCOL, behaviour.opus.site.stats()),
-            (Trader::PROTOCOL, behaviour.opus.trader.stats()),
-            (Fetch::PROTOCOL, behaviour.opus.fetch.stats()),
-        ]
-    }
-
-    /// The probe machine, to read.
-    pub fn probe(&self) -> &Probe {
-        self.swarm.behaviour().opus.probe.machine()
-    }
 }

@@ -5,63 +5,63 @@
 //! connection and end with it. *Confused deputy*: no method takes a path, command, URL or address
 //! that the node opens.
 
-mod apps;
-mod attach;
-pub(crate) mod clock;
-mod config;
-mod dicast;
-mod files;
-mod frames;
-mod keys;
-mod leases;
-mod logs;
-mod look;
-mod market;
-mod members;
-mod metrics;
-mod overlays;
-mod plan;
-mod prices;
-pub(crate) mod routes;
-mod served;
-mod status;
-mod trees;
-mod usage;
-
 use std::{
-    collections::{BTreeMap, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    net::IpAddr,
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
-use opus_core::Time;
 use opus_ipc::{
-    message::{Check, Code, Empty, Fault},
+    message::{Code, Empty, Fault, Role, Status},
     serve::{Conn, Notice, Request, Service},
 };
 use tokio::sync::watch;
 
-use self::{attach::Attachment, served::Served};
-use crate::runtime::{Handle, Level, Stopped};
+pub use self::ctx::{Caution, Facts, LogControl};
+use self::{
+    attachments::Attachments, ctx::Ctx, doctor::DiskProbe, request_counts::RequestCounts,
+    slow_clients::SlowClients,
+};
+use crate::{page::metrics::Series, runtime::Handle};
 
-pub use self::look::{Caution, Facts, LogControl};
-
-/// Most slow clients remembered for `doctor`. Overflow: the oldest is forgotten.
-const SLOW_MAX: usize = 16;
+mod apps;
+mod attach;
+mod attachments;
+mod checks;
+pub(crate) mod clock;
+mod config;
+mod ctx;
+mod dicast;
+mod doctor;
+mod faults;
+mod frames;
+mod keys;
+mod leases;
+mod logs;
+mod market;
+mod members;
+mod metrics;
+mod node;
+mod outbox;
+mod overlays;
+mod plan;
+mod prices;
+mod request_counts;
+pub(crate) mod routes;
+mod slow_clients;
+mod status;
+mod usage;
 
 /// The service of one node. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct NodeService(Arc<Inner>);
+pub struct NodeService(Arc<ServiceState>);
 
 #[derive(Debug)]
-struct Inner {
-    handle: Handle,
-    facts: Facts,
-    attachments: Mutex<BTreeMap<u64, Attachment>>,
-    slow: Mutex<VecDeque<(Time, String)>>,
-    served: Mutex<Served>,
-    /// What was last found of the disk, and when.
-    disk: Mutex<Option<(Time, Check)>>,
+struct ServiceState {
+    ctx: Arc<Ctx>,
+    attachments: Arc<Attachments>,
+    served: Mutex<RequestCounts>,
+    disk: DiskProbe,
     /// Set once a client asked the node to drain and end: within this time.
     stop: watch::Sender<Option<Duration>>,
 }
@@ -72,22 +72,44 @@ impl NodeService {
         if let Some(settings) = &facts.settings {
             tokio::spawn(prices::follow(handle.clone(), settings.watch()));
         }
-        Self(Arc::new(Inner {
-            handle,
-            facts,
-            attachments: Mutex::new(BTreeMap::new()),
-            slow: Mutex::new(VecDeque::new()),
+        Self(Arc::new(ServiceState {
+            ctx: Arc::new(Ctx {
+                handle,
+                facts,
+                slow_clients: SlowClients::default(),
+            }),
+            attachments: Arc::default(),
             served: Mutex::default(),
-            disk: Mutex::new(None),
+            disk: DiskProbe::default(),
             stop: watch::channel(None).0,
         }))
     }
 
     /// Whether one of these connections has an attachment that has not ended.
     pub(crate) fn is_attached(&self, conns: &[u64]) -> bool {
-        let attachments = self.0.attachments();
-        let mut living = attachments.values().filter(|it| it.ended.is_none());
-        living.any(|attachment| conns.contains(&attachment.conn))
+        self.0.attachments.any_active(conns)
+    }
+
+    /// The status, as an admin sees it. Errors: the node is stopping.
+    pub async fn status(&self) -> Result<Status, Fault> {
+        status::status(&self.0.ctx, &self.0.disk, Role::Admin).await
+    }
+
+    /// The metrics of this node as `OpenMetrics` text. `series` holds the counters per application
+    /// between calls. Errors: the node is stopping.
+    pub async fn metrics(&self, series: &mut Series) -> Result<String, Fault> {
+        metrics::render(&self.0.ctx, &self.0.disk, &self.0.served, series).await
+    }
+
+    /// Records the URL of the page, for `status`.
+    pub fn set_page(&self, url: String) {
+        self.0.ctx.facts.page.get_or_init(|| url);
+    }
+
+    /// Whether the current `metrics_allow` admits `client`. An empty list admits loopback and
+    /// `own`, the address of this machine that the client connected to.
+    pub(crate) fn may_scrape(&self, client: IpAddr, own: IpAddr) -> bool {
+        metrics::may_scrape(&self.0.ctx, client, own)
     }
 
     /// Is set when a client asked the node to drain and end, to the time that this may take.
@@ -102,128 +124,111 @@ impl Service for NodeService {
         reason = "`answer` names every request; only those that must keep an order are named here"
     )]
     fn call(&self, conn: &Arc<Conn>, request: Request) {
+        let ServiceState {
+            ctx, attachments, ..
+        } = &*self.0;
         // What must keep the order of its calls is queued here; the rest may take its time.
         match request {
-            Request::FramesSend(params, reply) => self.0.send(conn, params, reply),
-            Request::FramesFlush(params, reply) => self.0.flush(conn, params, reply),
-            Request::DicastDefine(params, reply) => self.0.dicast_define(params, reply),
-            Request::DicastSet(params, reply) => self.0.dicast_set(conn, params, reply),
-            Request::DicastUnset(params, reply) => self.0.dicast_unset(conn, params, reply),
-            Request::MarketWant(params, reply) => self.0.market_want(conn, params, reply),
+            Request::FramesSend(params, reply) => frames::send(attachments, conn, params, reply),
+            Request::FramesFlush(params, reply) => frames::flush(attachments, conn, params, reply),
+            Request::DicastDefine(params, reply) => keys::define(ctx, params, reply),
+            Request::DicastSet(params, reply) => keys::set(ctx, conn, params, reply),
+            Request::DicastUnset(params, reply) => keys::unset(ctx, conn, params, reply),
+            Request::MarketWant(params, reply) => market::want(ctx, conn, params, reply),
             request => {
-                let (inner, conn) = (Arc::clone(&self.0), Arc::clone(conn));
-                tokio::spawn(async move { inner.answer(&conn, request).await });
+                let (state, conn) = (Arc::clone(&self.0), Arc::clone(conn));
+                tokio::spawn(async move { dispatch(&state, &conn, request).await });
             }
         }
     }
 
     fn closed(&self, conn: &Arc<Conn>) {
-        self.0.end_attachments_of(conn.id);
+        self.0
+            .attachments
+            .remove_all_of(&self.0.ctx.handle, conn.id);
         let conn = conn.id;
-        self.0.handle.order(move |core| core.end_program(conn));
+        self.0.ctx.handle.order(move |core| core.end_program(conn));
     }
 
     fn notice(&self, notice: Notice) {
         match notice {
-            Notice::SlowConsumer(_) | Notice::Evicted(_) => self.0.name_slow(notice.to_string()),
-            Notice::Refused { .. } => self.0.warn(&notice.to_string()),
+            Notice::SlowConsumer(_) | Notice::Evicted(_) => {
+                self.0.ctx.report_slow_client(notice.to_string());
+            }
+            Notice::Refused { .. } => self.0.ctx.warn(&notice.to_string()),
         }
     }
 }
 
-impl Inner {
-    /// Tells of a program that was cut because it did not read, and keeps it for `doctor`.
-    fn name_slow(&self, who: String) {
-        self.warn(&who);
-        let mut slow = self.slow.lock().unwrap_or_else(PoisonError::into_inner);
-        if slow.len() >= SLOW_MAX {
-            slow.pop_front();
+/// Dispatches a request that may run concurrently with others of its connection.
+#[rustfmt::skip]
+async fn dispatch(state: &ServiceState, conn: &Arc<Conn>, request: Request) {
+    let ServiceState { ctx, attachments: atts, served, disk, stop } = state;
+    match request {
+        Request::NodeStatus(_, reply) => reply.end(status::status(ctx, disk, conn.peer.role).await),
+        Request::NodePeers(_, reply) => reply.end(node::peers(ctx).await),
+        Request::NodeEvents(params, sink) => node::events(ctx, &params, sink).await,
+        Request::NodeDoctor(_, reply) => {
+            reply.end(doctor::run(ctx, disk).await.map_err(Fault::from));
         }
-        slow.push_back((self.handle.clock().now(), who));
-    }
-
-    fn warn(&self, msg: &str) {
-        self.handle
-            .tellers()
-            .tell(Level::Warn, "ipc", msg.to_owned());
-    }
-
-    fn attachments(&self) -> MutexGuard<'_, BTreeMap<u64, Attachment>> {
-        self.attachments
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
-    async fn answer(self: Arc<Self>, conn: &Arc<Conn>, request: Request) {
-        match request {
-            Request::NodeStatus(_, reply) => reply.end(self.status(conn.peer.role).await),
-            Request::NodePeers(_, reply) => reply.end(self.peers().await),
-            Request::NodeEvents(params, sink) => self.events(&params, sink).await,
-            Request::NodeDoctor(_, reply) => reply.end(self.doctor().await.map_err(Fault::from)),
-            Request::NodeDrain(params, reply) => {
-                let limit = params.ms.map_or(Duration::MAX, Duration::from_millis);
-                self.stop.send_replace(Some(limit));
-                reply.ok(&Empty {});
-            }
-            Request::NodeLogSet(params, reply) => reply.end(self.log_set(&params)),
-            Request::NodeTraffic(params, reply) => reply.end(self.traffic(params).await),
-            Request::NodeUsage(params, reply) => reply.end(self.usage(params).await),
-            Request::NodeConfig(_, reply) => reply.end(self.config(conn.peer.role).await),
-            Request::NodeConfigCheck(_, reply) => reply.end(self.config_check().await),
-            Request::NodeReload(_, reply) => reply.end(self.reload().await),
-            Request::NodeLimitSet(params, reply) => reply.end(self.limit_set(params).await),
-            Request::AppDeploy(params, reply) => {
-                let dry_run = params.dry_run == Some(true);
-                reply.end(self.deploy(params.signed, dry_run).await);
-            }
-            Request::AppUpdate(params, reply) => {
-                let dry_run = params.dry_run == Some(true);
-                reply.end(self.deploy(params.signed, dry_run).await);
-            }
-            Request::AppRetire(params, reply) => {
-                let dry_run = params.dry_run == Some(true);
-                reply.end(self.retire(params.signed, dry_run).await);
-            }
-            Request::AppProgram(params, reply) => reply.end(self.program(params.program).await),
-            Request::AppList(params, reply) => reply.end(self.list(params).await),
-            Request::AppShow(params, reply) => reply.end(self.show(&params.app).await),
-            Request::AppAttach(params, reply) => self.attach(conn, params, reply).await,
-            Request::AppDetach(params, reply) => reply.end(self.detach(conn, params.att)),
-            Request::FramesRecv(params, sink) => self.recv(conn, &params, sink).await,
-            Request::MembershipWatch(params, sink) => self.watch(conn, params.att, sink).await,
-            Request::LeaseWatch(params, sink) => self.lease_watch(conn, params.att, sink).await,
-            Request::OverlayList(_, reply) => reply.end(self.overlays().await),
-            Request::OverlayShow(params, reply) => reply.end(self.overlay(&params.app).await),
-            Request::OverlayPrices(_, reply) => reply.end(self.prices().await),
-            Request::OverlayPriceSet(params, reply) => reply.end(self.price_set(params).await),
-            Request::DicastShow(_, reply) => reply.end(self.dicast_show().await),
-            Request::DicastView(params, reply) => reply.end(self.dicast_view(params).await),
-            Request::MarketShow(_, reply) => reply.end(self.market().await),
-            Request::MarketWatch(_, sink) => self.market_watch(sink).await,
-            Request::AppWhy(params, reply) => reply.end(self.why(params).await),
-            Request::AppLogs(params, sink) => self.logs(&params, sink).await,
-            Request::AppReport(params, reply) => reply.end(self.report(conn, params).await),
-            Request::RouteResolve(params, reply) => reply.end(self.resolve(params).await),
-            Request::RouteWatch(params, sink) => self.route_watch(params, sink).await,
-            Request::FramesSend(_, reply) => reply.err(out_of_order()),
-            Request::FramesFlush(_, reply) => reply.err(out_of_order()),
-            Request::DicastDefine(_, reply) => reply.err(out_of_order()),
-            Request::DicastSet(_, reply)
-            | Request::DicastUnset(_, reply)
-            | Request::MarketWant(_, reply) => {
-                reply.err(out_of_order());
-            }
+        Request::NodeDrain(params, reply) => {
+            let limit = params.ms.map_or(Duration::MAX, Duration::from_millis);
+            stop.send_replace(Some(limit));
+            reply.ok(&Empty {});
+        }
+        Request::NodeLogSet(params, reply) => reply.end(node::set_log_filter(ctx, &params)),
+        Request::NodeTraffic(params, reply) => reply.end(status::traffic(ctx, params).await),
+        Request::NodeUsage(params, reply) => reply.end(usage::usage(ctx, params).await),
+        Request::NodeConfig(_, reply) => reply.end(config::show(ctx, conn.peer.role).await),
+        Request::NodeConfigCheck(_, reply) => reply.end(config::check(ctx).await),
+        Request::NodeReload(_, reply) => reply.end(config::reload(ctx).await),
+        Request::NodeLimitSet(params, reply) => reply.end(config::set_limits(ctx, params).await),
+        Request::AppDeploy(params, reply) => {
+            reply.end(apps::deploy(ctx, params.signed, params.dry_run == Some(true)).await);
+        }
+        Request::AppUpdate(params, reply) => {
+            reply.end(apps::deploy(ctx, params.signed, params.dry_run == Some(true)).await);
+        }
+        Request::AppRetire(params, reply) => {
+            reply.end(apps::retire(ctx, params.signed, params.dry_run == Some(true)).await);
+        }
+        Request::AppProgram(params, reply) => reply.end(apps::program(ctx, params.program).await),
+        Request::AppList(params, reply) => reply.end(apps::list(ctx, params).await),
+        Request::AppShow(params, reply) => reply.end(apps::show(ctx, &params.app).await),
+        Request::AppAttach(params, reply) => attach::attach(ctx, atts, conn, params, reply).await,
+        Request::AppDetach(params, reply) => reply.end(attach::detach(ctx, atts, conn, params.att)),
+        Request::FramesRecv(params, sink) => frames::recv(ctx, atts, conn, &params, sink).await,
+        Request::MembershipWatch(params, sink) => {
+            members::watch(ctx, atts, conn, params.att, sink).await;
+        }
+        Request::LeaseWatch(params, sink) => leases::watch(ctx, atts, conn, params.att, sink).await,
+        Request::OverlayList(_, reply) => reply.end(overlays::list(ctx).await),
+        Request::OverlayShow(params, reply) => reply.end(overlays::show(ctx, &params.app).await),
+        Request::OverlayPrices(_, reply) => reply.end(prices::show(ctx).await),
+        Request::OverlayPriceSet(params, reply) => reply.end(prices::set(ctx, params).await),
+        Request::DicastShow(_, reply) => reply.end(dicast::show(ctx).await),
+        Request::DicastView(params, reply) => reply.end(dicast::view(ctx, params).await),
+        Request::MarketShow(_, reply) => reply.end(market::show(ctx).await),
+        Request::MarketWatch(_, sink) => market::watch(ctx, sink).await,
+        Request::AppWhy(params, reply) => reply.end(market::why(ctx, params).await),
+        Request::AppLogs(params, sink) => logs::stream(ctx, &params, sink).await,
+        Request::AppReport(params, reply) => {
+            reply.end(routes::report(ctx, atts, served, conn, params).await);
+        }
+        Request::RouteResolve(params, reply) => reply.end(routes::resolve(ctx, params).await),
+        Request::RouteWatch(params, sink) => routes::watch(ctx, params, sink).await,
+        Request::FramesSend(_, reply) => reply.err(out_of_order()),
+        Request::FramesFlush(_, reply) => reply.err(out_of_order()),
+        Request::DicastDefine(_, reply) => reply.err(out_of_order()),
+        Request::DicastSet(_, reply)
+        | Request::DicastUnset(_, reply)
+        | Request::MarketWant(_, reply) => {
+            reply.err(out_of_order());
         }
     }
 }
 
-/// `call` queues these itself; reaching `answer` is a defect, told instead of hidden.
+/// `call` queues these itself; reaching `dispatch` is a defect, told instead of hidden.
 fn out_of_order() -> Fault {
     Fault::new(Code::Internal, "the call was not queued in its order")
-}
-
-impl From<Stopped> for Fault {
-    fn from(stopped: Stopped) -> Self {
-        Self::new(Code::Unavailable, stopped.to_string()).retry_ms(1_000)
-    }
 }

@@ -11,63 +11,77 @@ use std::{
     time::Duration,
 };
 
-use libp2p::{Multiaddr, PeerId, autonat, kad, multiaddr::Protocol, relay};
-use opus_core::{NodeId, Time};
+use libp2p::{
+    Multiaddr, PeerId, autonat, core::transport::ListenerId, kad, multiaddr::Protocol, relay,
+};
+use opus_core::{NodeId, Rng, Time};
+use opus_dicast::Command;
 
-use super::{Core, place, reach::Scene, told::Level};
+pub use self::reachability::Reachability;
+use self::{circuits::Circuits, reachability::PeerBlocks};
+use super::{ctx::Ctx, event_log::Level};
 use crate::net::{
     addr::{self, Policy, Reach, block_of, ip_of, is_global, is_relayed, own_subnets, reach_of},
     datagrams::Datagrams,
 };
 
-/// Time between two looks at the own addresses and reservations.
-pub(super) const LOOK: Duration = Duration::from_secs(1);
-/// All connections are checked at most this often.
-const CHECK_PAUSE: Duration = Duration::from_secs(5);
+mod circuits;
+mod reachability;
+mod topology;
 
-/// What the connections show of the network around this node.
+/// Time between two looks at the own addresses and reservations.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// All connections are checked at most this often.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(5);
+
+/// The reachability of this node, and the addresses that it advertises.
 #[derive(Debug)]
-pub(super) struct Surroundings {
-    /// No peer is connected over a public address.
-    pub(super) is_secluded: bool,
+pub(super) struct Addresses {
+    reach: Reachability,
+    circuits: Circuits,
     /// When all connections were last checked.
     checked_at: Option<Time>,
+    /// Whether the owner's policy and limits allow new circuits for others.
+    relays_circuits: bool,
+    /// The reachability last reported to dicast.
+    reported_reachable: bool,
 }
 
-impl Default for Surroundings {
-    fn default() -> Self {
+impl Addresses {
+    pub(super) fn new(rng: Rng) -> Self {
         Self {
-            is_secluded: true,
+            reach: Reachability::default(),
+            circuits: Circuits::new(rng),
             checked_at: None,
+            relays_circuits: true,
+            reported_reachable: true,
         }
     }
-}
 
-impl Core {
     /// Follows what has changed of this node's reachability.
-    pub(super) fn look_at_addresses(&mut self) {
-        self.forget_lost_addresses();
-        self.settle_reach();
-        self.look_at_circuits();
-        let now = self.now();
-        self.behaviour().links.twins.tick(now);
+    pub(super) fn poll(&mut self, ctx: &mut Ctx) {
+        self.forget_lost_addresses(ctx);
+        self.apply_reachability(ctx);
+        self.poll_circuits(ctx);
+        let now = ctx.now();
+        ctx.behaviour().links.twins.tick(now);
     }
 
-    pub(super) fn on_autonat(&mut self, event: autonat::v1::Event) {
+    pub(super) fn on_autonat(&mut self, ctx: &mut Ctx, event: autonat::v1::Event) {
         use autonat::v1::{Event, InboundProbeEvent, OutboundProbeError, OutboundProbeEvent};
         match event {
             Event::OutboundProbe(OutboundProbeEvent::Request { peer, .. }) => {
-                self.behaviour().links.peers.expect_dial_back(peer);
+                ctx.behaviour().links.peers.expect_dial_back(peer);
             }
             Event::OutboundProbe(OutboundProbeEvent::Response { peer, address, .. }) => {
-                self.on_dialled_back(peer, Some(address));
+                self.on_dialled_back(ctx, peer, Some(address));
             }
             Event::OutboundProbe(OutboundProbeEvent::Error {
                 peer: Some(peer),
                 // Other errors say nothing about this node.
                 error: OutboundProbeError::Response(autonat::v1::ResponseError::DialError),
                 ..
-            }) => self.on_dialled_back(peer, None),
+            }) => self.on_dialled_back(ctx, peer, None),
             Event::InboundProbe(
                 InboundProbeEvent::Request { .. }
                 | InboundProbeEvent::Response { .. }
@@ -78,11 +92,11 @@ impl Core {
         }
     }
 
-    fn on_dialled_back(&mut self, server: PeerId, reached: Option<Multiaddr>) {
-        let Some(ip) = self.links.public_ip(&server) else {
+    fn on_dialled_back(&mut self, ctx: &mut Ctx, server: PeerId, reached: Option<Multiaddr>) {
+        let Some(ip) = ctx.peers.public_ip(&server) else {
             return;
         };
-        let observed = self.links.observed();
+        let observed = ctx.peers.observed();
         tracing::debug!(
             %server, ?reached, ?observed, "a server has tested whether this node is reachable"
         );
@@ -93,25 +107,170 @@ impl Core {
         }
         let most = observed.iter().max_by_key(|(_, peers)| **peers);
         let own_block = most.map(|(ip, _)| block_of(*ip));
-        let others = self.links.tester_blocks();
+        let others = ctx.peers.autonat_blocks();
         let others = others.iter().filter(|block| Some(**block) != own_block);
-        let scene = Scene {
+        let blocks = PeerBlocks {
             own_block,
             other_blocks: others.count(),
         };
-        let now = self.now();
+        let now = ctx.now();
         let reached = reached.map(addr::without_peer);
         self.reach
-            .answered(now, server, block_of(ip), reached, scene);
-        self.settle_reach();
+            .record(now, server, block_of(ip), reached, blocks);
+        self.apply_reachability(ctx);
+    }
+
+    pub(super) fn on_listening(&mut self, ctx: &mut Ctx, address: &Multiaddr, up: bool) {
+        let what = if up {
+            "listening on"
+        } else {
+            "no longer listening on"
+        };
+        let level = if is_relayed(address) {
+            Level::Debug
+        } else {
+            Level::Info
+        };
+        ctx.log.tell(level, "reach", format!("{what} {address}"));
+        if !is_relayed(address) {
+            // A cable, a radio network or a provider's address has changed: what went over the old
+            // one is dead, and what failed there may work here.
+            self.check_connections(ctx);
+            let peers = &mut ctx.behaviour().links.peers;
+            peers.book.forgive();
+            peers.hurry();
+            let has = |ip: &IpAddr| ctx.swarm.listeners().any(|at| ip_of(at) == Some(*ip));
+            if let Some(lost) = ip_of(address).filter(|ip| !up && !has(ip)) {
+                self.reach.forget(lost);
+                self.apply_reachability(ctx);
+            }
+        }
+        refresh_policy(ctx);
+        self.refresh_hint(ctx);
+    }
+
+    /// A peer does not answer: its connection may be dead. If it is the agent of this node's
+    /// cluster, others may be too.
+    pub(super) fn on_unresponsive(&mut self, ctx: &mut Ctx, peer: NodeId) {
+        let is_our_agent = ctx
+            .dicast()
+            .leaf()
+            .is_some_and(|(view, _)| view.agent.id == peer);
+        if is_our_agent {
+            self.check_connections(ctx);
+        } else {
+            let peer = opus_swarm::peer_id(&peer);
+            ctx.behaviour().links.peers.check(peer);
+        }
+    }
+
+    /// A relay accepted or renewed a reservation.
+    pub(super) fn on_reservation(&mut self, ctx: &Ctx, relay: &PeerId) {
+        self.circuits.on_renewed(ctx, relay);
+    }
+
+    /// Replaces the reservation of a closed listener, if it had one.
+    pub(super) fn on_reservation_ended(
+        &mut self,
+        ctx: &mut Ctx,
+        listener: ListenerId,
+        was_held: bool,
+    ) {
+        if self.circuits.on_listener_closed(ctx, listener, was_held) {
+            self.poll_circuits(ctx);
+        }
+    }
+
+    /// Allows or forbids new circuits for other nodes.
+    pub(super) fn allow_circuits(&mut self, ctx: &mut Ctx, allowed: bool) {
+        if std::mem::replace(&mut self.relays_circuits, allowed) != allowed {
+            self.update_server_roles(ctx);
+        }
+    }
+
+    /// Whether there are public addresses around: then private ones from hints lead elsewhere.
+    pub(super) fn refresh_seclusion(&mut self, ctx: &mut Ctx) {
+        let has_changed = ctx.peers.update_seclusion();
+        let is_secluded = ctx.peers.is_secluded();
+        ctx.book_mut().set_secluded(is_secluded);
+        if has_changed {
+            self.refresh_hint(ctx);
+        }
+    }
+
+    /// Tells the machines where this node may be reached.
+    pub(super) fn refresh_hint(&mut self, ctx: &mut Ctx) {
+        let addresses = self.advertised_addresses(ctx);
+        self.reach.is_relayed = !self.circuits.addresses(ctx).is_empty();
+        let provider = ctx.prices.in_force.provider.as_deref();
+        let hints = opus_probe::Command::Hints(topology::hints(&addresses, provider));
+        ctx.behaviour().opus.probe.command(hints);
+        let port = ctx.datagrams.as_ref().map(Datagrams::port);
+        let hint = addr::hint_of(&addresses, port);
+        if hint == ctx.hint {
+            return;
+        }
+        ctx.hint.clone_from(&hint);
+        ctx.dicast_command(Command::Hint(hint.clone()));
+        ctx.site_command(opus_site::Command::Hint(hint));
+    }
+
+    /// Tells dicast whether strangers can dial this node: only such nodes lead clusters, if there
+    /// are any. Where nobody tests it, it counts as reachable. A node with a narrow uplink does
+    /// not: the members of a cluster would fill that uplink with their connections.
+    pub(super) fn report_reachability(&mut self, ctx: &mut Ctx) {
+        let is_proven = self.reach.is_public(ctx.now()) == Some(true);
+        let is_narrow = ctx.guard.traffic().is_narrow();
+        let reachable = (is_proven || !ctx.options.autonat_client) && !is_narrow;
+        if std::mem::replace(&mut self.reported_reachable, reachable) != reachable {
+            ctx.dicast_command(Command::Reachable(reachable));
+        }
+    }
+
+    pub(super) fn restore_reach(&mut self, ctx: &mut Ctx, addresses: Vec<Multiaddr>) {
+        let now = ctx.now();
+        self.reach.restore(now, addresses);
+        self.poll(ctx);
+    }
+
+    pub(super) fn reach(&self, ctx: &Ctx) -> &'static str {
+        self.reach.summary(ctx.clock.now())
+    }
+
+    pub(super) fn addresses(&self, ctx: &Ctx) -> Vec<Multiaddr> {
+        let me = Protocol::P2p(ctx.peer_id());
+        let proven = self.proven_addresses(ctx).unwrap_or_default().into_iter();
+        let mut addresses: Vec<_> = proven
+            .map(|address| addr::without_peer(address).with(me.clone()))
+            .collect();
+        for address in listening(ctx) {
+            if !addresses.contains(&address) {
+                addresses.push(address);
+            }
+        }
+        addresses
+    }
+
+    pub(super) fn proven_addresses(&self, ctx: &Ctx) -> Option<Vec<Multiaddr>> {
+        let is_public = self.reach.is_public(ctx.clock.now())?;
+        let external = ctx.swarm.external_addresses();
+        let proven = external.filter(|at| is_public && !is_relayed(at));
+        let mut proven: Vec<Multiaddr> = proven.cloned().collect();
+        proven.sort_unstable();
+        Some(proven)
+    }
+
+    /// The relays at which this node holds or has requested a reservation.
+    pub(super) fn reserved_relays(&self) -> Vec<PeerId> {
+        self.circuits.relays()
     }
 
     /// Forgets what was proved of an IP address that no peer observes any more.
-    fn forget_lost_addresses(&mut self) {
-        let observed = self.links.observed();
+    fn forget_lost_addresses(&mut self, ctx: &Ctx) {
+        let observed = ctx.peers.observed();
         let reached: BTreeSet<IpAddr> = self.reach.reached_at().filter_map(ip_of).collect();
         for ip in reached.iter().filter(|ip| !observed.contains_key(ip)) {
-            let listens = self.swarm.listeners().any(|at| ip_of(at) == Some(*ip));
+            let listens = ctx.swarm.listeners().any(|at| ip_of(at) == Some(*ip));
             if !listens && observed.keys().any(|other| other.is_ipv4() == ip.is_ipv4()) {
                 self.reach.forget(*ip);
             }
@@ -120,36 +279,36 @@ impl Core {
 
     /// Takes the result of the tests into force: confirmed addresses, and what this node does for
     /// others.
-    fn settle_reach(&mut self) {
-        if !self.options.autonat_client {
+    fn apply_reachability(&mut self, ctx: &mut Ctx) {
+        if !ctx.options.autonat_client {
             return;
         }
-        let is_public = self.reach.is_public(self.clock.now()) == Some(true);
+        let is_public = self.reach.is_public(ctx.clock.now()) == Some(true);
         let wanted = if is_public {
-            self.public_addresses()
+            self.public_addresses(ctx)
         } else {
             BTreeSet::new()
         };
-        let direct = self.swarm.external_addresses().filter(|at| !is_relayed(at));
+        let direct = ctx.swarm.external_addresses().filter(|at| !is_relayed(at));
         let before: BTreeSet<Multiaddr> = direct.cloned().collect();
         for address in before.difference(&wanted) {
-            self.swarm.remove_external_address(address);
+            ctx.swarm.remove_external_address(address);
         }
         for address in wanted.difference(&before) {
-            self.swarm.add_external_address(address.clone());
+            ctx.swarm.add_external_address(address.clone());
         }
         if wanted != before {
-            self.serve_others();
-            self.refresh_hint();
+            self.update_server_roles(ctx);
+            self.refresh_hint(ctx);
         }
-        self.tell_tree_reach();
+        self.report_reachability(ctx);
     }
 
     /// Where strangers can dial this node: its listeners' ports, at each IP address at which a
     /// server has reached one of them.
-    fn public_addresses(&self) -> BTreeSet<Multiaddr> {
+    fn public_addresses(&self, ctx: &Ctx) -> BTreeSet<Multiaddr> {
         let reached: BTreeSet<IpAddr> = self.reach.reached_at().filter_map(ip_of).collect();
-        let listeners = self.swarm.listeners().filter(|at| !is_relayed(at));
+        let listeners = ctx.swarm.listeners().filter(|at| !is_relayed(at));
         let listeners: Vec<&Multiaddr> = listeners
             .filter(|at| reach_of(at) != Some(Reach::Loopback))
             .collect();
@@ -168,14 +327,14 @@ impl Core {
     }
 
     /// Relays circuits and keeps records for others, or ceases to.
-    pub(super) fn serve_others(&mut self) {
-        if !self.options.autonat_client {
+    fn update_server_roles(&mut self, ctx: &mut Ctx) {
+        if !ctx.options.autonat_client {
             return;
         }
-        let is_public = self.reach.is_public(self.clock.now()) == Some(true);
-        let relays = is_public && self.limited.relays_circuits;
-        let decides = self.options.kademlia == Some(None);
-        let reach = &mut self.swarm.behaviour_mut().reach;
+        let is_public = self.reach.is_public(ctx.clock.now()) == Some(true);
+        let relays = is_public && self.relays_circuits;
+        let decides = ctx.options.kademlia == Some(None);
+        let reach = &mut ctx.swarm.behaviour_mut().reach;
         if let Some(relay) = reach.relay_server.as_mut() {
             relay.set_status(Some(if relays {
                 relay::Status::Enable
@@ -192,103 +351,29 @@ impl Core {
         }
     }
 
-    pub(super) fn on_listening(&mut self, address: &Multiaddr, up: bool) {
-        let what = if up {
-            "listening on"
-        } else {
-            "no longer listening on"
-        };
-        let level = if is_relayed(address) {
-            Level::Debug
-        } else {
-            Level::Info
-        };
-        self.tellers
-            .tell(level, "reach", format!("{what} {address}"));
-        if !is_relayed(address) {
-            // A cable, a radio network or a provider's address has changed: what went over the old
-            // one is dead, and what failed there may work here.
-            self.check_connections();
-            let peers = &mut self.behaviour().links.peers;
-            peers.book.forgive();
-            peers.hurry();
-            let has = |ip: &IpAddr| self.swarm.listeners().any(|at| ip_of(at) == Some(*ip));
-            if let Some(lost) = ip_of(address).filter(|ip| !up && !has(ip)) {
-                self.reach.forget(lost);
-                self.settle_reach();
-            }
-        }
-        self.refresh_policy();
-        self.refresh_hint();
-    }
-
-    /// A peer does not answer: its connection may be dead. If it is the agent of this node's
-    /// cluster, others may be too.
-    pub(super) fn on_unresponsive(&mut self, peer: NodeId) {
-        let leads_us = self
-            .dicast()
-            .leaf()
-            .is_some_and(|(view, _)| view.agent.id == peer);
-        if leads_us {
-            self.check_connections();
-        } else {
-            let peer = opus_swarm::peer_id(&peer);
-            self.behaviour().links.peers.check(peer);
-        }
-    }
-
-    fn check_connections(&mut self) {
-        let now = self.now();
+    fn check_connections(&mut self, ctx: &mut Ctx) {
+        let now = ctx.now();
         if self
-            .around
             .checked_at
-            .is_none_or(|at| now - at >= CHECK_PAUSE)
+            .is_none_or(|at| now - at >= CHECK_INTERVAL_MIN)
         {
-            self.around.checked_at = Some(now);
-            self.behaviour().links.peers.check_all();
-        }
-    }
-
-    /// A node whose listeners are all on loopback speaks to loopback only; a home node to its own
-    /// subnets. Written policies stay.
-    fn refresh_policy(&mut self) {
-        let listeners = self.swarm.listeners().filter(|at| !is_relayed(at));
-        let listening: Vec<&Multiaddr> = listeners.collect();
-        let loopback = |address: &&Multiaddr| reach_of(address) == Some(Reach::Loopback);
-        let policy = match self.guard.policy() {
-            Policy::Any => return,
-            _ if !listening.is_empty() && listening.iter().all(loopback) => Policy::LoopbackOnly,
-            _ if self.options.home => Policy::GlobalAndOwn(own_subnets()),
-            Policy::LoopbackOnly | Policy::GlobalAndOwn(_) | Policy::GlobalOnly => {
-                Policy::GlobalOnly
-            }
-        };
-        self.guard.set_policy(policy.clone());
-        self.behaviour().links.peers.book.set_policy(policy);
-    }
-
-    /// Whether there are public addresses around: then private ones from hints lead elsewhere.
-    pub(super) fn refresh_seclusion(&mut self) {
-        let is_secluded = self.links.public_ips().next().is_none();
-        let book = &mut self.behaviour().links.peers.book;
-        book.set_secluded(is_secluded);
-        if std::mem::replace(&mut self.around.is_secluded, is_secluded) != is_secluded {
-            self.refresh_hint();
+            self.checked_at = Some(now);
+            ctx.behaviour().links.peers.check_all();
         }
     }
 
     /// Where others can dial this node, the best first. Listeners only if nothing better is known,
     /// and private ones only where all nodes share the network.
-    fn told_addresses(&self) -> Vec<Multiaddr> {
-        let external = self.swarm.external_addresses().filter(|at| !is_relayed(at));
+    fn advertised_addresses(&self, ctx: &Ctx) -> Vec<Multiaddr> {
+        let external = ctx.swarm.external_addresses().filter(|at| !is_relayed(at));
         let mut addresses: Vec<Multiaddr> = external.cloned().collect();
         addresses.sort_by_key(|at| (ip_of(at).map(|ip| ip.is_ipv6()), at.clone()));
-        addresses.extend(self.circuit_addresses());
+        addresses.extend(self.circuits.addresses(ctx));
         if addresses.is_empty() {
-            let judged = self.guard.policy() != Policy::Any && !self.around.is_secluded;
-            let listeners = self.swarm.listeners().filter(|at| !is_relayed(at));
-            let told = listeners.filter(|at| !judged || is_global(at));
-            addresses.extend(told.cloned());
+            let public_only = ctx.guard.policy() != Policy::Any && !ctx.peers.is_secluded();
+            let listeners = ctx.swarm.listeners().filter(|at| !is_relayed(at));
+            let advertised = listeners.filter(|at| !public_only || is_global(at));
+            addresses.extend(advertised.cloned());
             addresses.sort_by_key(|address| match reach_of(address) {
                 Some(Reach::Global) => 0,
                 Some(Reach::Private) => 1,
@@ -299,71 +384,39 @@ impl Core {
         addresses
     }
 
-    /// Tells the machines where this node may be reached.
-    pub(super) fn refresh_hint(&mut self) {
-        let addresses = self.told_addresses();
-        self.reach.is_relayed = !self.circuit_addresses().is_empty();
-        let provider = self.prices.in_force.provider.as_deref();
-        let hints = opus_probe::Command::Hints(place::hints(&addresses, provider));
-        self.behaviour().opus.probe.command(hints);
-        let port = self.datagrams.as_ref().map(Datagrams::port);
-        let hint = addr::hint_of(&addresses, port);
-        if hint == self.tree.hint {
+    fn poll_circuits(&mut self, ctx: &mut Ctx) {
+        if !ctx.options.relay_client || ctx.draining {
             return;
         }
-        self.tell_tree_hint(hint.clone());
-        self.behaviour()
-            .opus
-            .site
-            .command(opus_site::Command::Hint(hint));
-    }
-
-    /// Where this node listens, each address ending in `/p2p/ID`.
-    pub fn listening(&self) -> Vec<Multiaddr> {
-        let me = self.peer_id();
-        let full =
-            |address: &Multiaddr| addr::without_peer(address.clone()).with(Protocol::P2p(me));
-        self.swarm.listeners().map(full).collect()
-    }
-
-    /// Where others may reach this node, each address ending in `/p2p/ID`: first where strangers
-    /// have dialled it, then its listeners.
-    pub fn addresses(&self) -> Vec<Multiaddr> {
-        let me = Protocol::P2p(self.peer_id());
-        let proven = self.proven_addresses().unwrap_or_default().into_iter();
-        let mut addresses: Vec<_> = proven
-            .map(|address| addr::without_peer(address).with(me.clone()))
-            .collect();
-        for address in self.listening() {
-            if !addresses.contains(&address) {
-                addresses.push(address);
-            }
+        let now = ctx.now();
+        if self.circuits.expire(ctx, now) {
+            self.refresh_hint(ctx);
         }
-        addresses
+        let is_public = self.reach.is_public(now);
+        self.circuits.reserve(ctx, now, is_public);
     }
+}
 
-    /// `yes`, `no`, `relayed` or `unknown`.
-    pub fn reach(&self) -> &'static str {
-        self.reach.word(self.clock.now())
-    }
+pub(super) fn listening(ctx: &Ctx) -> Vec<Multiaddr> {
+    let me = ctx.peer_id();
+    let full = |address: &Multiaddr| addr::without_peer(address.clone()).with(Protocol::P2p(me));
+    ctx.swarm.listeners().map(full).collect()
+}
 
-    /// Addresses at which strangers can dial this node, for its next start; `None` until that is
-    /// known.
-    pub fn proven_addresses(&self) -> Option<Vec<Multiaddr>> {
-        let is_public = self.reach.is_public(self.clock.now())?;
-        let external = self.swarm.external_addresses();
-        let proven = external.filter(|at| is_public && !is_relayed(at));
-        let mut proven: Vec<Multiaddr> = proven.cloned().collect();
-        proven.sort_unstable();
-        Some(proven)
-    }
-
-    /// What [`Core::proven_addresses`] said a few minutes ago, in the last run of this node.
-    pub fn restore_reach(&mut self, addresses: Vec<Multiaddr>) {
-        let now = self.now();
-        self.reach.restore(now, addresses);
-        self.look_at_addresses();
-    }
+/// A node whose listeners are all on loopback speaks to loopback only; a home node to its own
+/// subnets. Written policies stay.
+fn refresh_policy(ctx: &mut Ctx) {
+    let listeners = ctx.swarm.listeners().filter(|at| !is_relayed(at));
+    let listening: Vec<&Multiaddr> = listeners.collect();
+    let loopback = |address: &&Multiaddr| reach_of(address) == Some(Reach::Loopback);
+    let policy = match ctx.guard.policy() {
+        Policy::Any => return,
+        _ if !listening.is_empty() && listening.iter().all(loopback) => Policy::LoopbackOnly,
+        _ if ctx.options.home => Policy::GlobalAndOwn(own_subnets()),
+        Policy::LoopbackOnly | Policy::GlobalAndOwn(_) | Policy::GlobalOnly => Policy::GlobalOnly,
+    };
+    ctx.guard.set_policy(policy.clone());
+    ctx.book_mut().set_policy(policy);
 }
 
 /// Whether `ip` is an address of this node: two peers observe it, or one if no more observe any

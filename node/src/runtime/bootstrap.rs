@@ -4,12 +4,11 @@ use std::error::Error;
 
 use libp2p::{Multiaddr, PeerId, swarm::DialError};
 
-use super::Core;
 use crate::net::addr::without_peer;
 
 /// The newest failure of a dial to a configured bootstrap address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Failure {
+pub(super) enum BootstrapFailure {
     /// No connection was established.
     Unreachable {
         address: Multiaddr,
@@ -25,53 +24,13 @@ pub(super) enum Failure {
     Network { address: Multiaddr, theirs: String },
 }
 
-impl Core {
-    /// Cause and remedy of a node without peers.
-    pub fn why_alone(&self) -> (String, String) {
-        if !self.links.is_empty() {
-            let cause = "peers are connected, but this node has not joined their tree yet";
-            let fix = "wait a minute; if it stays so, restart the node";
-            return (cause.to_owned(), fix.to_owned());
-        }
-        let Some(failure) = &self.vigil.bootstrap_failure else {
-            let cause = "no peer is connected; the bootstrap addresses were not dialled yet";
-            return (cause.to_owned(), "wait for some seconds".to_owned());
-        };
-        failure.explain(&self.options.network, self.peer_id())
-    }
-
-    /// A dial failed, perhaps one to a bootstrap address.
-    pub(super) fn on_dial_failed(&mut self, error: &DialError) {
-        let failure = Failure::of(error).filter(|failure| self.is_bootstrap(failure.address()));
-        if failure.is_some() {
-            self.vigil.bootstrap_failure = failure;
-        }
-    }
-
-    /// A peer at `address` belongs to another network, which identify calls `theirs`.
-    pub(super) fn on_other_network(&mut self, address: Option<Multiaddr>, theirs: &str) {
-        let Some(address) = address.filter(|address| self.is_bootstrap(address)) else {
-            return;
-        };
-        let name = theirs.strip_prefix("/opus/").unwrap_or(theirs);
-        let theirs = name.strip_suffix("/1").unwrap_or(name).to_owned();
-        self.vigil.bootstrap_failure = Some(Failure::Network { address, theirs });
-    }
-
-    fn is_bootstrap(&self, address: &Multiaddr) -> bool {
-        let address = without_peer(address.clone());
-        let mut written = self.options.bootstrap.iter().cloned();
-        written.any(|written| without_peer(written) == address)
-    }
-}
-
-impl Failure {
+impl BootstrapFailure {
     /// `None`: the error says nothing about the far end.
     #[expect(
         clippy::wildcard_enum_match_arm,
         reason = "all other errors are decisions of this node"
     )]
-    fn of(error: &DialError) -> Option<Self> {
+    pub(super) fn of(error: &DialError) -> Option<Self> {
         match error {
             DialError::WrongPeerId { obtained, address } => Some(Self::Identity {
                 address: address.clone(),
@@ -88,7 +47,7 @@ impl Failure {
         }
     }
 
-    const fn address(&self) -> &Multiaddr {
+    pub(super) const fn address(&self) -> &Multiaddr {
         match self {
             Self::Unreachable { address, .. }
             | Self::Identity { address, .. }
@@ -96,7 +55,7 @@ impl Failure {
         }
     }
 
-    fn explain(&self, network: &str, me: PeerId) -> (String, String) {
+    pub(super) fn explain(&self, network: &str, me: PeerId) -> (String, String) {
         let at = without_peer(self.address().clone());
         match self {
             Self::Unreachable { why, .. } => (
@@ -168,24 +127,25 @@ mod tests {
             },
         ];
         let me = PeerId::random();
-        let explain = |failure: &Failure| failure.explain("lab", me).0;
-        let [closed, identity] = errors.map(|error| explain(&Failure::of(&error).unwrap()));
+        let explain = |failure: &BootstrapFailure| failure.explain("lab", me).0;
+        let [closed, identity] =
+            errors.map(|error| explain(&BootstrapFailure::of(&error).unwrap()));
         assert!(
             closed.contains("does not answer (connection refused)"),
             "{closed}"
         );
         assert!(identity.contains("another identity"), "{identity}");
         let theirs = "main".to_owned();
-        let own = Failure::Identity {
+        let own = BootstrapFailure::Identity {
             address: address.clone(),
             obtained: me,
         };
         assert!(explain(&own).contains("leads to this node itself"));
-        let cause = explain(&Failure::Network { address, theirs });
+        let cause = explain(&BootstrapFailure::Network { address, theirs });
         assert!(
             cause.contains("network \"main\", and this node to \"lab\""),
             "{cause}"
         );
-        assert_eq!(Failure::of(&DialError::Aborted), None);
+        assert_eq!(BootstrapFailure::of(&DialError::Aborted), None);
     }
 }

@@ -6,11 +6,11 @@ use opus_core::NodeId;
 use opus_swarm::Clock;
 use tokio::sync::{mpsc, oneshot};
 
-use super::{Core, told::Tellers};
+use super::{event_log::Tellers, state::Core};
 use crate::{data::Data, traffic::Traffic};
 
 /// A question for the loop: runs between two events, with the loop's state at hand.
-pub(super) type Ask = Box<dyn FnOnce(&mut Core) + Send>;
+pub(super) type LoopRequest = Box<dyn FnOnce(&mut Core) + Send>;
 
 /// The node stopped before it could answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -19,7 +19,7 @@ pub struct Stopped;
 
 /// A place in the loop's queue, behind all that was put there before.
 #[derive(Debug)]
-pub struct Place<'a>(mpsc::Permit<'a, Ask>);
+pub struct Place<'a>(mpsc::Permit<'a, LoopRequest>);
 
 impl Place<'_> {
     /// Runs `order` in the loop when its turn comes.
@@ -31,7 +31,7 @@ impl Place<'_> {
 /// A running node. Cheap to clone; the node stops when the last one is dropped.
 #[derive(Clone, Debug)]
 pub struct Handle {
-    asks: mpsc::Sender<Ask>,
+    requests: mpsc::Sender<LoopRequest>,
     data: Arc<Data>,
     me: NodeId,
     clock: Clock,
@@ -40,14 +40,14 @@ pub struct Handle {
 
 impl Handle {
     pub(super) fn new(
-        asks: mpsc::Sender<Ask>,
+        requests: mpsc::Sender<LoopRequest>,
         data: Arc<Data>,
         me: NodeId,
         clock: Clock,
         tellers: Tellers,
     ) -> Self {
         Self {
-            asks,
+            requests,
             data,
             me,
             clock,
@@ -55,32 +55,32 @@ impl Handle {
         }
     }
 
-    /// Runs `question` in the loop and gives its answer.
+    /// Runs `request` in the loop and gives its answer.
     pub async fn ask<T: Send + 'static>(
         &self,
-        question: impl FnOnce(&mut Core) -> T + Send + 'static,
+        request: impl FnOnce(&mut Core) -> T + Send + 'static,
     ) -> Result<T, Stopped> {
         let (reply, answer) = oneshot::channel();
-        let ask: Ask = Box::new(move |core| {
+        let ask: LoopRequest = Box::new(move |core| {
             // The asker may have given up meanwhile; then nobody wants the answer.
-            drop(reply.send(question(core)));
+            drop(reply.send(request(core)));
         });
-        self.asks.send(ask).await.map_err(|_| Stopped)?;
+        self.requests.send(ask).await.map_err(|_| Stopped)?;
         answer.await.map_err(|_| Stopped)
     }
 
     /// Runs `order` in the loop, later; for use where nothing can wait. An order that finds the
     /// queue full is handed to a task of its own.
     pub fn order(&self, order: impl FnOnce(&mut Core) + Send + 'static) {
-        if let Err(mpsc::error::TrySendError::Full(ask)) = self.asks.try_send(Box::new(order)) {
-            let asks = self.asks.clone();
-            tokio::spawn(async move { drop(asks.send(ask).await) });
+        if let Err(mpsc::error::TrySendError::Full(ask)) = self.requests.try_send(Box::new(order)) {
+            let requests = self.requests.clone();
+            tokio::spawn(async move { drop(requests.send(ask).await) });
         }
     }
 
     /// A place in the queue, for what must keep its order; `None` if it is full.
     pub fn place(&self) -> Result<Option<Place<'_>>, Stopped> {
-        match self.asks.try_reserve() {
+        match self.requests.try_reserve() {
             Ok(permit) => Ok(Some(Place(permit))),
             Err(mpsc::error::TrySendError::Full(())) => Ok(None),
             Err(mpsc::error::TrySendError::Closed(())) => Err(Stopped),

@@ -3,24 +3,25 @@
 
 use std::time::Duration;
 
+use libp2p::{Multiaddr, swarm::DialError};
 use opus_core::Time;
 use opus_dicast::{Scope, aggregate::KeyId};
 
-use super::{Core, Level, bootstrap::Failure};
-use crate::net::twins;
+use super::{bootstrap::BootstrapFailure, ctx::Ctx, event_log::Level};
+use crate::net::{addr::without_peer, twins};
 
 /// A state that lasts shorter is part of a normal start, or of a recovery.
-const PATIENCE: Duration = Duration::from_secs(30);
+const GRACE_PERIOD: Duration = Duration::from_secs(30);
 /// A network that misses more than one in so many of its nodes may be split.
-const MISSING_SHARE: u64 = 20;
+const MISSING_DIVISOR: u64 = 20;
 
 /// Since when something has been wrong.
 #[derive(Debug, Default)]
-pub(super) struct Vigil {
+pub(super) struct Health {
     /// Whether a peer has been connected since the start.
     joined: bool,
     /// Why the last dial of a bootstrap address failed.
-    pub(super) bootstrap_failure: Option<Failure>,
+    bootstrap_failure: Option<BootstrapFailure>,
     /// When a neighbour last proved that this identity runs twice.
     twin: Option<Time>,
     outside: Option<Time>,
@@ -39,67 +40,104 @@ pub enum Ailment {
     Missing(u64, u64),
 }
 
-impl Core {
+impl Health {
     /// Notes how it stands. To be called about once a second.
-    pub(super) fn look_at_health(&mut self) {
-        let now = self.now();
-        let members = self.dicast().view(now, KeyId::MEMBERS, Scope::Root);
+    pub(super) fn poll(&mut self, ctx: &Ctx) {
+        let now = ctx.now();
+        let members = ctx.dicast().view(now, KeyId::MEMBERS, Scope::Root);
         let (count, missing) = members.map_or((0, 0), |it| (it.count, it.missing_max));
-        let outside = !self.is_seated();
-        let alone = self.links.is_empty() || count <= 1;
-        let vigil = &mut self.vigil;
-        vigil.joined |= !self.links.is_empty();
-        let since = |before: Option<Time>, is_so: bool| is_so.then(|| before.unwrap_or(now));
-        vigil.outside = since(vigil.outside, outside);
-        vigil.alone = since(vigil.alone, alone);
-        let before = vigil.missing.map(|(at, ..)| at);
+        let outside = !ctx.is_seated();
+        let alone = ctx.peers.is_empty() || count <= 1;
+        self.joined |= !ctx.peers.is_empty();
+        let since = |before: Option<Time>, holds: bool| holds.then(|| before.unwrap_or(now));
+        self.outside = since(self.outside, outside);
+        self.alone = since(self.alone, alone);
+        let before = self.missing.map(|(at, ..)| at);
         let all = count + missing;
-        let is_split = missing > 0 && missing * MISSING_SHARE >= all;
-        vigil.missing = since(before, is_split).map(|at| (at, missing, all));
+        let is_split = missing > 0 && missing * MISSING_DIVISOR >= all;
+        self.missing = since(before, is_split).map(|at| (at, missing, all));
     }
 
-    pub(super) fn on_twins(&mut self, event: twins::Event) {
+    pub(super) fn on_twins(&mut self, ctx: &Ctx, event: twins::Event) {
         match event {
             twins::Event::Own => {
-                let is_known = self.twin().is_some();
-                self.vigil.twin = Some(self.now());
-                if let Some((cause, fix)) = self.twin().filter(|_| !is_known) {
-                    self.tellers
-                        .tell(Level::Warn, "life", format!("{cause}; {fix}"));
+                let is_known = self.twin(ctx).is_some();
+                self.twin = Some(ctx.now());
+                if let Some((cause, fix)) = self.twin(ctx).filter(|_| !is_known) {
+                    ctx.log.tell(Level::Warn, "life", format!("{cause}; {fix}"));
                 }
             }
             twins::Event::Peer(peer) => {
                 let msg = format!("the identity of peer {peer} runs twice");
-                self.tellers.tell(Level::Info, "peer", msg);
+                ctx.log.tell(Level::Info, "peer", msg);
             }
         }
     }
 
-    /// Cause and remedy, while neighbours report another process with this node's identity.
-    pub fn twin(&self) -> Option<(&'static str, &'static str)> {
-        let is_recent = self.now() - self.vigil.twin? < 2 * twins::REPEAT;
+    /// A dial failed, perhaps one to a bootstrap address.
+    pub(super) fn on_dial_failed(&mut self, ctx: &Ctx, error: &DialError) {
+        let failure =
+            BootstrapFailure::of(error).filter(|failure| is_bootstrap(ctx, failure.address()));
+        if failure.is_some() {
+            self.bootstrap_failure = failure;
+        }
+    }
+
+    /// A peer at `address` belongs to another network, which identify calls `theirs`.
+    pub(super) fn on_other_network(&mut self, ctx: &Ctx, address: Option<Multiaddr>, theirs: &str) {
+        let Some(address) = address.filter(|address| is_bootstrap(ctx, address)) else {
+            return;
+        };
+        let name = theirs.strip_prefix("/opus/").unwrap_or(theirs);
+        let theirs = name.strip_suffix("/1").unwrap_or(name).to_owned();
+        self.bootstrap_failure = Some(BootstrapFailure::Network { address, theirs });
+    }
+
+    /// Forgets the last failure, because the bootstrap addresses have changed.
+    pub(super) fn forget_bootstrap_failure(&mut self) {
+        self.bootstrap_failure = None;
+    }
+
+    pub(super) fn twin(&self, ctx: &Ctx) -> Option<(&'static str, &'static str)> {
+        let is_recent = ctx.now() - self.twin? < 2 * twins::REPEAT;
         is_recent.then_some((
             "this identity runs twice: another node has a copy of identity.key",
             "on the copy, stop the node, delete identity.key from its data directory, and start it",
         ))
     }
 
-    /// What has been wrong for long enough to be told. A bootstrap address that fails at the start
-    /// is told at once: most likely it is wrong.
-    pub fn ailment(&self) -> Option<Ailment> {
-        let now = self.now();
-        if !self.vigil.joined && self.vigil.bootstrap_failure.is_some() {
+    pub(super) fn ailment(&self, ctx: &Ctx) -> Option<Ailment> {
+        let now = ctx.now();
+        if !self.joined && self.bootstrap_failure.is_some() {
             return Some(Ailment::Alone);
         }
-        let lasts = |since: Option<Time>| since.is_some_and(|at| now - at >= PATIENCE);
-        let vigil = &self.vigil;
-        if lasts(vigil.alone) {
+        let lasts = |since: Option<Time>| since.is_some_and(|at| now - at >= GRACE_PERIOD);
+        if lasts(self.alone) {
             Some(Ailment::Alone)
-        } else if lasts(vigil.outside) {
+        } else if lasts(self.outside) {
             Some(Ailment::Outside)
         } else {
-            let (since, missing, all) = vigil.missing?;
+            let (since, missing, all) = self.missing?;
             lasts(Some(since)).then_some(Ailment::Missing(missing, all))
         }
     }
+
+    pub(super) fn why_alone(&self, ctx: &Ctx) -> (String, String) {
+        if !ctx.peers.is_empty() {
+            let cause = "peers are connected, but this node has not joined their tree yet";
+            let fix = "wait a minute; if it stays so, restart the node";
+            return (cause.to_owned(), fix.to_owned());
+        }
+        let Some(failure) = &self.bootstrap_failure else {
+            let cause = "no peer is connected; the bootstrap addresses were not dialled yet";
+            return (cause.to_owned(), "wait for some seconds".to_owned());
+        };
+        failure.explain(&ctx.options.network, ctx.peer_id())
+    }
+}
+
+fn is_bootstrap(ctx: &Ctx, address: &Multiaddr) -> bool {
+    let address = without_peer(address.clone());
+    let mut written = ctx.options.bootstrap.iter().cloned();
+    written.any(|written| without_peer(written) == address)
 }

@@ -6,8 +6,6 @@ use opus_core::{OverlayId, Time};
 use opus_market::{Money, lease::Lease};
 use tokio::sync::broadcast;
 
-use super::Core;
-
 /// News that a listener may lag behind. Overflow: it hears again what there is.
 const LAG_MAX: usize = 64;
 
@@ -52,9 +50,9 @@ pub enum Ends {
 #[derive(Debug)]
 pub(super) struct Leases {
     /// By number: at most one a slot.
-    by: BTreeMap<u64, Lease>,
+    by_id: BTreeMap<u64, Lease>,
     /// Of these, slots that end soon: how many, when, and why.
-    leaving: BTreeMap<u64, Vec<(u32, Time, Ends)>>,
+    draining: BTreeMap<u64, Vec<(u32, Time, Ends)>>,
     news: broadcast::Sender<LeaseNews>,
 }
 
@@ -62,8 +60,8 @@ impl Default for Leases {
     fn default() -> Self {
         let (news, _) = broadcast::channel(LAG_MAX);
         Self {
-            by: BTreeMap::new(),
-            leaving: BTreeMap::new(),
+            by_id: BTreeMap::new(),
+            draining: BTreeMap::new(),
             news,
         }
     }
@@ -81,76 +79,68 @@ fn news(lease: &Lease, slots: u32, stands: Stands) -> LeaseNews {
 
 impl Leases {
     pub(super) fn all(&self) -> impl Iterator<Item = &Lease> {
-        self.by.values()
+        self.by_id.values()
     }
 
     /// Nobody may listen: that is no error.
-    fn tell(&self, lease: &Lease, slots: u32, stands: Stands) {
+    fn publish(&self, lease: &Lease, slots: u32, stands: Stands) {
         drop(self.news.send(news(lease, slots, stands)));
     }
 
     /// It was signed. `true`: it is new.
-    pub(super) fn signed(&mut self, lease: Lease) -> bool {
-        let before = self.by.insert(lease.id, lease);
+    pub(super) fn on_signed(&mut self, lease: Lease) -> bool {
+        let before = self.by_id.insert(lease.id, lease);
         if before.is_some_and(|before| before.slots < lease.slots) {
             // Who was to lose slots keeps them rather than to get others.
-            self.leaving.remove(&lease.id);
+            self.draining.remove(&lease.id);
         }
         if before.is_none_or(|before| before.slots != lease.slots) {
-            self.tell(&lease, lease.slots.0, Stands::Active);
+            self.publish(&lease, lease.slots.0, Stands::Active);
         }
         before.is_none()
     }
 
     /// So many of its slots end `after` this; the others stay.
-    pub(super) fn drains(
+    pub(super) fn on_notice(
         &mut self,
         now: Time,
         id: u64,
         slots: u32,
         (after, why): (Duration, Ends),
     ) {
-        let Some(lease) = self.by.get_mut(&id) else {
+        let Some(lease) = self.by_id.get_mut(&id) else {
             return;
         };
-        let leaving = self.leaving.entry(id).or_default();
-        leaving.retain(|(_, end, _)| *end > now);
-        leaving.push((slots, now + after, why));
+        let draining = self.draining.entry(id).or_default();
+        draining.retain(|(_, end, _)| *end > now);
+        draining.push((slots, now + after, why));
         lease.slots.0 = lease.slots.0.saturating_sub(slots);
         let lease = *lease;
-        self.tell(&lease, slots, Stands::Draining(after, why));
+        self.publish(&lease, slots, Stands::Draining(after, why));
         if lease.slots.0 > 0 {
-            self.tell(&lease, lease.slots.0, Stands::Active);
+            self.publish(&lease, lease.slots.0, Stands::Active);
         }
     }
 
-    pub(super) fn ended(&mut self, id: u64) {
-        self.leaving.remove(&id);
-        if let Some(lease) = self.by.remove(&id) {
-            self.tell(&lease, 0, Stands::Ended);
+    pub(super) fn on_ended(&mut self, id: u64) {
+        self.draining.remove(&id);
+        if let Some(lease) = self.by_id.remove(&id) {
+            self.publish(&lease, 0, Stands::Ended);
         }
-    }
-}
-
-impl Core {
-    /// Leases of this node's slots.
-    pub fn leases(&self) -> impl Iterator<Item = &Lease> {
-        self.market.leases.all()
     }
 
     /// Slots of this node that an application has.
-    pub fn slots_of(&self, app: OverlayId) -> u32 {
-        let leases = self.leases().filter(|lease| lease.pair.app == app);
+    pub(super) fn slots_of(&self, app: OverlayId) -> u32 {
+        let leases = self.all().filter(|lease| lease.pair.app == app);
         leases.map(|lease| lease.slots.0).sum()
     }
 
     /// What an application has here now, and what of it ends soon.
-    pub fn leases_of(&self, app: OverlayId) -> Vec<LeaseNews> {
-        let now = self.now();
+    pub(super) fn of_app(&self, now: Time, app: OverlayId) -> Vec<LeaseNews> {
         let mut all = Vec::new();
-        for lease in self.leases().filter(|lease| lease.pair.app == app) {
-            let leaving = self.market.leases.leaving.get(&lease.id);
-            for &(slots, end, why) in leaving.into_iter().flatten() {
+        for lease in self.all().filter(|lease| lease.pair.app == app) {
+            let draining = self.draining.get(&lease.id);
+            for &(slots, end, why) in draining.into_iter().flatten() {
                 if end > now {
                     all.push(news(lease, slots, Stands::Draining(end.since(now), why)));
                 }
@@ -163,7 +153,7 @@ impl Core {
     }
 
     /// Hears of each change from now on, of all applications.
-    pub fn watch_leases(&self) -> broadcast::Receiver<LeaseNews> {
-        self.market.leases.news.subscribe()
+    pub(super) fn subscribe(&self) -> broadcast::Receiver<LeaseNews> {
+        self.news.subscribe()
     }
 }

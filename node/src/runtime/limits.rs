@@ -9,10 +9,10 @@ use libp2p::{Multiaddr, core::transport::ListenerId};
 use opus_apps::AppRef;
 use opus_core::{OverlayId, Time};
 use opus_relay::FlowId;
-use opus_site::{Carry, Duty, Lending, Restraint, Role};
+use opus_site::{Duty, Lending};
 use opus_swarm::meter::{Direction, Totals, Zone};
 
-use super::{Core, Level};
+use super::{ctx::Ctx, event_log::Level};
 use crate::{
     net::addr::{Reach, reach_of},
     traffic::{Activity, AppTable, Tally, Why},
@@ -46,14 +46,12 @@ pub struct Permits {
 
 /// See the module.
 #[derive(Debug)]
-pub(super) struct Limited {
+pub(super) struct LimitState {
     activity: Activity,
     /// Frames that each flow had dropped at the last collection.
     dropped: BTreeMap<FlowId, u64>,
     /// The configured listeners. They have no id while the node is offline.
     listeners: Vec<(Multiaddr, Option<ListenerId>)>,
-    /// Whether the owner's policy and limits allow new circuits for others.
-    pub(super) relays_circuits: bool,
     programs_may_send: bool,
     /// Overlays whose attachments the month has ended. Bounded by those that had attachments.
     cut_off: BTreeSet<OverlayId>,
@@ -62,169 +60,114 @@ pub(super) struct Limited {
     slowed_logged: Option<Time>,
 }
 
-impl Limited {
+impl LimitState {
     pub(super) fn new(listeners: Vec<(Multiaddr, Option<ListenerId>)>) -> Self {
         Self {
             activity: Activity::default(),
             dropped: BTreeMap::new(),
             listeners,
-            relays_circuits: true,
             programs_may_send: true,
             cut_off: BTreeSet::new(),
             last_tick: (Time::ZERO, Totals::default()),
             slowed_logged: None,
         }
     }
-}
 
-impl Core {
-    /// Puts `permits` in force. Call it about once a second, and after each change.
-    pub fn obey(&mut self, permits: Permits) {
-        let lending = self.with_upload(permits.lending);
-        let is_open = lending.carry == Carry::All;
-        let continues = is_open && lending.restraint < Restraint::Shed;
-        let accepts = is_open && lending.restraint == Restraint::None;
-        self.guard.traffic().refuse_circuits(!continues);
-        if std::mem::replace(&mut self.limited.relays_circuits, accepts) != accepts {
-            self.serve_others();
+    /// Sets whether the month has budget for the traffic of local programs.
+    pub(super) fn allow_programs(&mut self, allowed: bool) {
+        self.programs_may_send = allowed;
+        if allowed {
+            self.cut_off.clear();
         }
-        self.limited.programs_may_send = permits.programs_may_send;
-        if permits.programs_may_send {
-            self.limited.cut_off.clear();
-        } else {
-            self.end_metered_sinks();
-        }
-        self.data.set_ring_bytes(permits.ring_bytes);
-        let behaviour = self.behaviour();
-        behaviour
-            .opus
-            .fetch
-            .command(opus_fetch::Command::PassOn(accepts));
-        behaviour
-            .links
-            .addresses
-            .accept(permits.accepts_connections);
-        if self.guard.traffic().is_offline() {
-            self.go_offline();
-        } else {
-            self.resume_listening();
-        }
-        self.tell_tree_reach();
-        self.lend(lending);
     }
 
-    /// Whether the month has ended the attachments of `app`. A new one would only make its parent
-    /// send another window.
-    pub fn is_cut_off(&self, app: &AppRef) -> bool {
-        let cut_off = &self.limited.cut_off;
-        !cut_off.is_empty() && (self.site().overlay_of(app)).is_ok_and(|it| cut_off.contains(&it))
+    /// Records that the monthly limit has ended the attachments of `overlay`.
+    pub(super) fn cut_off(&mut self, overlay: OverlayId) {
+        self.cut_off.insert(overlay);
     }
 
-    /// The accounts, up to date.
-    pub fn activity(&mut self) -> &Activity {
-        self.collect_payload();
-        self.collect_duties();
-        &self.limited.activity
+    pub(super) fn is_cut_off(&self, ctx: &Ctx, app: &AppRef) -> bool {
+        let cut_off = &self.cut_off;
+        !cut_off.is_empty() && (ctx.site().overlay_of(app)).is_ok_and(|it| cut_off.contains(&it))
     }
 
-    /// Takes the payload that the month's record lacks.
-    pub fn take_payload(&mut self) -> AppTable<256> {
-        self.collect_payload();
-        self.limited.activity.take_unrecorded()
+    pub(super) fn activity(&mut self, ctx: &Ctx) -> &Activity {
+        self.collect_payload(ctx);
+        self.collect_duties(ctx);
+        &self.activity
+    }
+
+    pub(super) fn take_payload(&mut self, ctx: &Ctx) -> AppTable<256> {
+        self.collect_payload(ctx);
+        self.activity.take_unrecorded()
     }
 
     /// Updates the accounts. Call it once a second.
-    pub(super) fn account(&mut self) {
-        let (now, traffic) = (self.now(), self.guard.traffic());
-        let (then, before) = self.limited.last_tick;
-        for (_, route) in self.links.routes() {
+    pub(super) fn account(&mut self, ctx: &Ctx) {
+        let (now, traffic) = (ctx.now(), ctx.guard.traffic());
+        let (then, before) = self.last_tick;
+        for (_, route) in ctx.peers.routes() {
             traffic.meter().count_idle(route, now - then);
         }
         let totals = traffic.meter().totals();
-        self.limited.last_tick = (now, totals);
-        self.limited.activity.sample(now, totals);
-        self.collect_payload();
-        self.collect_duties();
-        if !self.limited.programs_may_send {
-            self.tellers
-                .tell(Level::Debug, SLOWED_EVENT, "limits.month");
+        self.last_tick = (now, totals);
+        self.activity.sample(now, totals);
+        self.collect_payload(ctx);
+        self.collect_duties(ctx);
+        if !self.programs_may_send {
+            ctx.log.tell(Level::Debug, SLOWED_EVENT, "limits.month");
         } else if totals.local_waits - before.local_waits >= SLOWED_WAITS_MIN {
-            self.tellers.tell(Level::Debug, SLOWED_EVENT, "limits.up");
-            let logged = &mut self.limited.slowed_logged;
+            ctx.log.tell(Level::Debug, SLOWED_EVENT, "limits.up");
+            let logged = &mut self.slowed_logged;
             if logged.is_none_or(|at| now - at >= SLOWED_LOG_INTERVAL) {
                 *logged = Some(now);
                 let msg = "limits.up slows down local programs";
-                self.tellers.tell(Level::Info, "limit", msg);
+                ctx.log.tell(Level::Info, "limit", msg);
             }
         }
     }
 
-    fn with_upload(&self, lending: Lending) -> Lending {
-        let meter = self.guard.traffic().meter();
+    pub(super) fn with_upload(&self, ctx: &Ctx, lending: Lending) -> Lending {
+        let meter = ctx.guard.traffic().meter();
         let Some(limit) = meter.rate(Direction::Up) else {
             return lending;
         };
-        let routes = self.links.routes();
+        let routes = ctx.peers.routes();
         let exempt = routes.filter(|(_, route)| !limit.applies(route.zone));
-        let latest = (self.now(), meter.totals());
+        let latest = (ctx.now(), meter.totals());
         Lending {
             up_limit: Some(limit.bytes_per_s),
             up_is_default: limit.exempts_local,
             exempt: exempt
                 .filter_map(|(peer, _)| opus_swarm::node_id(peer))
                 .collect(),
-            up_used: self.limited.activity.rate(latest, UP_PERIOD, |it| it.up),
+            up_used: self.activity.rate(latest, UP_PERIOD, |it| it.up),
             ..lending
         }
     }
 
-    /// Ends the attachments that receive over a connection which the month counts. They can take no
-    /// more frames, and in a complete application they would hold up all other receivers.
-    fn end_metered_sinks(&mut self) {
-        let meter = self.guard.traffic().meter();
-        let routes = self.links.routes();
-        let metered = routes.filter(|(_, route)| meter.counts_for_month(route.zone));
-        let metered: Vec<_> = metered
-            .filter_map(|(peer, _)| opus_swarm::node_id(peer))
-            .collect();
-        for row in self.site().attachments() {
-            let parent = self
-                .site()
-                .edges(row.overlay)
-                .and_then(|(parent, _)| parent);
-            if row.role != Role::Source && parent.is_some_and(|it| metered.contains(&it)) {
-                if let Some(ended) = self.ended.remove(&row.att) {
-                    // A program that has gone needs no reason.
-                    drop(ended.send(MONTH_USED_UP.to_owned()));
-                }
-                self.detach(row.att);
-                self.limited.cut_off.insert(row.overlay);
-            }
-        }
-    }
-
     /// Closes connections and listeners: even refusing a peer's handshake costs traffic.
-    fn go_offline(&mut self) {
-        for (address, id) in &mut self.limited.listeners {
+    pub(super) fn go_offline(&mut self, ctx: &mut Ctx) {
+        for (address, id) in &mut self.listeners {
             if reach_of(address) != Some(Reach::Loopback)
                 && let Some(id) = id.take()
             {
-                self.swarm.remove_listener(id);
+                ctx.swarm.remove_listener(id);
             }
         }
-        let routes = self.links.routes();
+        let routes = ctx.peers.routes();
         let metered = routes.filter(|(_, route)| route.zone != Zone::Loopback);
         for peer in metered.map(|(peer, _)| *peer).collect::<Vec<_>>() {
-            if self.swarm.disconnect_peer_id(peer).is_err() {
+            if ctx.swarm.disconnect_peer_id(peer).is_err() {
                 tracing::debug!(%peer, "already disconnected");
             }
         }
     }
 
-    fn resume_listening(&mut self) {
-        let closed = self.limited.listeners.iter_mut();
+    pub(super) fn resume_listening(&mut self, ctx: &mut Ctx) {
+        let closed = self.listeners.iter_mut();
         for (address, id) in closed.filter(|(_, id)| id.is_none()) {
-            match self.swarm.listen_on(address.clone()) {
+            match ctx.swarm.listen_on(address.clone()) {
                 Ok(listener) => *id = Some(listener),
                 // The next call tries again, and `doctor` reports a node without listeners.
                 Err(error) => tracing::debug!(%address, %error, "failed to listen again"),
@@ -232,48 +175,48 @@ impl Core {
         }
     }
 
-    fn collect_payload(&mut self) {
-        let now = self.now();
-        let tallies = [self.data.take_tally(), self.guard.traffic().take_tally()];
+    fn collect_payload(&mut self, ctx: &Ctx) {
+        let now = ctx.now();
+        let tallies = [ctx.data.take_tally(), ctx.guard.traffic().take_tally()];
         for ((overlay, why), sums) in tallies.into_iter().flat_map(Tally::into_sums) {
             // Senders cannot tell a component from the owner's program, or a helper from a member.
-            let duty = overlay.and_then(|overlay| self.site().duty(overlay));
+            let duty = overlay.and_then(|overlay| ctx.site().duty(overlay));
             let duty = duty.filter(|_| matches!(why, Why::Attached | Why::Plan));
-            let app = overlay.map(|overlay| self.app_name(overlay));
+            let app = overlay.map(|overlay| app_name(ctx, overlay));
             let app = app.unwrap_or_default();
             // The last frames after a duty has ended belong to that duty.
-            let ended = self.limited.activity.why(&app).filter(|_| why == Why::Plan);
+            let ended = self.activity.why(&app).filter(|_| why == Why::Plan);
             let why = duty.map(why_of).or(ended).unwrap_or(why);
-            self.limited.activity.add_payload(now, &app, why, &sums);
+            self.activity.add_payload(now, &app, why, &sums);
         }
     }
 
     /// Lists the applications that have a program or a flow here, with their dropped frames.
-    fn collect_duties(&mut self) {
-        let attached = self.site().attachments().into_iter();
+    fn collect_duties(&mut self, ctx: &Ctx) {
+        let attached = ctx.site().attachments().into_iter();
         let mut duties: BTreeMap<OverlayId, u64> = attached.map(|it| (it.overlay, 0)).collect();
-        let before = std::mem::take(&mut self.limited.dropped);
-        for (flow, stats) in self.data.inspect(opus_relay::Forward::flows) {
+        let before = std::mem::take(&mut self.dropped);
+        for (flow, stats) in ctx.data.inspect(opus_relay::Forward::flows) {
             let known = before.get(&flow).copied().unwrap_or(0);
             // A lower count is that of a flow which has started again.
             let dropped = stats.dropped + stats.late;
             let new = dropped.checked_sub(known).unwrap_or(dropped);
             *duties.entry(flow.overlay).or_default() += new;
-            self.limited.dropped.insert(flow, dropped);
+            self.dropped.insert(flow, dropped);
         }
         for (overlay, dropped) in duties {
-            if let Some(duty) = self.site().duty(overlay) {
-                let app = self.app_name(overlay);
-                self.limited.activity.add_duty(&app, why_of(duty), dropped);
+            if let Some(duty) = ctx.site().duty(overlay) {
+                let app = app_name(ctx, overlay);
+                self.activity.add_duty(&app, why_of(duty), dropped);
             }
         }
     }
+}
 
-    /// `name.owner`, or the overlay's number if the node has no spec of it.
-    fn app_name(&self, overlay: OverlayId) -> String {
-        let row = self.site().apps().find(|row| row.app.overlay == overlay);
-        row.map_or_else(|| format!("#{overlay:?}"), |row| row.app.app.to_string())
-    }
+/// `name.owner`, or the overlay's number if the node has no spec of it.
+fn app_name(ctx: &Ctx, overlay: OverlayId) -> String {
+    let row = ctx.site().apps().find(|row| row.app.overlay == overlay);
+    row.map_or_else(|| format!("#{overlay:?}"), |row| row.app.app.to_string())
 }
 
 const fn why_of(duty: Duty) -> Why {

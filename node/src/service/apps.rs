@@ -7,16 +7,16 @@ use opus_apps::{Kind, SPEC_BYTES_MAX, SignedApp, Spec};
 use opus_core::{OverlayId, codec};
 use opus_fetch::{Digest, ITEM_BYTES_MAX};
 use opus_ipc::message::{
-    AppLine, AppList, AppView, Availability, Code, Deployed, Edge, Fault, FlowLine, Kind as Said,
-    ProgramKept,
+    AppLine, AppList, AppView, Availability, Code, Deployed, Edge, Fault, FlowLine,
+    Kind as IpcKind, ProgramKept,
 };
 use opus_overlay::Status;
 use opus_relay::{FlowId, FlowStats, Forward};
 
 use super::{
-    Inner,
-    attach::{parse_app, refused},
-    plan,
+    ctx::Ctx,
+    faults::{parse_app, refused},
+    market, plan,
 };
 use crate::{
     programs::{self, Programs},
@@ -26,86 +26,85 @@ use crate::{
 /// Most lines of one `app.list`.
 const LINES_MAX: usize = 256;
 
-impl Inner {
-    pub(super) async fn deploy(&self, signed: Vec<u8>, dry_run: bool) -> Result<Deployed, Fault> {
-        let spec = signed.clone();
-        let answer = self
-            .handle
-            .ask(move |core| core.deploy(signed, dry_run))
-            .await?;
-        let (app, version) = answer.await.map_err(|_| Stopped)?.map_err(refused)?;
-        if !dry_run
-            && let Some(specs) = &self.facts.specs
-            && let Ok(signed) = SignedApp::decode(&spec)
-        {
-            specs.deployed_here(*signed.owner(), &self.handle).await;
-        }
-        Ok(Deployed {
-            app: app.to_string(),
-            version,
-            quote: self.quote(&spec).await?,
-        })
+pub(super) async fn deploy(ctx: &Ctx, signed: Vec<u8>, dry_run: bool) -> Result<Deployed, Fault> {
+    let spec = signed.clone();
+    let answer = ctx
+        .handle
+        .ask(move |core| core.deploy(signed, dry_run))
+        .await?;
+    let (app, version) = answer.await.map_err(|_| Stopped)?.map_err(refused)?;
+    if !dry_run
+        && let Some(specs) = &ctx.facts.specs
+        && let Ok(signed) = SignedApp::decode(&spec)
+    {
+        specs.deployed_here(*signed.owner(), &ctx.handle).await;
     }
+    Ok(Deployed {
+        app: app.to_string(),
+        version,
+        quote: market::quote(ctx, &spec).await?,
+    })
+}
 
-    pub(super) async fn retire(&self, signed: Vec<u8>, dry_run: bool) -> Result<Deployed, Fault> {
-        let spec = SignedApp::decode(&signed).ok();
-        let spec = spec.and_then(|signed| Spec::from_cbor(signed.spec_bytes()).ok());
-        if spec.is_some_and(|spec| !spec.retired) {
-            let msg = "this signed spec does not retire its application";
-            return Err(Fault::new(Code::BadRequest, msg).help("opus-node app retire --help"));
-        }
-        self.deploy(signed, dry_run).await
+pub(super) async fn retire(ctx: &Ctx, signed: Vec<u8>, dry_run: bool) -> Result<Deployed, Fault> {
+    let spec = SignedApp::decode(&signed).ok();
+    let spec = spec.and_then(|signed| Spec::from_cbor(signed.spec_bytes()).ok());
+    if spec.is_some_and(|spec| !spec.retired) {
+        let msg = "this signed spec does not retire its application";
+        return Err(Fault::new(Code::BadRequest, msg).help("opus-node app retire --help"));
     }
+    deploy(ctx, signed, dry_run).await
+}
 
-    /// Keeps a program that specs name, for other nodes to fetch.
-    pub(super) async fn program(&self, program: Vec<u8>) -> Result<ProgramKept, Fault> {
-        if !programs::begins_as_wasm(&program) || program.len() > ITEM_BYTES_MAX {
-            let msg = format!("no WebAssembly program of at most {ITEM_BYTES_MAX} bytes");
-            return Err(Fault::new(Code::BadRequest, msg));
-        }
-        let program = Bytes::from(program);
-        let digest = Digest::of(&program).0.to_vec();
-        if let Some(dir) = &self.facts.state {
-            let (programs, program) = (Programs::below(dir), program.clone());
-            let kept = tokio::task::spawn_blocking(move || programs.keep(&program)).await;
-            kept.unwrap_or_else(|error| Err(io::Error::other(error)))
-                .map_err(|error| {
-                    let msg = format!("cannot store the program: {error}");
-                    Fault::new(Code::Unavailable, msg)
-                        .help("free some disk space, or: opus-node limit --disk SIZE")
-                })?;
-        }
-        self.handle.ask(move |core| core.hold(program)).await?;
-        Ok(ProgramKept { digest })
+/// Keeps a program that specs name, for other nodes to fetch.
+pub(super) async fn program(ctx: &Ctx, program: Vec<u8>) -> Result<ProgramKept, Fault> {
+    if !programs::begins_as_wasm(&program) || program.len() > ITEM_BYTES_MAX {
+        let msg = format!("no WebAssembly program of at most {ITEM_BYTES_MAX} bytes");
+        return Err(Fault::new(Code::BadRequest, msg));
     }
+    let program = Bytes::from(program);
+    let digest = Digest::of(&program).0.to_vec();
+    if let Some(dir) = &ctx.facts.state {
+        let (programs, program) = (Programs::below(dir), program.clone());
+        let stored = tokio::task::spawn_blocking(move || programs.keep(&program)).await;
+        stored
+            .unwrap_or_else(|error| Err(io::Error::other(error)))
+            .map_err(|error| {
+                let msg = format!("cannot store the program: {error}");
+                Fault::new(Code::Unavailable, msg)
+                    .help("free some disk space, or: opus-node limit --disk SIZE")
+            })?;
+    }
+    ctx.handle.ask(move |core| core.hold(program)).await?;
+    Ok(ProgramKept { digest })
+}
 
-    pub(super) async fn list(&self, params: AppList) -> Result<Vec<AppLine>, Fault> {
-        let max = params
-            .max
-            .and_then(|max| usize::try_from(max).ok())
-            .unwrap_or(LINES_MAX);
-        let read = |core: &mut Core| {
-            let line = |row: opus_site::AppRow<'_>| AppLine {
-                app: row.app.app.to_string(),
-                kind: kind(row.app.spec.kind),
-                version: row.app.spec.version,
-                slots: f64::from(core.slots_of(row.app.overlay)),
-                state: row.state.to_string(),
-            };
-            core.site().apps().map(line).collect::<Vec<_>>()
+pub(super) async fn list(ctx: &Ctx, params: AppList) -> Result<Vec<AppLine>, Fault> {
+    let max = params
+        .max
+        .and_then(|max| usize::try_from(max).ok())
+        .unwrap_or(LINES_MAX);
+    let read = |core: &mut Core| {
+        let line = |row: opus_site::AppRow<'_>| AppLine {
+            app: row.app.app.to_string(),
+            kind: kind(row.app.spec.kind),
+            version: row.app.spec.version,
+            slots: f64::from(core.slots_of(row.app.overlay)),
+            state: row.state.to_string(),
         };
-        let mut lines = self.handle.ask(read).await?;
-        lines.sort_by(|a, b| a.app.cmp(&b.app));
-        let after = params.after.unwrap_or_default();
-        lines.retain(|line| line.app > after);
-        lines.truncate(max.min(LINES_MAX));
-        Ok(lines)
-    }
+        core.site().apps().map(line).collect::<Vec<_>>()
+    };
+    let mut lines = ctx.handle.ask(read).await?;
+    lines.sort_by(|a, b| a.app.cmp(&b.app));
+    let after = params.after.unwrap_or_default();
+    lines.retain(|line| line.app > after);
+    lines.truncate(max.min(LINES_MAX));
+    Ok(lines)
+}
 
-    pub(super) async fn show(&self, app: &str) -> Result<AppView, Fault> {
-        let app = parse_app(app)?;
-        self.handle.ask(move |core| view(core, &app)).await?
-    }
+pub(super) async fn show(ctx: &Ctx, app: &str) -> Result<AppView, Fault> {
+    let app = parse_app(app)?;
+    ctx.handle.ask(move |core| view(core, &app)).await?
 }
 
 fn view(core: &mut Core, app: &opus_apps::AppRef) -> Result<AppView, Fault> {
@@ -201,11 +200,11 @@ fn rdp(status: &Status) -> Option<f64> {
         .map(|direct| f64::from(status.delay_us) / f64::from(direct))
 }
 
-fn kind(kind: Kind) -> Said {
+fn kind(kind: Kind) -> IpcKind {
     match kind {
-        Kind::Multicast => Said::Multicast,
-        Kind::MultiSender => Said::MultiSender,
-        Kind::Unicast => Said::Unicast,
-        Kind::Service => Said::Service,
+        Kind::Multicast => IpcKind::Multicast,
+        Kind::MultiSender => IpcKind::MultiSender,
+        Kind::Unicast => IpcKind::Unicast,
+        Kind::Service => IpcKind::Service,
     }
 }

@@ -6,7 +6,7 @@
 
 use opus_ipc::message::Check;
 
-use super::Inner;
+use super::ctx::Ctx;
 use crate::runtime::{Core, Stopped};
 
 /// The beginning of 2026, in seconds since 1970. Each version was built later.
@@ -18,23 +18,21 @@ const OFF_MS_MIN: u64 = 60_000;
 /// Turns automatic time on where systemd sets the clock.
 pub(crate) const FIX: &str = "timedatectl set-ntp true";
 
-impl Inner {
-    /// Compares the system's clock with the build and with the network. `None` in process: a
-    /// simulation has a clock of its own.
-    pub(super) async fn clock_check(&self) -> Result<Option<Check>, Stopped> {
-        if self.facts.data_dir.is_none() {
-            return Ok(None);
-        }
-        let read = |core: &mut Core| (core.now_s(), core.trader().ahead_ms());
-        let (now_s, ahead_ms) = self.handle.ask(read).await?;
-        let cause = cause(now_s, ahead_ms.unwrap_or(0));
-        Ok(Some(Check {
-            name: "time".to_owned(),
-            ok: cause.is_none(),
-            fix: cause.as_ref().map(|_| FIX.to_owned()),
-            cause,
-        }))
+/// Compares the system's clock with the build and with the network. `None` in process: a
+/// simulation has a clock of its own.
+pub(super) async fn check(ctx: &Ctx) -> Result<Option<Check>, Stopped> {
+    if ctx.facts.data_dir.is_none() {
+        return Ok(None);
     }
+    let read = |core: &mut Core| (core.now_s(), core.trader().ahead_ms());
+    let (now_s, ahead_ms) = ctx.handle.ask(read).await?;
+    let cause = cause(now_s, ahead_ms.unwrap_or(0));
+    Ok(Some(Check {
+        name: "time".to_owned(),
+        ok: cause.is_none(),
+        fix: cause.as_ref().map(|_| FIX.to_owned()),
+        cause,
+    }))
 }
 
 /// What is wrong with a clock that shows `now_s`, while the network's clock is ahead of it.
@@ -45,7 +43,7 @@ fn cause(now_s: u64, ahead_ms: i64) -> Option<String> {
     let off_ms = ahead_ms.unsigned_abs();
     let side = if ahead_ms > 0 { "behind" } else { "ahead of" };
     (off_ms >= OFF_MS_MIN).then(|| {
-        let off = spoken(off_ms / 60_000);
+        let off = format_minutes(off_ms / 60_000);
         format!(
             "this computer's clock is {off} {side} the network's clock; set the right date and time"
         )
@@ -60,7 +58,7 @@ pub(crate) fn before_build() -> String {
 }
 
 /// A time in its largest unit: `3 hours`.
-fn spoken(minutes: u64) -> String {
+fn format_minutes(minutes: u64) -> String {
     let (count, unit) = match minutes {
         0..120 => (minutes, "minute"),
         120..2_880 => (minutes / 60, "hour"),
@@ -85,9 +83,9 @@ mod tests {
     #[test]
     fn names_the_difference_from_the_network() {
         assert_eq!(cause(NOW_S, 59_999), None);
-        let told = |ahead_ms| cause(NOW_S, ahead_ms).unwrap();
-        assert!(told(60_000).contains("1 minute behind the network's"));
-        assert!(told(-7_200_000).contains("2 hours ahead of the network's"));
-        assert!(told(i64::MIN).contains("days ahead of"));
+        let message = |ahead_ms| cause(NOW_S, ahead_ms).unwrap();
+        assert!(message(60_000).contains("1 minute behind the network's"));
+        assert!(message(-7_200_000).contains("2 hours ahead of the network's"));
+        assert!(message(i64::MIN).contains("days ahead of"));
     }
 }

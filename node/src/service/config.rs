@@ -2,68 +2,66 @@
 
 use opus_ipc::message::{Check, Code, ConfigView, Fault, LimitsSet, NodeLimitSet, Reloaded, Role};
 
-use super::Inner;
+use super::ctx::Ctx;
 use crate::{
     config::{owner, preflight},
     settings::{LimitError, Settings},
 };
 
-impl Inner {
-    pub(super) async fn config(&self, role: Role) -> Result<ConfigView, Fault> {
-        let mut settings = self.with_settings(|it| it.settled().settings()).await?;
-        // Arguments of programs may hold secrets.
-        settings.retain(|setting| role == Role::Admin || setting.key != "apps.approved");
-        let working_dir = std::env::current_dir().unwrap_or_default();
-        Ok(ConfigView {
-            settings,
-            working_dir: working_dir.display().to_string(),
-        })
-    }
+pub(super) async fn show(ctx: &Ctx, role: Role) -> Result<ConfigView, Fault> {
+    let mut settings = with_settings(ctx, |it| it.settled().settings()).await?;
+    // Arguments of programs may hold secrets.
+    settings.retain(|setting| role == Role::Admin || setting.key != "apps.approved");
+    let working_dir = std::env::current_dir().unwrap_or_default();
+    Ok(ConfigView {
+        settings,
+        working_dir: working_dir.display().to_string(),
+    })
+}
 
-    pub(super) async fn config_check(&self) -> Result<Vec<Check>, Fault> {
-        self.with_settings(|settings| {
-            let loaded = settings.read_sources();
-            let mut checks = vec![preflight::sources(
-                loaded.as_ref().map(|it| &it.warnings[..]),
-            )];
-            checks.extend(preflight::environment(&settings.current()));
-            checks
-        })
-        .await
-    }
+pub(super) async fn check(ctx: &Ctx) -> Result<Vec<Check>, Fault> {
+    with_settings(ctx, |settings| {
+        let loaded = settings.read_sources();
+        let mut checks = vec![preflight::sources(
+            loaded.as_ref().map(|it| &it.warnings[..]),
+        )];
+        checks.extend(preflight::environment(&settings.current()));
+        checks
+    })
+    .await
+}
 
-    pub(super) async fn reload(&self) -> Result<Reloaded, Fault> {
-        let reloaded = self.with_settings(Settings::reload).await?;
-        reloaded.map_err(|error| Fault::new(Code::BadRequest, format!("nothing changed: {error}")))
-    }
+pub(super) async fn reload(ctx: &Ctx) -> Result<Reloaded, Fault> {
+    let reloaded = with_settings(ctx, Settings::reload).await?;
+    reloaded.map_err(|error| Fault::new(Code::BadRequest, format!("nothing changed: {error}")))
+}
 
-    pub(super) async fn limit_set(&self, params: NodeLimitSet) -> Result<LimitsSet, Fault> {
-        let changes = params
-            .values
-            .iter()
-            .map(|(key, text)| owner::change(key, text));
-        let changes: Result<Vec<_>, String> = changes.collect();
-        let changes = changes.map_err(|problem| Fault::new(Code::BadRequest, problem))?;
-        let dir = self.facts.state.clone().ok_or_else(unconfigured)?;
-        let set = self.with_settings(move |settings| settings.set_limits(&dir, &changes));
-        set.await?.map_err(|error| {
-            let code = match error {
-                LimitError::Config(_) => Code::BadRequest,
-                LimitError::Store(_) => Code::Internal,
-            };
-            Fault::new(code, format!("nothing changed: {error}"))
-        })
-    }
+pub(super) async fn set_limits(ctx: &Ctx, params: NodeLimitSet) -> Result<LimitsSet, Fault> {
+    let changes = params
+        .values
+        .iter()
+        .map(|(key, text)| owner::change(key, text));
+    let changes: Result<Vec<_>, String> = changes.collect();
+    let changes = changes.map_err(|problem| Fault::new(Code::BadRequest, problem))?;
+    let dir = ctx.facts.state.clone().ok_or_else(unconfigured)?;
+    let set = with_settings(ctx, move |settings| settings.set_limits(&dir, &changes));
+    set.await?.map_err(|error| {
+        let code = match error {
+            LimitError::Config(_) => Code::BadRequest,
+            LimitError::Store(_) => Code::Internal,
+        };
+        Fault::new(code, format!("nothing changed: {error}"))
+    })
+}
 
-    /// Runs `action`, which may wait for the disk, on a thread of its own.
-    async fn with_settings<T: Send + 'static>(
-        &self,
-        action: impl FnOnce(&Settings) -> T + Send + 'static,
-    ) -> Result<T, Fault> {
-        let settings = self.facts.settings.clone().ok_or_else(unconfigured)?;
-        let done = tokio::task::spawn_blocking(move || action(&settings)).await;
-        done.map_err(|error| Fault::new(Code::Internal, error.to_string()))
-    }
+/// Runs `action`, which may wait for the disk, on a thread of its own.
+async fn with_settings<T: Send + 'static>(
+    ctx: &Ctx,
+    action: impl FnOnce(&Settings) -> T + Send + 'static,
+) -> Result<T, Fault> {
+    let settings = ctx.facts.settings.clone().ok_or_else(unconfigured)?;
+    let done = tokio::task::spawn_blocking(move || action(&settings)).await;
+    done.map_err(|error| Fault::new(Code::Internal, error.to_string()))
 }
 
 fn unconfigured() -> Fault {

@@ -8,26 +8,24 @@ use opus_dicast::{
 };
 use opus_ipc::message::{
     Answer, ClusterLine, Code, DicastView, Fault, KeyLine, KeyName, PartLine, QuantileLine,
-    Scope as Said, SeatLine, TopLine, Tree, View,
+    Scope as IpcScope, SeatLine, TopLine, Tree, View,
 };
 use opus_site::{keys, summary};
 
-use super::Inner;
+use super::ctx::Ctx;
 use crate::runtime::Core;
 
 /// Of a distribution these are told.
-const SHARES: [f64; 5] = [0.1, 0.25, 0.5, 0.9, 0.99];
+const QUANTILES: [f64; 5] = [0.1, 0.25, 0.5, 0.9, 0.99];
 /// What is not known yet may be known after this.
 const RETRY_MS: u64 = 1_000;
 
-impl Inner {
-    pub(super) async fn dicast_view(&self, params: DicastView) -> Result<View, Fault> {
-        self.handle.ask(move |core| view(core, &params)).await?
-    }
+pub(super) async fn view(ctx: &Ctx, params: DicastView) -> Result<View, Fault> {
+    ctx.handle.ask(move |core| read_view(core, &params)).await?
+}
 
-    pub(super) async fn dicast_show(&self) -> Result<Tree, Fault> {
-        Ok(self.handle.ask(|core| tree(core)).await?)
-    }
+pub(super) async fn show(ctx: &Ctx) -> Result<Tree, Fault> {
+    Ok(ctx.handle.ask(|core| tree(core)).await?)
 }
 
 /// How many nodes the network has, as far as this one knows.
@@ -35,22 +33,22 @@ pub(super) fn nodes(core: &Core) -> Option<Answer> {
     let answer = core
         .dicast()
         .view(core.now(), KeyId::MEMBERS, Scope::Root)?;
-    Some(said(&answer, &KeySpec::MEMBERS))
+    Some(to_ipc(&answer, &KeySpec::MEMBERS))
 }
 
-fn view(core: &Core, params: &DicastView) -> Result<View, Fault> {
+fn read_view(core: &Core, params: &DicastView) -> Result<View, Fault> {
     let dicast = core.dicast();
     let (key, name) = key_of(core, params.key.as_ref())?;
     let known_as = name.clone().unwrap_or_else(|| key.0.to_string());
     let Some(spec) = dicast.spec(key) else {
         return Err(unknown(key, &known_as));
     };
-    let said_scope = params.scope.unwrap_or(Said::Root);
-    let scope = match said_scope {
-        Said::Own => Scope::Own,
-        Said::Cluster => Scope::Cluster,
-        Said::Above => Scope::Above(level_of(dicast, params.level)?),
-        Said::Root => Scope::Root,
+    let ipc_scope = params.scope.unwrap_or(IpcScope::Root);
+    let scope = match ipc_scope {
+        IpcScope::Own => Scope::Own,
+        IpcScope::Cluster => Scope::Cluster,
+        IpcScope::Above => Scope::Above(level_of(dicast, params.level)?),
+        IpcScope::Root => Scope::Root,
     };
     let answer = dicast.view(core.now(), key, scope).ok_or_else(|| {
         let msg = format!("no value of {known_as} is known yet for this part of the tree");
@@ -59,9 +57,9 @@ fn view(core: &Core, params: &DicastView) -> Result<View, Fault> {
     Ok(View {
         key: key.0,
         name,
-        scope: said_scope,
+        scope: ipc_scope,
         level: params.level,
-        answer: said(&answer, spec),
+        answer: to_ipc(&answer, spec),
         top: top(&answer),
         quantiles: quantiles(&answer, spec),
         parts: (params.parts == Some(true)).then(|| parts(core, key, spec)),
@@ -74,8 +72,8 @@ fn key_of(core: &Core, named: Option<&KeyName>) -> Result<(KeyId, Option<String>
         None => KeyId::MEMBERS,
         Some(KeyName::Number(number)) => KeyId(*number),
         Some(KeyName::Name(name)) => {
-            let every_node = summary::by_name(name).map(|key| Ok(key.id));
-            let key = every_node.unwrap_or_else(|| core.program_keys().key_of(name));
+            let built_in = summary::by_name(name).map(|key| Ok(key.id));
+            let key = built_in.unwrap_or_else(|| core.program_keys().key_of(name));
             let key = key.map_err(|error| {
                 let msg = format!("no key {name:?}: {error}");
                 Fault::new(Code::NotFound, msg).help("opus-node dicast")
@@ -102,12 +100,12 @@ fn unknown(key: KeyId, known_as: &str) -> Fault {
     if known_as == key.0.to_string() {
         return fault(format!("no key {known_as} in this tree"));
     }
-    let every_node: Vec<_> = summary::KEYS.iter().map(|key| key.name).collect();
+    let built_in: Vec<_> = summary::KEYS.iter().map(|key| key.name).collect();
     fault(format!(
         "no key {known_as:?} in this tree (it would be {}): no program has defined it, as far as \
          is known here; those of every node are {}",
         key.0,
-        every_node.join(", ")
+        built_in.join(", ")
     ))
 }
 
@@ -122,7 +120,7 @@ fn level_of(dicast: &Dicast, level: Option<u8>) -> Result<u8, Fault> {
     Ok(level)
 }
 
-fn said(answer: &aggregate::Answer, spec: &KeySpec) -> Answer {
+fn to_ipc(answer: &aggregate::Answer, spec: &KeySpec) -> Answer {
     let v = match &answer.value {
         Value::Number(number) => *number,
         Value::Top(list) => list
@@ -164,7 +162,7 @@ fn quantiles(answer: &aggregate::Answer, spec: &KeySpec) -> Option<Vec<QuantileL
         let (v, lo, hi) = answer.quantile(share, spec)?;
         Some(QuantileLine { share, v, lo, hi })
     };
-    Some(SHARES.into_iter().filter_map(line).collect())
+    Some(QUANTILES.into_iter().filter_map(line).collect())
 }
 
 /// What is known of each neighbour, the nearest level first.
@@ -177,7 +175,7 @@ fn parts(core: &Core, key: KeyId, spec: &KeySpec) -> Vec<PartLine> {
         level,
         seat: u64::from(slot),
         peer: (level == 0).then(|| peer(slot)).flatten(),
-        answer: said(&answer, spec),
+        answer: to_ipc(&answer, spec),
     };
     let siblings = dicast.siblings(core.now(), key).into_iter();
     siblings.map(line).collect()
@@ -188,7 +186,7 @@ fn tree(core: &Core) -> Tree {
     let leaf = dicast.leaf().map(|(view, _)| view);
     Tree {
         cluster: leaf.map(cluster),
-        members: leaf.map(seats).unwrap_or_default(),
+        members: leaf.map(members).unwrap_or_default(),
         path: dicast.path().iter().map(above).collect(),
         posts: dicast.posts().map(cluster).collect(),
         keys: dicast
@@ -227,7 +225,7 @@ fn above(ancestor: &Ancestor) -> ClusterLine {
     }
 }
 
-fn seats(view: &Cluster) -> Vec<SeatLine> {
+fn members(view: &Cluster) -> Vec<SeatLine> {
     let role = |slot, id| match view.rank(slot) {
         _ if id == view.agent.id => "agent",
         Some(_) => "deputy",
@@ -246,7 +244,7 @@ fn seats(view: &Cluster) -> Vec<SeatLine> {
 fn line(core: &Core, now: Time, key: KeyId, spec: &KeySpec) -> KeyLine {
     let of = |scope| {
         let answer = core.dicast().view(now, key, scope)?;
-        Some(said(&answer, spec))
+        Some(to_ipc(&answer, spec))
     };
     KeyLine {
         key: key.0,

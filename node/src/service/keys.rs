@@ -6,7 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use opus_dicast::{
-    Refusal as Word,
+    Refusal as DicastRefusal,
     aggregate::{KeySpec, Mode, Sample, Urgency},
 };
 use opus_ipc::{
@@ -17,77 +17,79 @@ use opus_ipc::{
 use opus_site::keys::{self, Program, Refusal};
 use tokio::{sync::oneshot, time::timeout};
 
-use super::Inner;
+use super::ctx::Ctx;
 use crate::runtime::{Core, KeyReply};
 
 /// Longest wait for dicast's word on what it did not do: it comes within a turn of the loop.
-const WORD_WAIT: Duration = Duration::from_secs(5);
+const REFUSAL_WAIT: Duration = Duration::from_secs(5);
 /// What is not known yet, or has no room yet, may be or have it after this.
 const RETRY_MS: u64 = 1_000;
 
-impl Inner {
-    pub(super) fn dicast_define(&self, params: DicastDefine, reply: Reply<Defined>) {
-        let spec = match spec_of(&params) {
-            Ok(spec) => spec,
-            Err(fault) => return reply.err(fault),
-        };
-        let name = params.name.clone();
-        let done = move |key, new| Defined { key, name, new };
-        self.in_order(reply, done, move |core| core.define_key(&params.name, spec));
-    }
+pub(super) fn define(ctx: &Ctx, params: DicastDefine, reply: Reply<Defined>) {
+    let spec = match spec_of(&params) {
+        Ok(spec) => spec,
+        Err(fault) => return reply.err(fault),
+    };
+    let name = params.name.clone();
+    let done = move |key, new| Defined { key, name, new };
+    run_in_order(ctx, reply, done, move |core| {
+        core.define_key(&params.name, spec)
+    });
+}
 
-    pub(super) fn dicast_set(&self, conn: &Arc<Conn>, params: DicastSet, reply: Reply<Empty>) {
-        let sample = match params.weight {
-            Some(weight) => Sample::Weighted(params.value, weight),
-            None => Sample::Number(params.value),
-        };
-        let program = Program {
-            conn: conn.id,
-            app: conn.app.clone(),
-        };
-        let done = |_, _| Empty {};
-        self.in_order(reply, done, move |core| {
-            core.set_key(&program, &params.key, sample)
-        });
-    }
+pub(super) fn set(ctx: &Ctx, conn: &Arc<Conn>, params: DicastSet, reply: Reply<Empty>) {
+    let sample = match params.weight {
+        Some(weight) => Sample::Weighted(params.value, weight),
+        None => Sample::Number(params.value),
+    };
+    let program = Program {
+        conn: conn.id,
+        app: conn.app.clone(),
+    };
+    let done = |_, _| Empty {};
+    run_in_order(ctx, reply, done, move |core| {
+        core.set_key(&program, &params.key, sample)
+    });
+}
 
-    pub(super) fn dicast_unset(&self, conn: &Arc<Conn>, params: DicastUnset, reply: Reply<Empty>) {
-        let conn = conn.id;
-        let done = |_, _| Empty {};
-        self.in_order(reply, done, move |core| core.unset_key(conn, &params.key));
-    }
+pub(super) fn unset(ctx: &Ctx, conn: &Arc<Conn>, params: DicastUnset, reply: Reply<Empty>) {
+    let conn = conn.id;
+    let done = |_, _| Empty {};
+    run_in_order(ctx, reply, done, move |core| {
+        core.unset_key(conn, &params.key)
+    });
+}
 
-    /// Has the loop do it, behind what was asked before.
-    fn in_order<T: Body>(
-        &self,
-        reply: Reply<T>,
-        done: impl FnOnce(u16, bool) -> T + Send + 'static,
-        ask: impl FnOnce(&mut Core) -> KeyReply + Send + 'static,
-    ) {
-        let place = match self.handle.place() {
-            Ok(Some(place)) => place,
-            Ok(None) => return reply.err(busy("the node has too much to do just now")),
-            Err(stopped) => return reply.err(stopped.into()),
-        };
-        place.order(move |core| {
-            // Nobody would know of it: a value that nobody waits for is not set.
-            if reply.is_over() {
-                return;
+/// Has the loop do it, behind what was asked before.
+fn run_in_order<T: Body>(
+    ctx: &Ctx,
+    reply: Reply<T>,
+    done: impl FnOnce(u16, bool) -> T + Send + 'static,
+    ask: impl FnOnce(&mut Core) -> KeyReply + Send + 'static,
+) {
+    let ticket = match ctx.handle.place() {
+        Ok(Some(ticket)) => ticket,
+        Ok(None) => return reply.err(busy("the node has too much to do just now")),
+        Err(stopped) => return reply.err(stopped.into()),
+    };
+    ticket.order(move |core| {
+        // Nobody would know of it: a value that nobody waits for is not set.
+        if reply.is_over() {
+            return;
+        }
+        if core.is_draining() {
+            let msg = "the node is draining and leaves the tree of all nodes";
+            return reply.err(Fault::new(Code::Unavailable, msg));
+        }
+        match ask(core) {
+            KeyReply::Done { key, new } => reply.ok(&done(key, new)),
+            KeyReply::Refused(refusal) => reply.err(refused(&refusal)),
+            KeyReply::Busy => reply.err(busy("too many keys are being changed just now")),
+            KeyReply::Waits(refusal) => {
+                tokio::spawn(async move { reply.err(await_refusal(refusal).await) });
             }
-            if core.is_draining() {
-                let msg = "the node is draining and leaves the tree of all nodes";
-                return reply.err(Fault::new(Code::Unavailable, msg));
-            }
-            match ask(core) {
-                KeyReply::Done { key, new } => reply.ok(&done(key, new)),
-                KeyReply::Refused(refusal) => reply.err(refused(&refusal)),
-                KeyReply::Busy => reply.err(busy("too many keys are being changed just now")),
-                KeyReply::Waits(word) => {
-                    tokio::spawn(async move { reply.err(why(word).await) });
-                }
-            }
-        });
-    }
+        }
+    });
 }
 
 /// Errors: there is no such function, or an age beyond all bounds.
@@ -146,30 +148,32 @@ fn refused(refusal: &Refusal) -> Fault {
 }
 
 /// What dicast says of what it did not do.
-async fn why(word: oneshot::Receiver<Word>) -> Fault {
-    let Ok(Ok(word)) = timeout(WORD_WAIT, word).await else {
+async fn await_refusal(refusal: oneshot::Receiver<DicastRefusal>) -> Fault {
+    let Ok(Ok(refusal)) = timeout(REFUSAL_WAIT, refusal).await else {
         let msg = "the tree neither took it nor said why not within 5 s";
         return Fault::new(Code::Unavailable, msg).retry_ms(RETRY_MS);
     };
-    match word {
-        Word::KeysFull => {
+    match refusal {
+        DicastRefusal::KeysFull => {
             let msg = "the network has 63 keys, and its table has room for no more; one is gone \
                        ten minutes after its last value";
             Fault::new(Code::Quota, msg).help("opus-node dicast")
         }
-        Word::Owned(owner) => {
+        DicastRefusal::Owned(owner) => {
             let owner = opus_swarm::peer_id(&owner);
             let msg = format!("node {owner} defined the key first, and it alone may change it");
             Fault::new(Code::Exists, msg).help("opus-node dicast")
         }
-        Word::Spec(error) => {
+        DicastRefusal::Spec(error) => {
             let msg = format!("no key can be like this: {error}");
             Fault::new(Code::BadRequest, msg).help("opus-node dicast define --help")
         }
-        Word::BuiltIn => Fault::new(Code::Exists, "every node has this key already"),
-        Word::Sample => Fault::new(Code::BadRequest, "this is no value of the key's function"),
-        Word::NoValue => Fault::new(Code::NotFound, "this node has no value of the key"),
-        Word::Started | Word::NotStarted | Word::UnknownMeasurement => {
+        DicastRefusal::BuiltIn => Fault::new(Code::Exists, "every node has this key already"),
+        DicastRefusal::Sample => {
+            Fault::new(Code::BadRequest, "this is no value of the key's function")
+        }
+        DicastRefusal::NoValue => Fault::new(Code::NotFound, "this node has no value of the key"),
+        DicastRefusal::Started | DicastRefusal::NotStarted | DicastRefusal::UnknownMeasurement => {
             let msg = "the node has no place in the tree of all nodes yet";
             Fault::new(Code::Unavailable, msg).retry_ms(RETRY_MS)
         }
@@ -182,26 +186,26 @@ mod tests {
 
     use super::*;
 
-    async fn said(word: Word) -> Fault {
-        let (asker, waits) = oneshot::channel();
-        asker.send(word).unwrap();
-        why(waits).await
+    async fn fault_for(refusal: DicastRefusal) -> Fault {
+        let (sender, receiver) = oneshot::channel();
+        sender.send(refusal).unwrap();
+        await_refusal(receiver).await
     }
 
     #[tokio::test(start_paused = true)]
     async fn dicasts_word_becomes_a_fault_and_its_silence_too() {
-        assert_eq!(said(Word::KeysFull).await.code, Code::Quota);
-        let owned = said(Word::Owned(NodeId([7; 32]))).await;
+        assert_eq!(fault_for(DicastRefusal::KeysFull).await.code, Code::Quota);
+        let owned = fault_for(DicastRefusal::Owned(NodeId([7; 32]))).await;
         assert_eq!(owned.code, Code::Exists);
         let peer = opus_swarm::peer_id(&NodeId([7; 32])).to_string();
         assert!(owned.msg.contains(&peer), "{}", owned.msg);
-        let (asker, waits) = oneshot::channel::<Word>();
-        let silence = why(waits).await;
+        let (sender, receiver) = oneshot::channel::<DicastRefusal>();
+        let silence = await_refusal(receiver).await;
         assert_eq!(
             (silence.code, silence.retry_ms),
             (Code::Unavailable, Some(RETRY_MS))
         );
-        drop(asker);
+        drop(sender);
     }
 
     #[test]
@@ -216,9 +220,9 @@ mod tests {
             statistical: None,
             age_ms: None,
         };
-        let usual = spec_of(&params).unwrap();
+        let default = spec_of(&params).unwrap();
         let function = opus_dicast::aggregate::Function::TopK(3);
-        assert_eq!(usual, KeySpec::new(function, (0.0, 8.0), 0.0));
+        assert_eq!(default, KeySpec::new(function, (0.0, 8.0), 0.0));
         params.eager = Some(true);
         params.exact = Some(false);
         params.statistical = Some(true);

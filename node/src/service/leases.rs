@@ -11,84 +11,88 @@ use opus_model::money::value;
 use tokio::sync::{broadcast::error::RecvError, watch};
 
 use super::{
-    Inner,
-    attach::{Attachment, tell_attached},
+    attachments::{Attachment, Attachments, stream_while_attached},
+    ctx::Ctx,
 };
 use crate::runtime::{Ends, LeaseNews, Stands};
 
-impl Inner {
-    /// The lease that a component of `app` has: the one it names or, if that has ended since, the
-    /// one with most slots.
-    pub(super) async fn lease_of(&self, app: OverlayId, named: &[u8]) -> Result<Lease, Fault> {
-        let leases = self.handle.ask(move |core| core.leases_of(app)).await?;
-        let by_name = leases.iter().find(|news| news.lease.to_be_bytes() == named);
-        let most = leases.iter().max_by_key(|news| news.slots);
-        let held = by_name.or(most).map(|news| said(news).lease);
-        held.ok_or_else(|| {
-            let msg = "the application has no slots at this node any more";
-            Fault::new(Code::Unavailable, msg)
-        })
-    }
+/// The lease that a component of `app` has: the one it names or, if that has ended since, the
+/// one with most slots.
+pub(super) async fn lease_of(ctx: &Ctx, app: OverlayId, named: &[u8]) -> Result<Lease, Fault> {
+    let leases = ctx.handle.ask(move |core| core.leases_of(app)).await?;
+    let by_name = leases.iter().find(|news| news.lease.to_be_bytes() == named);
+    let most = leases.iter().max_by_key(|news| news.slots);
+    let held = by_name.or(most).map(|news| to_item(news).lease);
+    held.ok_or_else(|| {
+        let msg = "the application has no slots at this node any more";
+        Fault::new(Code::Unavailable, msg)
+    })
+}
 
-    pub(super) async fn lease_watch(&self, conn: &Arc<Conn>, att: u64, sink: Sink<LeaseItem>) {
-        let read = |attachment: &Attachment| {
-            let alive = attachment.alive.as_ref().map(watch::Sender::subscribe);
-            (attachment.overlay, alive)
-        };
-        let (overlay, alive) = match self.owned(conn, att, read) {
-            Ok((overlay, Some(alive))) => (overlay, alive),
-            Ok(_) => return sink.end(Code::Unavailable, "the attachment ended"),
-            Err(fault) => return sink.err(fault),
-        };
-        if tell_attached(alive, &sink, self.follow_leases(overlay, &sink)).await {
-            sink.end(Code::Unavailable, "the attachment ended");
-        }
+pub(super) async fn watch(
+    ctx: &Ctx,
+    attachments: &Attachments,
+    conn: &Arc<Conn>,
+    att: u64,
+    sink: Sink<LeaseItem>,
+) {
+    let read = |attachment: &Attachment| {
+        let alive = attachment.alive.as_ref().map(watch::Sender::subscribe);
+        (attachment.overlay, alive)
+    };
+    let (overlay, alive) = match attachments.owned(conn, att, read) {
+        Ok((overlay, Some(alive))) => (overlay, alive),
+        Ok(_) => return sink.end(Code::Unavailable, "the attachment ended"),
+        Err(fault) => return sink.err(fault),
+    };
+    if stream_while_attached(alive, &sink, send_changes(ctx, overlay, &sink)).await {
+        sink.end(Code::Unavailable, "the attachment ended");
     }
+}
 
-    async fn follow_leases(&self, app: OverlayId, sink: &Sink<LeaseItem>) -> Result<(), Over> {
-        let mut told: BTreeMap<u64, LeaseNews> = BTreeMap::new();
-        loop {
-            let start = self
-                .handle
-                .ask(move |core| (core.watch_leases(), core.leases_of(app)));
-            let Ok((mut changes, leases)) = start.await else {
-                return Ok(());
+async fn send_changes(ctx: &Ctx, app: OverlayId, sink: &Sink<LeaseItem>) -> Result<(), Over> {
+    let mut sent: BTreeMap<u64, LeaseNews> = BTreeMap::new();
+    loop {
+        let start = ctx
+            .handle
+            .ask(move |core| (core.watch_leases(), core.leases_of(app)));
+        let Ok((mut changes, leases)) = start.await else {
+            return Ok(());
+        };
+        // Who was too slow to hear of an end hears of it now.
+        sent.retain(|id, _| !leases.iter().any(|news| news.lease == *id));
+        for news in std::mem::take(&mut sent).into_values() {
+            let over = LeaseNews {
+                slots: 0,
+                stands: Stands::Ended,
+                ..news
             };
-            // Who was too slow to hear of an end hears of it now.
-            told.retain(|id, _| !leases.iter().any(|news| news.lease == *id));
-            for news in std::mem::take(&mut told).into_values() {
-                let over = LeaseNews {
-                    slots: 0,
-                    stands: Stands::Ended,
-                    ..news
-                };
-                sink.send(&said(&over)).await?;
-            }
-            for news in leases {
-                sink.send(&said(&news)).await?;
-                told.insert(news.lease, news);
-            }
-            loop {
-                match changes.recv().await {
-                    Ok(news) if news.app == app => {
-                        sink.send(&said(&news)).await?;
-                        if news.stands == Stands::Ended {
-                            told.remove(&news.lease);
-                        } else {
-                            told.insert(news.lease, news);
-                        }
+            sink.send(&to_item(&over)).await?;
+        }
+        for news in leases {
+            sink.send(&to_item(&news)).await?;
+            sent.insert(news.lease, news);
+        }
+        loop {
+            match changes.recv().await {
+                Ok(news) if news.app == app => {
+                    sink.send(&to_item(&news)).await?;
+                    if news.stands == Stands::Ended {
+                        sent.remove(&news.lease);
+                    } else {
+                        sent.insert(news.lease, news);
                     }
-                    Ok(_) => {}
-                    // Too slow: what there is, again.
-                    Err(RecvError::Lagged(_)) => break,
-                    Err(RecvError::Closed) => return Ok(()),
                 }
+                Ok(_) => {}
+                // Too slow: what there is, again.
+                Err(RecvError::Lagged(_)) => break,
+                Err(RecvError::Closed) => return Ok(()),
             }
         }
     }
 }
 
-fn said(news: &LeaseNews) -> LeaseItem {
+fn to_item(news: &LeaseNews) -> LeaseItem {
     let (state, left, why) = match news.stands {
         Stands::Active => (LeaseState::Active, None, "the application has them"),
         Stands::Draining(after, why) => {

@@ -6,75 +6,70 @@ use opus_ipc::{
 };
 
 use super::{
-    Inner,
-    attach::{parse_app, refused},
+    ctx::Ctx,
+    faults::{parse_app, refused},
 };
 use crate::runner::Log;
 
-impl Inner {
-    pub(super) async fn logs(&self, params: &AppLogs, sink: Sink<LogItem>) {
-        let log = match self.log_of(&params.app).await {
-            Ok(log) => log,
-            Err(fault) => return sink.err(fault),
-        };
-        let node = opus_swarm::peer_id(&self.handle.me()).to_string();
-        // An error says that nobody listens any more.
-        if let Ok(()) = self
-            .tell_log(&log, &node, params.follow != Some(false), &sink)
-            .await
-        {
-            sink.finish();
+pub(super) async fn stream(ctx: &Ctx, params: &AppLogs, sink: Sink<LogItem>) {
+    let log = match log_of(ctx, &params.app).await {
+        Ok(log) => log,
+        Err(fault) => return sink.err(fault),
+    };
+    let node = opus_swarm::peer_id(&ctx.handle.me()).to_string();
+    // An error says that nobody listens any more.
+    if let Ok(()) = send_lines(ctx, &log, &node, params.follow != Some(false), &sink).await {
+        sink.finish();
+    }
+}
+
+async fn log_of(ctx: &Ctx, app: &str) -> Result<std::sync::Arc<Log>, Fault> {
+    let named = parse_app(app)?;
+    let overlay = ctx.handle.ask(move |core| core.site().overlay_of(&named));
+    let overlay = overlay.await?.map_err(refused)?;
+    let log = ctx
+        .facts
+        .runner
+        .as_ref()
+        .and_then(|runner| runner.log(overlay));
+    log.ok_or_else(|| {
+        let msg = format!("no component of {app} has run at this node since it started");
+        Fault::new(Code::NotFound, msg).help("opus-node events -f")
+    })
+}
+
+async fn send_lines(
+    ctx: &Ctx,
+    log: &Log,
+    node: &str,
+    follow: bool,
+    sink: &Sink<LogItem>,
+) -> Result<(), Over> {
+    let mut more = log.watch();
+    let mut from = 0;
+    loop {
+        let page = log.read(from);
+        // What was pushed out before anybody asked is not missed.
+        if page.lost > 0 && from > 0 {
+            sink.send(&LogItem::Lost(page.lost)).await?;
         }
-    }
-
-    async fn log_of(&self, app: &str) -> Result<std::sync::Arc<Log>, Fault> {
-        let named = parse_app(app)?;
-        let overlay = self.handle.ask(move |core| core.site().overlay_of(&named));
-        let overlay = overlay.await?.map_err(refused)?;
-        let log = self
-            .facts
-            .runner
-            .as_ref()
-            .and_then(|runner| runner.log(overlay));
-        log.ok_or_else(|| {
-            let msg = format!("no component of {app} has run at this node since it started");
-            Fault::new(Code::NotFound, msg).help("opus-node events -f")
-        })
-    }
-
-    async fn tell_log(
-        &self,
-        log: &Log,
-        node: &str,
-        follow: bool,
-        sink: &Sink<LogItem>,
-    ) -> Result<(), Over> {
-        let mut more = log.watch();
-        let mut from = 0;
-        loop {
-            let told = log.read(from);
-            // What was pushed out before anybody asked is not missed.
-            if told.lost > 0 && from > 0 {
-                sink.send(&LogItem::Lost(told.lost)).await?;
-            }
-            for (at, line) in told.lines {
-                let age = self.handle.clock().now() - at;
-                let line = LogLine {
-                    at: node.to_owned(),
-                    age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
-                    line,
-                };
-                sink.send(&LogItem::Line(line)).await?;
-            }
-            from = told.next;
-            if !follow {
-                return Ok(());
-            }
-            tokio::select! {
-                // The log is held here: it does not end.
-                _ = more.wait_for(|next| *next > from) => {}
-                () = sink.over() => return Err(Over),
-            }
+        for (at, line) in page.lines {
+            let age = ctx.handle.clock().now() - at;
+            let line = LogLine {
+                at: node.to_owned(),
+                age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
+                line,
+            };
+            sink.send(&LogItem::Line(line)).await?;
+        }
+        from = page.next;
+        if !follow {
+            return Ok(());
+        }
+        tokio::select! {
+            // The log is held here: it does not end.
+            _ = more.wait_for(|next| *next > from) => {}
+            () = sink.over() => return Err(Over),
         }
     }
 }

@@ -23,142 +23,139 @@ use opus_site::plans::{Forecast, PlanView};
 use tokio::time::{interval, timeout};
 
 use super::{
-    Inner,
-    attach::{parse_app, refused},
+    ctx::Ctx,
+    faults::{parse_app, refused},
 };
 use crate::runtime::Core;
 
 /// Between two looks for `market.watch`: a round of the market.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the agent of the cell may take to answer.
 const AGENT_WAIT: Duration = Duration::from_secs(3);
 /// Requests a second that one slot is reckoned to serve where a spec names regions and rates.
 /// Nothing else is known before an application runs.
 const SLOT_RATE: f64 = 100.0;
 
-impl Inner {
-    pub(super) async fn market(&self) -> Result<MarketView, Fault> {
-        Ok(self.handle.ask(|core| view(core)).await?)
-    }
+pub(super) async fn show(ctx: &Ctx) -> Result<MarketView, Fault> {
+    Ok(ctx.handle.ask(|core| view(core)).await?)
+}
 
-    /// The cell each time it has changed.
-    pub(super) async fn market_watch(&self, sink: Sink<MarketItem>) {
-        let mut looks = interval(LOOK);
-        let mut last = None;
-        loop {
-            tokio::select! {
-                _ = looks.tick() => {}
-                () = sink.over() => return,
-            }
-            let Ok(seen) = self.handle.ask(|core| seen(core)).await else {
-                return;
-            };
-            if seen == last {
-                continue;
-            }
-            last.clone_from(&seen);
-            if let Some(item) = seen
-                && sink.publish("cell", &item).is_err()
-            {
-                return;
-            }
+/// The cell each time it has changed.
+pub(super) async fn watch(ctx: &Ctx, sink: Sink<MarketItem>) {
+    let mut ticks = interval(POLL_INTERVAL);
+    let mut last = None;
+    loop {
+        tokio::select! {
+            _ = ticks.tick() => {}
+            () = sink.over() => return,
         }
-    }
-
-    /// In the order of the calls, like values of keys: the last word of a program counts.
-    pub(super) fn market_want(&self, conn: &Arc<Conn>, params: MarketWant, reply: Reply<Empty>) {
-        let place = match self.handle.place() {
-            Ok(Some(place)) => place,
-            Ok(None) => {
-                let msg = "the node has too much to do just now";
-                return reply.err(Fault::new(Code::Busy, msg).retry_ms(1_000));
-            }
-            Err(stopped) => return reply.err(stopped.into()),
+        let Ok(cell_item) = ctx.handle.ask(|core| cell_item(core)).await else {
+            return;
         };
-        let conn = conn.id;
-        place.order(move |core| {
-            // The connection may have ended meanwhile; nobody would take the demand back.
-            if !reply.is_over() {
-                reply.end(want(core, conn, &params));
-            }
-        });
-    }
-
-    pub(super) async fn why(&self, params: AppWhy) -> Result<WhyView, Fault> {
-        let app = parse_app(&params.app)?;
-        let asked = self.handle.ask(move |core| {
-            let row = core.site().app(&app).map_err(refused)?;
-            let overlay = row.app.overlay;
-            let (terms, _) = core.terms_of(overlay, &row.app.spec);
-            let target = row.app.spec.sla.reliability;
-            let paths = paths(core, overlay, target);
-            Ok::<_, Fault>((overlay, terms, paths, core.ask_offers(overlay)))
-        });
-        let (overlay, terms, paths, answer) = asked.await??;
-        let offers = heard(answer).await?;
-        let named = self
-            .handle
-            .ask(move |core| explained(core, &terms, &offers));
-        let runner = self.facts.runner.as_ref();
-        let failing = runner.and_then(|runner| runner.failing(overlay));
-        Ok(WhyView {
-            paths,
-            failing: failing.map(|it| opus_ipc::message::Failing {
-                count: it.count,
-                cause: it.cause,
-                last_line: it.last_line,
-            }),
-            ..named.await?
-        })
-    }
-
-    /// What an application would get now, for the regions and rates that its spec names.
-    pub(super) async fn quote(&self, signed: &[u8]) -> Result<Quote, Fault> {
-        let signed = SignedApp::decode(signed).ok();
-        let spec = signed
-            .as_ref()
-            .map(|signed| Spec::from_cbor(signed.spec_bytes()));
-        let (Some(signed), Some(Ok(spec))) = (&signed, spec) else {
-            return Ok(edge_quote());
-        };
-        if spec.retired || spec.regions.is_empty() {
-            return Ok(edge_quote());
+        if cell_item == last {
+            continue;
         }
-        let app = overlay_of(&spec.name, signed.owner());
-        let rate: f64 = spec.regions.iter().map(|region| region.rate).sum();
-        let demand = rate / SLOT_RATE;
-        let asked = self.handle.ask(move |core| {
-            let (terms, cuts) = core.terms_of(app, &spec);
-            (terms, cuts, core.ask_offers(app))
-        });
-        let (terms, cuts, answer) = asked.await?;
-        let Ok(offers) = heard(answer).await else {
-            let why =
-                "no market here yet: slots are given as soon as this node's cell has an agent";
-            return Ok(Quote {
-                why: Some(why.to_owned()),
-                ..edge_quote()
-            });
-        };
-        let quote = why::quote(&terms, demand, &offers);
-        let mut why = format!(
-            "for {demand:.1} slots of demand, {SLOT_RATE} requests a second each; real demand is \
-             measured, and a large buyer moves prices"
-        );
-        for cut in cuts {
-            why = format!("{why}; {cut}");
+        last.clone_from(&cell_item);
+        if let Some(item) = cell_item
+            && sink.publish("cell", &item).is_err()
+        {
+            return;
         }
-        Ok(Quote {
-            admitted: quote.slots > 0 || demand == 0.0,
-            slots: quote.slots.into(),
-            price: quote.price,
-            served: quote.served,
-            why: Some(why),
-        })
     }
 }
 
-async fn heard(
+/// In the order of the calls, like values of keys: the last word of a program counts.
+pub(super) fn want(ctx: &Ctx, conn: &Arc<Conn>, params: MarketWant, reply: Reply<Empty>) {
+    let place = match ctx.handle.place() {
+        Ok(Some(place)) => place,
+        Ok(None) => {
+            let msg = "the node has too much to do just now";
+            return reply.err(Fault::new(Code::Busy, msg).retry_ms(1_000));
+        }
+        Err(stopped) => return reply.err(stopped.into()),
+    };
+    let conn = conn.id;
+    place.order(move |core| {
+        // The connection may have ended meanwhile; nobody would take the demand back.
+        if !reply.is_over() {
+            reply.end(set_demand(core, conn, &params));
+        }
+    });
+}
+
+pub(super) async fn why(ctx: &Ctx, params: AppWhy) -> Result<WhyView, Fault> {
+    let app = parse_app(&params.app)?;
+    let reply = ctx.handle.ask(move |core| {
+        let row = core.site().app(&app).map_err(refused)?;
+        let overlay = row.app.overlay;
+        let (terms, _) = core.terms_of(overlay, &row.app.spec);
+        let target = row.app.spec.sla.reliability;
+        let paths = paths(core, overlay, target);
+        Ok::<_, Fault>((overlay, terms, paths, core.ask_offers(overlay)))
+    });
+    let (overlay, terms, paths, answer) = reply.await??;
+    let offers = await_offers(answer).await?;
+    let named = ctx
+        .handle
+        .ask(move |core| explain_offers(core, &terms, &offers));
+    let runner = ctx.facts.runner.as_ref();
+    let failing = runner.and_then(|runner| runner.failing(overlay));
+    Ok(WhyView {
+        paths,
+        failing: failing.map(|it| opus_ipc::message::Failing {
+            count: it.count,
+            cause: it.cause,
+            last_line: it.last_line,
+        }),
+        ..named.await?
+    })
+}
+
+/// What an application would get now, for the regions and rates that its spec names.
+pub(super) async fn quote(ctx: &Ctx, signed: &[u8]) -> Result<Quote, Fault> {
+    let signed = SignedApp::decode(signed).ok();
+    let spec = signed
+        .as_ref()
+        .map(|signed| Spec::from_cbor(signed.spec_bytes()));
+    let (Some(signed), Some(Ok(spec))) = (&signed, spec) else {
+        return Ok(edge_quote());
+    };
+    if spec.retired || spec.regions.is_empty() {
+        return Ok(edge_quote());
+    }
+    let app = overlay_of(&spec.name, signed.owner());
+    let rate: f64 = spec.regions.iter().map(|region| region.rate).sum();
+    let demand = rate / SLOT_RATE;
+    let reply = ctx.handle.ask(move |core| {
+        let (terms, cuts) = core.terms_of(app, &spec);
+        (terms, cuts, core.ask_offers(app))
+    });
+    let (terms, cuts, answer) = reply.await?;
+    let Ok(offers) = await_offers(answer).await else {
+        let why = "no market here yet: slots are given as soon as this node's cell has an agent";
+        return Ok(Quote {
+            why: Some(why.to_owned()),
+            ..edge_quote()
+        });
+    };
+    let quote = why::quote(&terms, demand, &offers);
+    let mut why = format!(
+        "for {demand:.1} slots of demand, {SLOT_RATE} requests a second each; real demand is \
+         measured, and a large buyer moves prices"
+    );
+    for cut in cuts {
+        why = format!("{why}; {cut}");
+    }
+    Ok(Quote {
+        admitted: quote.slots > 0 || demand == 0.0,
+        slots: quote.slots.into(),
+        price: quote.price,
+        served: quote.served,
+        why: Some(why),
+    })
+}
+
+async fn await_offers(
     answer: tokio::sync::oneshot::Receiver<Option<Box<Offers>>>,
 ) -> Result<Box<Offers>, Fault> {
     let offers = timeout(AGENT_WAIT, answer).await;
@@ -184,7 +181,7 @@ fn edge_quote() -> Quote {
     }
 }
 
-fn want(core: &mut Core, conn: u64, params: &MarketWant) -> Result<Empty, Fault> {
+fn set_demand(core: &mut Core, conn: u64, params: &MarketWant) -> Result<Empty, Fault> {
     let app = parse_app(&params.app)?;
     let overlay = core.site().app(&app).map_err(refused)?.app.overlay;
     if core.want_slots(conn, overlay, params.slots) {
@@ -250,7 +247,7 @@ fn certified(verdict: &Verdict) -> Certified {
     }
 }
 
-fn seen(core: &Core) -> Option<MarketItem> {
+fn cell_item(core: &Core) -> Option<MarketItem> {
     let trader = core.trader();
     let (nodes, free) = trader.room();
     let exact = |v: f64| Approx {
@@ -270,7 +267,7 @@ fn seen(core: &Core) -> Option<MarketItem> {
     })
 }
 
-fn explained(core: &Core, terms: &AppTerms, offers: &Offers) -> WhyView {
+fn explain_offers(core: &Core, terms: &AppTerms, offers: &Offers) -> WhyView {
     let line = |row: Row| {
         let short = row.reason.short_by().filter(|&short| short > 0);
         WhyLine {

@@ -1,14 +1,16 @@
 //! All metrics of a node as `OpenMetrics` text: those of its status, those of its overlays with
 //! coverage and age, and the requests that its programs served.
 
-use std::{net::IpAddr, sync::PoisonError};
+use std::{
+    net::IpAddr,
+    sync::{Mutex, PoisonError},
+};
 
-use opus_ipc::message::{Fault, MeshSums, OverlayLine};
+use opus_ipc::message::{Fault, MeshSums, OverlayLine, Role};
 
-use super::NodeService;
-pub(super) use crate::page::metrics::{APPS_MAX, put};
+use super::{ctx::Ctx, doctor::DiskProbe, overlays, request_counts::RequestCounts, status};
 use crate::{
-    page::metrics::{self, Series, escaped},
+    page::metrics::{self, APPS_MAX, Series, escaped, put},
     runtime::Core,
     settings::Settings,
 };
@@ -105,36 +107,38 @@ const GAUGES: [Gauge; 19] = [
     ),
 ];
 
-impl NodeService {
-    /// The metrics of this node as `OpenMetrics` text. `series` holds the counters by application
-    /// between calls. Errors: the node is stopping.
-    pub async fn metrics(&self, series: &mut Series) -> Result<String, Fault> {
-        let node = metrics::render(&self.status().await?, series);
-        let mut overlays = self.0.overlays().await?;
-        // Beyond the limit, prefer the applications that have traffic counters too.
-        overlays.sort_by_key(|line| !series.has_label(&line.app));
-        let mut text = node + &text(&overlays);
-        let served = self.0.served.lock();
-        let served = served.unwrap_or_else(PoisonError::into_inner).clone();
-        let apps = served.apps();
-        let names = move |core: &mut Core| apps.iter().map(|&app| core.name_of(app)).collect();
-        let names: Vec<_> = self.0.handle.ask(names).await?;
-        served.write(&names, &mut text);
-        text.push_str("# EOF\n");
-        Ok(text)
-    }
+/// Renders all metrics. `series` holds the counters per application between calls.
+pub(super) async fn render(
+    ctx: &Ctx,
+    disk: &DiskProbe,
+    served: &Mutex<RequestCounts>,
+    series: &mut Series,
+) -> Result<String, Fault> {
+    let node = metrics::render(&status::status(ctx, disk, Role::Admin).await?, series);
+    let mut overlays = overlays::list(ctx).await?;
+    // Beyond the limit, prefer the applications that have traffic counters too.
+    overlays.sort_by_key(|line| !series.has_label(&line.app));
+    let mut text = node + &text(&overlays);
+    let served = served
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .clone();
+    let apps = served.apps();
+    let names = move |core: &mut Core| apps.iter().map(|&app| core.name_of(app)).collect();
+    let names: Vec<_> = ctx.handle.ask(names).await?;
+    served.write(&names, &mut text);
+    text.push_str("# EOF\n");
+    Ok(text)
+}
 
-    /// Whether the `metrics_allow` in force admits `client`. An empty list admits `own`, the
-    /// address of this machine that the client connected to, and loopback.
-    pub(crate) fn may_scrape(&self, client: IpAddr, own: IpAddr) -> bool {
-        let config = self.0.facts.settings.as_ref().map(Settings::current);
-        match config
+pub(super) fn may_scrape(ctx: &Ctx, client: IpAddr, own: IpAddr) -> bool {
+    let config = ctx.facts.settings.as_ref().map(Settings::current);
+    match config
             .as_ref()
             .map(|config| &config.frontends.metrics_allow[..])
         {
-            None | Some([]) => client == own || client.to_canonical().is_loopback(),
-            Some(blocks) => blocks.iter().any(|block| block.contains(client)),
-        }
+        None | Some([]) => client == own || client.to_canonical().is_loopback(),
+        Some(blocks) => blocks.iter().any(|block| block.contains(client)),
     }
 }
 

@@ -8,22 +8,20 @@ use opus_overlay::{Status, Sums};
 use opus_site::{AppRow, MemberState};
 
 use super::{
-    Inner,
-    attach::{parse_app, refused},
+    ctx::Ctx,
+    faults::{parse_app, refused},
 };
 use crate::runtime::Core;
 
-impl Inner {
-    pub(super) async fn overlays(&self) -> Result<Vec<OverlayLine>, Fault> {
-        let mut lines = self.handle.ask(|core| lines(core)).await?;
-        lines.sort_by(|a, b| a.app.cmp(&b.app));
-        Ok(lines)
-    }
+pub(super) async fn list(ctx: &Ctx) -> Result<Vec<OverlayLine>, Fault> {
+    let mut lines = ctx.handle.ask(|core| lines(core)).await?;
+    lines.sort_by(|a, b| a.app.cmp(&b.app));
+    Ok(lines)
+}
 
-    pub(super) async fn overlay(&self, app: &str) -> Result<OverlayView, Fault> {
-        let app = parse_app(app)?;
-        self.handle.ask(move |core| view(core, &app)).await?
-    }
+pub(super) async fn show(ctx: &Ctx, app: &str) -> Result<OverlayView, Fault> {
+    let app = parse_app(app)?;
+    ctx.handle.ask(move |core| view(core, &app)).await?
 }
 
 /// A line for each overlay that this node is a member of: 64 at most.
@@ -113,13 +111,13 @@ fn mesh(sums: &opus_overlay::MeshSums) -> MeshSums {
 fn place(status: &Status) -> Place {
     let ms = |us: u32| f64::from(us) / 1e3;
     let is_root = status.slack_us.is_none();
-    let stands = is_root || status.parent.is_some();
-    let direct = status.direct_us.filter(|_| !is_root && stands);
+    let is_attached = is_root || status.parent.is_some();
+    let direct = status.direct_us.filter(|_| !is_root && is_attached);
     let children = status.children.iter().zip(&status.branches);
     Place {
         path: status.path.iter().map(name).collect(),
         rtt_ms: status.parent.map(|_| ms(status.parent_edge.rtt_us)),
-        delay_ms: stands.then(|| ms(status.delay_us)),
+        delay_ms: is_attached.then(|| ms(status.delay_us)),
         direct_ms: status.direct_us.map(ms),
         rdp: direct
             .filter(|&us| us > 0)
@@ -175,16 +173,16 @@ mod tests {
             cost_us: 70_500,
             ..opus_overlay::MeshSums::default()
         };
-        let told = sums(
+        let spanner = sums(
             &Sums {
                 mesh: Some(mesh),
                 ..SUMS
             },
             None,
         );
-        let mesh = told.mesh.unwrap();
+        let mesh = spanner.mesh.unwrap();
         assert_eq!((mesh.edges, mesh.stretch_max), (6, None));
-        assert!((mesh.cost - 70.5).abs() < 1e-9 && (told.cost - 60.0).abs() < 1e-9);
+        assert!((mesh.cost - 70.5).abs() < 1e-9 && (spanner.cost - 60.0).abs() < 1e-9);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use opus_core::NodeId;
 use opus_ipc::message::{PlanSink, PlanView};
 use opus_site::plans;
 
-type Link = (NodeId, NodeId);
+type DirectedLink = (NodeId, NodeId);
 
 /// What is told of the plan of `source`, made for `target`.
 pub(super) fn view(source: NodeId, target: f64, plan: &plans::PlanView) -> PlanView {
@@ -35,7 +35,7 @@ pub(super) fn view(source: NodeId, target: f64, plan: &plans::PlanView) -> PlanV
 }
 
 /// Number of ways from `from` to `to` that share no link: augmenting paths, each by breadth first.
-fn disjoint_paths(links: &[Link], from: NodeId, to: NodeId) -> usize {
+fn disjoint_paths(links: &[DirectedLink], from: NodeId, to: NodeId) -> usize {
     let mut taken = vec![false; links.len()];
     let mut count = 0;
     while let Some(path) = augmenting(links, &taken, from, to) {
@@ -48,7 +48,12 @@ fn disjoint_paths(links: &[Link], from: NodeId, to: NodeId) -> usize {
 }
 
 /// Links of a way over free ones, and over taken ones backwards, which frees them.
-fn augmenting(links: &[Link], taken: &[bool], from: NodeId, to: NodeId) -> Option<Vec<usize>> {
+fn augmenting(
+    links: &[DirectedLink],
+    taken: &[bool],
+    from: NodeId,
+    to: NodeId,
+) -> Option<Vec<usize>> {
     let ends = |link: usize| {
         let (tail, head) = links[link];
         if taken[link] {
@@ -62,8 +67,8 @@ fn augmenting(links: &[Link], taken: &[bool], from: NodeId, to: NodeId) -> Optio
     while let Some(at) = next.pop_front().filter(|&at| at != to) {
         for link in (0..links.len()).filter(|&link| ends(link).0 == at) {
             let head = ends(link).1;
-            if let Entry::Vacant(place) = reached.entry(head) {
-                place.insert(Some(link));
+            if let Entry::Vacant(entry) = reached.entry(head) {
+                entry.insert(Some(link));
                 next.push_back(head);
             }
         }
@@ -84,7 +89,7 @@ mod tests {
 
     fn paths(links: &[(u32, u32)], from: u32, to: u32) -> usize {
         let node = NodeId::from_index;
-        let links: Vec<Link> = links.iter().map(|&(a, b)| (node(a), node(b))).collect();
+        let links: Vec<DirectedLink> = links.iter().map(|&(a, b)| (node(a), node(b))).collect();
         disjoint_paths(&links, node(from), node(to))
     }
 

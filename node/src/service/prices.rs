@@ -10,7 +10,7 @@ use opus_ipc::message::{Code, Fault, LinkCost, OverlayPriceSet, PricesView, over
 use opus_overlay::price::LINKS_MAX;
 use tokio::sync::watch;
 
-use super::Inner;
+use super::ctx::Ctx;
 use crate::{
     config::{
         Config, LinkPrices,
@@ -23,19 +23,17 @@ use crate::{
 /// Longest name of a provider that is taken over the socket.
 const PROVIDER_BYTES_MAX: usize = 64;
 
-impl Inner {
-    pub(super) async fn prices(&self) -> Result<PricesView, Fault> {
-        Ok(self.handle.ask(|core| view(core.prices())).await?)
-    }
+pub(super) async fn show(ctx: &Ctx) -> Result<PricesView, Fault> {
+    Ok(ctx.handle.ask(|core| view(core.prices())).await?)
+}
 
-    pub(super) async fn price_set(&self, params: OverlayPriceSet) -> Result<PricesView, Fault> {
-        let set = self.handle.ask(move |core| {
-            let prices = changed(core.prices(), &params)?;
-            core.set_prices(prices);
-            Ok(view(core.prices()))
-        });
-        set.await?
-    }
+pub(super) async fn set(ctx: &Ctx, params: OverlayPriceSet) -> Result<PricesView, Fault> {
+    let set = ctx.handle.ask(move |core| {
+        let prices = changed(core.prices(), &params)?;
+        core.set_prices(prices);
+        Ok(view(core.prices()))
+    });
+    set.await?
 }
 
 /// Applies the link prices of each new configuration.
@@ -56,7 +54,7 @@ fn changed(prices: &Prices, change: &OverlayPriceSet) -> Result<LinkPrices, Faul
     };
     let mut new = base.clone();
     if let Some(ms) = change.link_price_ms {
-        new.half_us = fitting("overlay.link_price_ms", ms)?;
+        new.half_us = validated("overlay.link_price_ms", ms)?;
     }
     if let Some(provider) = &change.provider {
         if provider.len() > PROVIDER_BYTES_MAX {
@@ -66,7 +64,7 @@ fn changed(prices: &Prices, change: &OverlayPriceSet) -> Result<LinkPrices, Faul
         new.provider = named(provider);
     }
     if let Some(share) = change.inside {
-        new.inside_permille = fitting("overlay.inside", share)?;
+        new.inside_permille = validated("overlay.inside", share)?;
     }
     for LinkCost { peer, cost_ms } in &change.link {
         let bad = |why: String| Fault::new(Code::BadRequest, format!("link to {peer:?}: {why}"));
@@ -89,7 +87,7 @@ fn changed(prices: &Prices, change: &OverlayPriceSet) -> Result<LinkPrices, Faul
 }
 
 /// Thousandths of a number that the key takes.
-fn fitting(key: &str, value: f64) -> Result<u32, Fault> {
+fn validated(key: &str, value: f64) -> Result<u32, Fault> {
     let known = Key::find(key).map_or(Ok(()), |key| key.accept(&value.into()).map(drop));
     known.map_err(|why| Fault::new(Code::BadRequest, format!("{key}: {why}")))?;
     Ok(thousandths(value))
@@ -173,11 +171,11 @@ mod tests {
         };
         assert!(refused(&long).contains("at most 64 bytes"));
         assert!(refused(&link(peer(), Some(0.0))).contains("from 0.001 to 60000"));
-        let mut nobody = link(peer(), Some(1.0));
-        nobody.link[0].peer = "bob".to_owned();
-        assert!(refused(&nobody).starts_with("link to \"bob\": no peer id"));
-        nobody.link[0].peer = PeerId::random().to_string();
-        assert!(refused(&nobody).contains("not ed25519"));
+        let mut invalid = link(peer(), Some(1.0));
+        invalid.link[0].peer = "bob".to_owned();
+        assert!(refused(&invalid).starts_with("link to \"bob\": no peer id"));
+        invalid.link[0].peer = PeerId::random().to_string();
+        assert!(refused(&invalid).contains("not ed25519"));
         let many = (0..=LINKS_MAX).map(|_| link(peer(), Some(1.0)).link.remove(0));
         let many = OverlayPriceSet {
             link: many.collect(),

@@ -2,13 +2,15 @@
 
 use std::{
     net::SocketAddr,
-    sync::{Arc, PoisonError},
+    sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
 use opus_apps::AppRef;
 use opus_ipc::{
-    message::{AppReport, Code, Empty, Fault, RouteNode, RouteResolve, RouteWatch, Routes as Said},
+    message::{
+        AppReport, Code, Empty, Fault, RouteNode, RouteResolve, RouteWatch, Routes as IpcRoutes,
+    },
     serve::{Conn, Sink},
 };
 use opus_model::Position;
@@ -16,8 +18,10 @@ use opus_site::routes::{Port, Replica};
 use tokio::time::{interval, sleep};
 
 use super::{
-    Inner,
-    attach::{parse_app, refused},
+    attachments::Attachments,
+    ctx::Ctx,
+    faults::{parse_app, refused},
+    request_counts::RequestCounts,
 };
 use crate::{
     net::addr::{addresses_of, ip_of},
@@ -31,115 +35,119 @@ const FIRST_WAIT: Duration = Duration::from_secs(2);
 /// A client should ask again after this: by then others may be nearer, or idle.
 const VALID: Duration = Duration::from_secs(5);
 /// Between two items of a watch: changes of one moment travel together.
-const CALM: Duration = Duration::from_millis(250);
+const WATCH_INTERVAL_MIN: Duration = Duration::from_millis(250);
 /// A client that watches sends requests without asking again: it counts as one ask in this time.
-const WATCH_COUNTS: Duration = Duration::from_secs(1);
+const WATCH_COUNT_INTERVAL: Duration = Duration::from_secs(1);
 
-impl Inner {
-    pub(super) async fn resolve(&self, params: RouteResolve) -> Result<Said, Fault> {
-        let (service, near) = self.followed(&params.app, params.near).await?;
-        if service.watch().borrow().replicas.is_empty() {
-            service.wait(FIRST_WAIT).await;
-        }
-        let drawn = service.ask(wanted(params.n), near);
-        if drawn.is_empty() {
-            self.known(&service).await?;
-            return Err(nobody(&service.app));
-        }
-        Ok(said(drawn))
+pub(super) async fn resolve(ctx: &Ctx, params: RouteResolve) -> Result<IpcRoutes, Fault> {
+    let (service, near) = subscribe(ctx, &params.app, params.near).await?;
+    if service.watch().borrow().replicas.is_empty() {
+        service.wait(FIRST_WAIT).await;
     }
+    let drawn = service.ask(wanted(params.n), near);
+    if drawn.is_empty() {
+        ensure_known(ctx, &service).await?;
+        return Err(no_replicas(&service.app));
+    }
+    Ok(to_ipc(drawn))
+}
 
-    pub(super) async fn route_watch(&self, params: RouteWatch, sink: Sink<Said>) {
-        let (service, near) = match self.followed(&params.app, params.near).await {
-            Ok(followed) => followed,
-            Err(fault) => return sink.err(fault),
-        };
-        if self.known(&service).await.is_err() {
-            service.wait(FIRST_WAIT).await;
-            if let Err(fault) = self.known(&service).await {
-                return sink.err(fault);
-            }
+pub(super) async fn watch(ctx: &Ctx, params: RouteWatch, sink: Sink<IpcRoutes>) {
+    let (service, near) = match subscribe(ctx, &params.app, params.near).await {
+        Ok(followed) => followed,
+        Err(fault) => return sink.err(fault),
+    };
+    if ensure_known(ctx, &service).await.is_err() {
+        service.wait(FIRST_WAIT).await;
+        if let Err(fault) = ensure_known(ctx, &service).await {
+            return sink.err(fault);
         }
-        let mut found = service.watch();
-        let mut counts = interval(WATCH_COUNTS);
+    }
+    let mut found = service.watch();
+    let mut counts = interval(WATCH_COUNT_INTERVAL);
+    loop {
+        let now = found.borrow_and_update().clone();
+        let routes = to_ipc(service.draw(&now, wanted(params.n), near));
+        if sink.send(&routes).await.is_err() {
+            return;
+        }
+        sleep(WATCH_INTERVAL_MIN).await;
         loop {
-            let now = found.borrow_and_update().clone();
-            let routes = said(service.draw(&now, wanted(params.n), near));
-            if sink.send(&routes).await.is_err() {
-                return;
-            }
-            sleep(CALM).await;
-            loop {
-                tokio::select! {
-                    changed = found.changed() => match changed {
-                        Ok(()) => break,
-                        Err(_) => return sink.end(Code::Unavailable, "the node is stopping"),
-                    },
-                    _ = counts.tick() => service.count(1),
-                    () = sink.over() => return,
-                }
+            tokio::select! {
+                changed = found.changed() => match changed {
+                    Ok(()) => break,
+                    Err(_) => return sink.end(Code::Unavailable, "the node is stopping"),
+                },
+                _ = counts.tick() => service.count(1),
+                () = sink.over() => return,
             }
         }
     }
+}
 
-    /// Errors: nobody serves it, and this node does not even know it.
-    async fn known(&self, service: &Followed) -> Result<(), Fault> {
-        let is_served = !service.watch().borrow().replicas.is_empty();
-        let app = service.app.clone();
-        let known = self.handle.ask(move |core| core.site().app(&app).map(drop));
-        let known = known.await?.map_err(refused);
-        if is_served { Ok(()) } else { known }
-    }
+/// Errors: nobody serves it, and this node does not even know it.
+async fn ensure_known(ctx: &Ctx, service: &Followed) -> Result<(), Fault> {
+    let is_served = !service.watch().borrow().replicas.is_empty();
+    let app = service.app.clone();
+    let known = ctx.handle.ask(move |core| core.site().app(&app).map(drop));
+    let known = known.await?.map_err(refused);
+    if is_served { Ok(()) } else { known }
+}
 
-    async fn followed(
-        &self,
-        app: &str,
-        near: Option<String>,
-    ) -> Result<(Arc<Followed>, Option<Position>), Fault> {
-        let app = parse_app(app)?;
-        let near = near.as_deref().map(peer_of).transpose()?;
-        let asked = self.handle.ask(move |core| {
-            let place = near.map(|(text, id)| {
-                let place = core.probe().peer_coordinate(id);
-                place.map(Position::from).ok_or_else(|| unmeasured(&text))
-            });
-            let service = core.follow(&app).map_err(refused)?;
-            Ok::<_, Fault>((service, place.transpose()?))
+async fn subscribe(
+    ctx: &Ctx,
+    app: &str,
+    near: Option<String>,
+) -> Result<(Arc<Followed>, Option<Position>), Fault> {
+    let app = parse_app(app)?;
+    let near = near.as_deref().map(peer_of).transpose()?;
+    let reply = ctx.handle.ask(move |core| {
+        let place = near.map(|(text, id)| {
+            let place = core.probe().peer_coordinate(id);
+            place.map(Position::from).ok_or_else(|| unmeasured(&text))
         });
-        asked.await?
-    }
+        let service = core.follow(&app).map_err(refused)?;
+        Ok::<_, Fault>((service, place.transpose()?))
+    });
+    reply.await?
+}
 
-    pub(super) async fn report(&self, conn: &Arc<Conn>, params: AppReport) -> Result<Empty, Fault> {
-        let overlay = self.owned(conn, params.att, |attachment| attachment.overlay)?;
-        let served = self.served.lock();
-        served
-            .unwrap_or_else(PoisonError::into_inner)
-            .note(overlay, &params);
-        let at = self.handle.clock().now();
-        #[expect(clippy::cast_possible_truncation, reason = "from 0 to 1")]
-        let load = params.load.map(|load| load as f32);
-        let report = Report {
-            period: Duration::from_millis(params.period_ms),
-            served: params.served,
-            in_time: params.in_time,
-            load,
-            at,
-        };
-        let att = u32::try_from(params.att).unwrap_or_default();
-        let noted = self
-            .handle
-            .ask(move |core| core.report(overlay, att, report));
-        noted.await?;
-        if let Some(runner) = self
-            .facts
-            .runner
-            .as_ref()
-            .filter(|_| conn.peer.scope.is_some())
-        {
-            runner.reported(overlay, Duration::from_millis(params.period_ms));
-        }
-        Ok(Empty {})
+pub(super) async fn report(
+    ctx: &Ctx,
+    attachments: &Attachments,
+    served: &Mutex<RequestCounts>,
+    conn: &Arc<Conn>,
+    params: AppReport,
+) -> Result<Empty, Fault> {
+    let overlay = attachments.owned(conn, params.att, |attachment| attachment.overlay)?;
+    let served = served.lock();
+    served
+        .unwrap_or_else(PoisonError::into_inner)
+        .record(overlay, &params);
+    let at = ctx.handle.clock().now();
+    #[expect(clippy::cast_possible_truncation, reason = "from 0 to 1")]
+    let load = params.load.map(|load| load as f32);
+    let report = Report {
+        period: Duration::from_millis(params.period_ms),
+        served: params.served,
+        in_time: params.in_time,
+        load,
+        at,
+    };
+    let att = u32::try_from(params.att).unwrap_or_default();
+    let stored = ctx
+        .handle
+        .ask(move |core| core.report(overlay, att, report));
+    stored.await?;
+    if let Some(runner) = ctx
+        .facts
+        .runner
+        .as_ref()
+        .filter(|_| conn.peer.scope.is_some())
+    {
+        runner.reported(overlay, Duration::from_millis(params.period_ms));
     }
+    Ok(Empty {})
 }
 
 fn peer_of(text: &str) -> Result<(String, opus_core::NodeId), Fault> {
@@ -157,7 +165,7 @@ fn unmeasured(peer: &str) -> Fault {
     Fault::new(Code::NotFound, msg).help("opus-node peers")
 }
 
-fn nobody(app: &AppRef) -> Fault {
+fn no_replicas(app: &AppRef) -> Fault {
     let msg = format!("nobody serves {app} yet, as far as this node has heard");
     Fault::new(Code::Unavailable, msg)
         .help("opus-node app why")
@@ -168,7 +176,7 @@ fn wanted(n: Option<u64>) -> usize {
     n.and_then(|n| usize::try_from(n).ok()).unwrap_or(NODES)
 }
 
-fn said(drawn: Vec<Drawn>) -> Said {
+fn to_ipc(drawn: Vec<Drawn>) -> IpcRoutes {
     let nodes = drawn.into_iter().map(|drawn| RouteNode {
         node: opus_swarm::peer_id(&drawn.replica.contact.id).to_string(),
         at: places(&drawn.replica)
@@ -177,7 +185,7 @@ fn said(drawn: Vec<Drawn>) -> Said {
         weight: f64::from(drawn.share),
         why: why(&drawn),
     });
-    Said {
+    IpcRoutes {
         nodes: nodes.collect(),
         valid_ms: u64::try_from(VALID.as_millis()).unwrap_or(u64::MAX),
     }

@@ -2,93 +2,83 @@
 
 use opus_ipc::message::{Code, Fault, NodeTraffic, Role, Status, Traffic, TrafficLine, Verdict};
 
-use super::{Inner, NodeService};
+use super::{
+    ctx::Ctx,
+    dicast,
+    doctor::{self, DiskProbe},
+};
 use crate::{limits::Limiter, runtime::Core};
 
-impl NodeService {
-    /// The status, as an admin sees it. Errors: the node is stopping.
-    pub async fn status(&self) -> Result<Status, Fault> {
-        self.0.status(Role::Admin).await
-    }
-
-    /// Records the URL of the page, for `status`.
-    pub fn set_page(&self, url: String) {
-        self.0.facts.page.get_or_init(|| url);
-    }
+pub(super) async fn status(ctx: &Ctx, disk: &DiskProbe, role: Role) -> Result<Status, Fault> {
+    let checks = doctor::run(ctx, disk).await?;
+    let failed = checks.iter().find(|check| !check.ok).cloned();
+    let (facts, limiter) = (ctx.facts.clone(), ctx.facts.limiter.as_ref());
+    let (limits, resources) = limiter.map(|it| (it.limits(), it.resources())).unzip();
+    let month = limiter.map_or(0, Limiter::month_bytes);
+    let carry = facts.settings.as_ref().map(|it| it.current().carry.policy);
+    let meter = ctx.handle.traffic().meter().clone();
+    // A component is a stranger's program, and other applications do not concern it.
+    let sees_all = role != Role::Component;
+    let read = move |core: &mut Core| {
+        let (now, totals) = (core.now(), meter.totals());
+        let activity = core.activity();
+        let (apps, (up, down)) = (activity.apps(), activity.rates(now, totals));
+        let traffic = Traffic {
+            sent: totals.sent,
+            received: totals.received,
+            carried: apps.iter().map(|app| app.carried).sum(),
+            up,
+            down,
+            month,
+        };
+        Status {
+            peer_id: core.peer_id().to_string(),
+            listen: core.addresses().iter().map(ToString::to_string).collect(),
+            peers: core.peer_count() as u64,
+            verdict: failed.as_ref().map_or(Verdict::Ok, |_| Verdict::Degraded),
+            cause: failed.as_ref().and_then(|check| check.cause.clone()),
+            fix: failed.and_then(|check| check.fix),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            network: facts.network,
+            profile: facts.profile,
+            socket: facts.socket.display().to_string(),
+            pid: std::process::id(),
+            uptime_ms: core.uptime_ms(),
+            reach: core.reach().to_owned(),
+            draining: core.is_draining(),
+            nodes: dicast::nodes(core),
+            peers_relayed: Some(core.relayed_peer_count() as u64),
+            carry: Some(carry.unwrap_or_default().name().to_owned()),
+            page: facts.page.get().cloned(),
+            traffic: Some(traffic),
+            limits,
+            resources,
+            apps: sees_all.then_some(apps),
+            checks: sees_all.then_some(checks),
+        }
+    };
+    Ok(ctx.handle.ask(read).await?)
 }
 
-impl Inner {
-    pub(super) async fn status(&self, role: Role) -> Result<Status, Fault> {
-        let checks = self.doctor().await?;
-        let failed = checks.iter().find(|check| !check.ok).cloned();
-        let (facts, limiter) = (self.facts.clone(), self.facts.limiter.as_ref());
-        let (limits, resources) = limiter.map(|it| (it.limits(), it.resources())).unzip();
-        let month = limiter.map_or(0, Limiter::month_bytes);
-        let carry = facts.settings.as_ref().map(|it| it.current().carry.policy);
-        let meter = self.handle.traffic().meter().clone();
-        // A component is a stranger's program, and other applications do not concern it.
-        let sees_all = role != Role::Component;
-        let read = move |core: &mut Core| {
-            let (now, totals) = (core.now(), meter.totals());
-            let activity = core.activity();
-            let (apps, (up, down)) = (activity.apps(), activity.rates(now, totals));
-            let traffic = Traffic {
-                sent: totals.sent,
-                received: totals.received,
-                carried: apps.iter().map(|app| app.carried).sum(),
-                up,
-                down,
-                month,
-            };
-            Status {
-                peer_id: core.peer_id().to_string(),
-                listen: core.addresses().iter().map(ToString::to_string).collect(),
-                peers: core.peer_count() as u64,
-                verdict: failed.as_ref().map_or(Verdict::Ok, |_| Verdict::Degraded),
-                cause: failed.as_ref().and_then(|check| check.cause.clone()),
-                fix: failed.and_then(|check| check.fix),
-                version: env!("CARGO_PKG_VERSION").to_owned(),
-                network: facts.network,
-                profile: facts.profile,
-                socket: facts.socket.display().to_string(),
-                pid: std::process::id(),
-                uptime_ms: core.uptime_ms(),
-                reach: core.reach().to_owned(),
-                draining: core.is_draining(),
-                nodes: super::dicast::nodes(core),
-                peers_relayed: Some(core.relayed_peer_count() as u64),
-                carry: Some(carry.unwrap_or_default().name().to_owned()),
-                page: facts.page.get().cloned(),
-                traffic: Some(traffic),
-                limits,
-                resources,
-                apps: sees_all.then_some(apps),
-                checks: sees_all.then_some(checks),
-            }
-        };
-        Ok(self.handle.ask(read).await?)
+pub(super) async fn traffic(ctx: &Ctx, params: NodeTraffic) -> Result<Vec<TrafficLine>, Fault> {
+    let Some(limiter) = &ctx.facts.limiter else {
+        let msg = "this node runs inside another program, and records no traffic";
+        return Err(Fault::new(Code::Unsupported, msg));
+    };
+    let mut lines = limiter.months().await;
+    let current = lines.last().map(|line| line.month.clone());
+    if let Some(app) = &params.app {
+        let name = |line: &TrafficLine| line.app.split('.').next().map(str::to_owned);
+        lines.retain(|line| line.app == *app || name(line).as_ref() == Some(app));
     }
-
-    pub(super) async fn traffic(&self, params: NodeTraffic) -> Result<Vec<TrafficLine>, Fault> {
-        let Some(limiter) = &self.facts.limiter else {
-            let msg = "this node runs inside another program, and records no traffic";
-            return Err(Fault::new(Code::Unsupported, msg));
-        };
-        let mut lines = limiter.months().await;
-        let current = lines.last().map(|line| line.month.clone());
-        if let Some(app) = &params.app {
-            let name = |line: &TrafficLine| line.app.split('.').next().map(str::to_owned);
-            lines.retain(|line| line.app == *app || name(line).as_ref() == Some(app));
+    let add_receivers = move |core: &mut Core| {
+        let activity = core.activity();
+        for line in &mut lines {
+            if Some(&line.month) == current.as_ref() {
+                line.to = activity.receivers(&line.app);
+            }
         }
-        let add_receivers = move |core: &mut Core| {
-            let activity = core.activity();
-            for line in &mut lines {
-                if Some(&line.month) == current.as_ref() {
-                    line.to = activity.receivers(&line.app);
-                }
-            }
-            lines
-        };
-        Ok(self.handle.ask(add_receivers).await?)
-    }
+        lines
+    };
+    Ok(ctx.handle.ask(add_receivers).await?)
 }

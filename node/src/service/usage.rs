@@ -7,42 +7,40 @@ use opus_core::OverlayId;
 use opus_ipc::message::{Code, Fault, NodeUsage, UsageBy, UsageLine};
 
 use super::{
-    Inner,
-    attach::{parse_app, refused},
+    ctx::Ctx,
+    faults::{parse_app, refused},
 };
 use crate::{
     ledger::{By, Filter, Row},
     runtime::Core,
 };
 
-impl Inner {
-    pub(super) async fn usage(&self, params: NodeUsage) -> Result<Vec<UsageLine>, Fault> {
-        let Some(ledger) = &self.facts.ledger else {
-            let msg = "this node runs inside another program, and keeps no ledger";
-            return Err(Fault::new(Code::Unsupported, msg));
-        };
-        let app = params.app.as_deref().map(parse_app).transpose()?;
-        let read = move |core: &mut Core| {
-            let app = app.map(|app| overlay(core, &app)).transpose()?;
-            let name = |row: opus_site::AppRow<'_>| (row.app.overlay, row.app.app.to_string());
-            Ok::<_, Fault>((app, core.site().apps().map(name).collect()))
-        };
-        let (app, names): (_, BTreeMap<_, _>) = self.handle.ask(read).await??;
-        let filter = Filter {
-            app,
-            since: params.since,
-            by: match params.by {
-                None => By::App,
-                Some(UsageBy::Region) => By::Region,
-                Some(UsageBy::Epoch) => By::Epoch,
-            },
-        };
-        let rows = ledger.usage(filter).await;
-        let rows = rows.map_err(|busy| Fault::new(Code::Unavailable, busy.to_string()))?;
-        let mut lines: Vec<_> = rows.iter().map(|row| line(row, &names)).collect();
-        lines.sort_by(|a, b| (a.epoch, &a.app, &a.region).cmp(&(b.epoch, &b.app, &b.region)));
-        Ok(lines)
-    }
+pub(super) async fn usage(ctx: &Ctx, params: NodeUsage) -> Result<Vec<UsageLine>, Fault> {
+    let Some(ledger) = &ctx.facts.ledger else {
+        let msg = "this node runs inside another program, and keeps no ledger";
+        return Err(Fault::new(Code::Unsupported, msg));
+    };
+    let app = params.app.as_deref().map(parse_app).transpose()?;
+    let read = move |core: &mut Core| {
+        let app = app.map(|app| overlay(core, &app)).transpose()?;
+        let name = |row: opus_site::AppRow<'_>| (row.app.overlay, row.app.app.to_string());
+        Ok::<_, Fault>((app, core.site().apps().map(name).collect()))
+    };
+    let (app, names): (_, BTreeMap<_, _>) = ctx.handle.ask(read).await??;
+    let filter = Filter {
+        app,
+        since: params.since,
+        by: match params.by {
+            None => By::App,
+            Some(UsageBy::Region) => By::Region,
+            Some(UsageBy::Epoch) => By::Epoch,
+        },
+    };
+    let rows = ledger.usage(filter).await;
+    let rows = rows.map_err(|busy| Fault::new(Code::Unavailable, busy.to_string()))?;
+    let mut lines: Vec<_> = rows.iter().map(|row| line(row, &names)).collect();
+    lines.sort_by(|a, b| (a.epoch, &a.app, &a.region).cmp(&(b.epoch, &b.app, &b.region)));
+    Ok(lines)
 }
 
 /// The overlay of an application, also of one whose spec is gone if its owner is named.
@@ -96,7 +94,7 @@ mod tests {
             },
         };
         let names = BTreeMap::from([(OverlayId(1), "web.owner".to_owned())]);
-        let said = [Some(OverlayId(1)), Some(OverlayId(2)), None].map(|app| {
+        let apps = [Some(OverlayId(1)), Some(OverlayId(2)), None].map(|app| {
             let line = line(&row(app), &names);
             assert_eq!(
                 (line.credits, line.refunded, line.slot_s),
@@ -105,6 +103,6 @@ mod tests {
             assert_eq!(line.region.as_deref(), Some("ab.0"));
             line.app
         });
-        assert_eq!(said, ["web.owner", "#0000000000000002", "*"]);
+        assert_eq!(apps, ["web.owner", "#0000000000000002", "*"]);
     }
 }

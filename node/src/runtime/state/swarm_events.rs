@@ -1,28 +1,29 @@
-//! Connections and addresses: what the swarm says, and what the node makes of it.
-
-use std::time::Duration;
+//! Dispatch of the events of the swarm and of the libp2p protocols.
 
 use libp2p::{
     Multiaddr, PeerId, StreamProtocol, autonat,
     core::ConnectedPoint,
-    identify, kad, mdns, ping, relay,
+    identify,
+    kad::{self, QueryId, QueryResult},
+    mdns, ping, relay,
     swarm::{ConnectionId, SwarmEvent},
     upnp,
 };
-use opus_core::{Contact, NodeId};
+use opus_dicast::Command;
 use opus_swarm::frames;
 
-use super::{Core, links::End, told::Level, tree::speaks_dicast};
-use crate::net::{
-    BehaviourEvent, ControlEvent, LinksEvent, OpusEvent, ReachEvent,
-    addr::{self, ip_of, is_global, is_relayed},
-    book::Source,
+use super::Core;
+use crate::{
+    net::{
+        BehaviourEvent, ControlEvent, LinksEvent, OpusEvent, ReachEvent,
+        addr::{self, ip_of, is_global, is_relayed},
+        book::Source,
+    },
+    runtime::{
+        ctx::COMMAND_ID, event_log::Level, hierarchy::supports_dicast, peers::PeerConnection,
+    },
 };
 
-/// Streams in negotiation at once; the default is 128.
-pub(super) const NEGOTIATING_STREAMS_MAX: usize = 32;
-/// Time between two looks whether Kademlia should find neighbours.
-pub(super) const SEEK_INTERVAL: Duration = Duration::from_secs(60);
 /// Most addresses taken from one peer's identify message.
 const IDENTIFY_ADDRESSES_MAX: usize = 8;
 /// Spoken by circuit relays to those who want a reservation.
@@ -35,7 +36,7 @@ impl Core {
         clippy::wildcard_enum_match_arm,
         reason = "libp2p's enum is open; what is not named here needs no answer"
     )]
-    pub(super) fn on_swarm_event(&mut self, event: SwarmEvent<BehaviourEvent>) {
+    pub(in crate::runtime) fn on_swarm_event(&mut self, event: SwarmEvent<BehaviourEvent>) {
         match event {
             SwarmEvent::Behaviour(event) => self.on_behaviour_event(event),
             SwarmEvent::ConnectionEstablished {
@@ -51,13 +52,8 @@ impl Core {
                 connection_id,
                 ..
             } => {
-                if let Some(link) = self.links.0.get_mut(&peer_id) {
-                    link.connections.remove(&connection_id);
-                    if link.connections.is_empty() {
-                        self.links.0.remove(&peer_id);
-                    }
-                }
-                self.refresh_seclusion();
+                self.ctx.peers.remove(&peer_id, connection_id);
+                self.addresses.refresh_seclusion(&mut self.ctx);
             }
             SwarmEvent::ListenerClosed {
                 listener_id,
@@ -65,27 +61,36 @@ impl Core {
                 ..
             } => {
                 for address in &addresses {
-                    self.on_listening(address, false);
+                    self.addresses.on_listening(&mut self.ctx, address, false);
                 }
-                self.on_reservation_ended(listener_id, !addresses.is_empty());
+                self.addresses.on_reservation_ended(
+                    &mut self.ctx,
+                    listener_id,
+                    !addresses.is_empty(),
+                );
             }
-            SwarmEvent::NewListenAddr { address, .. } => self.on_listening(&address, true),
-            SwarmEvent::ExpiredListenAddr { address, .. } => self.on_listening(&address, false),
+            SwarmEvent::NewListenAddr { address, .. } => {
+                self.addresses.on_listening(&mut self.ctx, &address, true)
+            }
+            SwarmEvent::ExpiredListenAddr { address, .. } => {
+                self.addresses.on_listening(&mut self.ctx, &address, false)
+            }
             SwarmEvent::ExternalAddrConfirmed { address } => {
-                self.tell_external("reachable at", &address);
-                self.refresh_hint();
+                self.log_external_address("reachable at", &address);
+                self.addresses.refresh_hint(&mut self.ctx);
             }
             SwarmEvent::ExternalAddrExpired { address } => {
-                self.tell_external("no longer reachable at", &address);
-                self.refresh_hint();
+                self.log_external_address("no longer reachable at", &address);
+                self.addresses.refresh_hint(&mut self.ctx);
             }
             SwarmEvent::ListenerError { error, .. } => {
-                self.tellers
+                self.ctx
+                    .log
                     .tell(Level::Warn, "reach", format!("a listener failed: {error}"));
             }
             SwarmEvent::OutgoingConnectionError { peer_id, error, .. } => {
                 tracing::debug!(?peer_id, %error, "dial failed");
-                self.on_dial_failed(&error);
+                self.health.on_dial_failed(&self.ctx, &error);
             }
             SwarmEvent::IncomingConnectionError {
                 error,
@@ -99,20 +104,19 @@ impl Core {
     }
 
     /// What happens to reservations at relays is told in other words.
-    fn tell_external(&mut self, what: &str, address: &Multiaddr) {
+    fn log_external_address(&mut self, what: &str, address: &Multiaddr) {
         let level = if is_relayed(address) {
             Level::Debug
         } else {
             Level::Info
         };
         let msg = format!("{what} {address}");
-        self.tellers.tell(level, "reach", msg);
+        self.ctx.log.tell(level, "reach", msg);
     }
 
     fn on_connected(&mut self, peer: PeerId, connection: ConnectionId, end: &ConnectedPoint) {
-        let link = self.links.0.entry(peer).or_default();
-        let traffic = self.guard.traffic();
-        let end = End {
+        let traffic = self.ctx.guard.traffic();
+        let end = PeerConnection {
             address: end.get_remote_address().clone(),
             // A circuit that the peer opened has the remote address `/p2p/ID`.
             is_relayed: end.is_relayed(),
@@ -120,15 +124,16 @@ impl Core {
             route: (!end.is_relayed()).then(|| traffic.route_of(end.get_remote_address())),
             observed: None,
         };
-        link.connections.insert(connection, end);
-        self.refresh_seclusion();
+        self.ctx.peers.insert(peer, connection, end);
+        self.addresses.refresh_seclusion(&mut self.ctx);
     }
 
     fn on_behaviour_event(&mut self, event: BehaviourEvent) {
         match event {
             BehaviourEvent::Control(event) => self.on_control_event(event),
             BehaviourEvent::Frames(frames::Event::Violated { peer, what }) => {
-                self.tell_abuse(&peer, &format!("frames:{}", what.replace(' ', "-")), 0);
+                self.ctx
+                    .log_abuse(&peer, &format!("frames:{}", what.replace(' ', "-")), 0);
             }
         }
     }
@@ -143,7 +148,7 @@ impl Core {
                 OpusEvent::Overlay(event) => self.on_overlay_event(event),
                 OpusEvent::Site(event) => self.on_site_event(event),
                 OpusEvent::Help(event) => self.on_help_event(event),
-                OpusEvent::Trader(event) => self.on_trader_event(event),
+                OpusEvent::Trader(event) => self.market.on_trader_event(&mut self.ctx, event),
                 OpusEvent::Fetch(event) => self.on_fetch_event(event),
                 OpusEvent::Tunnels(never) => match never {},
             },
@@ -154,7 +159,7 @@ impl Core {
         match event {
             LinksEvent::Identify(event) => self.on_identify(event),
             LinksEvent::Ping(event) => self.on_ping(&event),
-            LinksEvent::Twins(event) => self.on_twins(event),
+            LinksEvent::Twins(event) => self.health.on_twins(&self.ctx, event),
             LinksEvent::Limits(event) | LinksEvent::Addresses(event) | LinksEvent::Peers(event) => {
                 match event {}
             }
@@ -164,14 +169,14 @@ impl Core {
     fn on_ping(&mut self, event: &ping::Event) {
         match &event.result {
             Ok(rtt) => {
-                if let Some(link) = self.links.0.get_mut(&event.peer) {
+                if let Some(link) = self.ctx.peers.get_mut(&event.peer) {
                     link.ping = Some(*rtt);
                 }
             }
             Err(ping::Failure::Unsupported) => {}
             // Two in a row. Whatever still waits on that connection is told so, and may try anew.
             Err(ping::Failure::Timeout | ping::Failure::Other { .. }) => {
-                self.swarm.close_connection(event.connection);
+                self.ctx.swarm.close_connection(event.connection);
             }
         }
     }
@@ -181,19 +186,20 @@ impl Core {
             ReachEvent::Kad(event) => self.on_kademlia(event),
             ReachEvent::Mdns(mdns::Event::Discovered(found)) => {
                 for (peer, address) in found {
-                    self.learn(peer, &address, Source::Near);
+                    self.ctx.learn(peer, &address, Source::Near);
                 }
-                self.behaviour().links.peers.hurry();
+                self.ctx.behaviour().links.peers.hurry();
             }
-            ReachEvent::Autonat(event) => self.on_autonat(event),
+            ReachEvent::Autonat(event) => self.addresses.on_autonat(&mut self.ctx, event),
             ReachEvent::Upnp(event) => {
                 if let upnp::Event::NewExternalAddr { external_addr, .. } = &event
-                    && !self.options.autonat_client
+                    && !self.ctx.options.autonat_client
                 {
                     // Nobody tests it.
-                    self.swarm.add_external_address(external_addr.clone());
+                    self.ctx.swarm.add_external_address(external_addr.clone());
                 }
-                self.tellers
+                self.ctx
+                    .log
                     .tell(Level::Debug, "reach", format!("UPnP: {event:?}"));
             }
             ReachEvent::Dcutr(event) => {
@@ -201,7 +207,7 @@ impl Core {
                     .result
                     .map_or_else(|e| e.to_string(), |_| "direct".to_owned());
                 let peer = event.remote_peer_id;
-                self.tellers.tell(
+                self.ctx.log.tell(
                     Level::Info,
                     "reach",
                     format!("hole punch to {peer}: {outcome}"),
@@ -212,10 +218,10 @@ impl Core {
                 renewal,
                 ..
             }) => {
-                self.on_reservation(&relay_peer_id);
+                self.addresses.on_reservation(&self.ctx, &relay_peer_id);
                 if !renewal {
                     let msg = format!("relay {relay_peer_id} leads others here");
-                    self.tellers.tell(Level::Info, "reach", msg);
+                    self.ctx.log.tell(Level::Info, "reach", msg);
                 }
             }
             ReachEvent::Mdns(mdns::Event::Expired(_))
@@ -223,21 +229,6 @@ impl Core {
             | ReachEvent::RelayClient(_)
             | ReachEvent::RelayServer(_) => {}
         }
-    }
-
-    /// The line that ban tools read (docs/operations.md).
-    pub(super) fn tell_abuse(&mut self, peer: &NodeId, reason: &str, score: u32) {
-        let peer = opus_swarm::peer_id(peer);
-        let mut addresses = self
-            .links
-            .0
-            .get(&peer)
-            .into_iter()
-            .flat_map(|link| link.connections.values());
-        let ip = addresses.find_map(|end| ip_of(&end.address));
-        let ip = ip.map_or_else(|| "unknown".to_owned(), |ip| ip.to_string());
-        let msg = format!("PEER_ABUSE peer={peer} ip={ip} reason={reason} score={score}");
-        self.tellers.tell(Level::Warn, "peer", msg);
     }
 
     fn on_identify(&mut self, event: identify::Event) {
@@ -249,29 +240,29 @@ impl Core {
         else {
             return;
         };
-        if info.protocol_version != self.options.protocol_version() {
+        if info.protocol_version != self.ctx.options.protocol_version() {
             let theirs: String = info.protocol_version.chars().take(64).collect();
-            let link = self.links.0.get(&peer_id);
+            let link = self.ctx.peers.get(&peer_id);
             let end = link.and_then(|link| link.connections.values().next());
             let address = end.map(|end| end.address.clone());
-            self.on_other_network(address, &theirs);
-            self.tellers.tell(
+            self.health.on_other_network(&self.ctx, address, &theirs);
+            self.ctx.log.tell(
                 Level::Debug,
                 "peer",
                 format!("{peer_id} belongs to another network ({theirs:?}); disconnected"),
             );
-            let now = self.now();
-            self.behaviour().links.peers.book.shun(now, &peer_id);
-            if self.swarm.disconnect_peer_id(peer_id).is_err() {
+            let now = self.ctx.now();
+            self.ctx.book_mut().shun(now, &peer_id);
+            if self.ctx.swarm.disconnect_peer_id(peer_id).is_err() {
                 tracing::debug!(%peer_id, "gone already");
             }
             return;
         }
         let mut source = Source::Told;
-        if let Some(link) = self.links.0.get_mut(&peer_id) {
+        if let Some(link) = self.ctx.peers.get_mut(&peer_id) {
             link.version = info.agent_version.chars().take(64).collect();
             link.is_relay = info.protocols.contains(&RELAY_PROTOCOL);
-            link.is_tester = info.protocols.contains(&autonat::v1::DEFAULT_PROTOCOL_NAME);
+            link.is_autonat_server = info.protocols.contains(&autonat::v1::DEFAULT_PROTOCOL_NAME);
             if let Some(end) = link.connections.get_mut(&connection_id) {
                 let observed = Some(&info.observed_addr).filter(|_| !end.is_relayed);
                 end.observed = observed.filter(|at| is_global(at)).and_then(ip_of);
@@ -280,50 +271,27 @@ impl Core {
                 }
             }
         }
-        let speaks_kad = self.behaviour().reach.kad.as_ref().is_some_and(|kad| {
+        let supports_kad = self.ctx.behaviour().reach.kad.as_ref().is_some_and(|kad| {
             info.protocols
                 .iter()
                 .any(|name| kad.protocol_names().contains(name))
         });
         for address in info.listen_addrs.iter().take(IDENTIFY_ADDRESSES_MAX) {
-            if self.learn(peer_id, address, source) && speaks_kad {
-                self.feed_kademlia(peer_id, address);
+            if self.ctx.learn(peer_id, address, source) && supports_kad {
+                self.add_to_kademlia(peer_id, address);
             }
         }
-        self.note_helper(peer_id, &info.protocols);
-        let speaks = speaks_dicast(&info.protocols);
-        let link = self.links.0.get_mut(&peer_id).filter(|_| speaks);
+        self.helpers.on_identified(peer_id, &info.protocols);
+        let is_supported = supports_dicast(&info.protocols);
+        let link = self.ctx.peers.get_mut(&peer_id).filter(|_| is_supported);
         // Told once: identify repeats itself.
-        if link.is_some_and(|link| !std::mem::replace(&mut link.in_tree, true)) {
-            self.on_tree_neighbour(&peer_id);
+        if link.is_some_and(|link| !std::mem::replace(&mut link.supports_dicast, true)) {
+            self.hierarchy.on_neighbour(&mut self.ctx, &peer_id);
         }
     }
 
-    /// Takes an address that somebody told. Returns whether it is good for dialling.
-    pub(super) fn learn(&mut self, peer: PeerId, address: &Multiaddr, source: Source) -> bool {
-        let now = self.clock.now();
-        let book = &mut self.behaviour().links.peers.book;
-        book.learn(now, peer, address.clone(), source)
-    }
-
-    /// Takes where a contact may be reached. Returns whether any of it is good for dialling.
-    pub fn learn_hint(&mut self, contact: &Contact) -> bool {
-        let peer = opus_swarm::peer_id(&contact.id);
-        let mut known = false;
-        for address in addr::addresses_of(&contact.hint) {
-            known |= self.learn(peer, &address, Source::Told);
-        }
-        let (now, places) = (self.clock.now(), addr::places_of(&contact.hint));
-        self.behaviour()
-            .links
-            .peers
-            .book
-            .learn_places(now, peer, places);
-        known
-    }
-
-    fn feed_kademlia(&mut self, peer: PeerId, address: &Multiaddr) {
-        let Some(kad) = self.swarm.behaviour_mut().reach.kad.as_mut() else {
+    fn add_to_kademlia(&mut self, peer: PeerId, address: &Multiaddr) {
+        let Some(kad) = self.ctx.swarm.behaviour_mut().reach.kad.as_mut() else {
             return;
         };
         let known: usize = kad.kbuckets().map(|bucket| bucket.num_entries()).sum();
@@ -334,12 +302,12 @@ impl Core {
 
     fn on_kademlia(&mut self, event: kad::Event) {
         if let kad::Event::InboundRequest { request } = event {
-            self.on_record_offered(request);
+            self.directory.on_record_offered(&mut self.ctx, request);
         } else if let kad::Event::OutboundQueryProgressed {
             id, result, step, ..
         } = event
         {
-            if let kad::QueryResult::GetClosestPeers(Ok(found)) = result {
+            if let QueryResult::GetClosestPeers(Ok(found)) = result {
                 self.on_peers_found(found.peers);
             } else {
                 self.on_lookup(id, result, step.last);
@@ -350,23 +318,26 @@ impl Core {
     fn on_peers_found(&mut self, found: Vec<kad::PeerInfo>) {
         for peer in found {
             for address in peer.addrs.iter().take(IDENTIFY_ADDRESSES_MAX) {
-                self.learn(peer.peer_id, address, Source::Told);
+                self.ctx.learn(peer.peer_id, address, Source::Told);
             }
         }
     }
 
-    /// Asks Kademlia for peers near ourselves while the mesh is short of neighbours.
-    pub(super) fn fill_mesh(&mut self) {
-        let kept = self.swarm.behaviour().links.peers.kept();
-        if kept < self.options.mesh.mesh_min {
-            self.seek(self.peer_id());
-        }
-    }
-
-    /// Asks Kademlia for peers near a name: to fill the mesh, or to find one peer's address.
-    pub fn seek(&mut self, near: PeerId) {
-        if let Some(kad) = self.behaviour().reach.kad.as_mut() {
-            kad.get_closest_peers(near);
+    /// Routes one step of a Kademlia lookup to the part that started it.
+    fn on_lookup(&mut self, query: QueryId, result: QueryResult, last: bool) {
+        if !self.directory.has_lookup(query) {
+            self.endpoints
+                .on_search_step(&mut self.ctx, &self.routes, query, &result, last);
+        } else if let Some((name, contacts)) =
+            self.directory
+                .on_lookup_step(&mut self.ctx, query, result, last)
+            && !self.downloads.on_holders(&mut self.ctx, name, &contacts)
+        {
+            self.ctx.dicast_command(Command::Found {
+                id: COMMAND_ID,
+                name: Some(name),
+                contacts,
+            });
         }
     }
 }

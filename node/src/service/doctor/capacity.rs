@@ -4,8 +4,7 @@ use opus_core::NodeId;
 use opus_ipc::message::Check;
 use opus_site::{Shortage, Uplink};
 
-use super::look::bad;
-use crate::runtime::Core;
+use crate::{runtime::Core, service::checks::bad};
 
 /// Trees, and nodes of each, that the check names. It counts the other nodes.
 const TREES_MAX: usize = 3;

@@ -23,7 +23,7 @@ pub struct Followed {
     pub overlay: OverlayId,
     /// The bound of its spec.
     pub(super) latency_ms: AtomicU32,
-    pub(super) asks: AtomicU64,
+    pub(super) lookups: AtomicU64,
     /// Nobody asked for a while.
     pub(super) idle: AtomicBool,
     pub(super) found: watch::Sender<Found>,
@@ -66,8 +66,8 @@ impl Followed {
     }
 
     /// Clients asked without [`Followed::ask`].
-    pub fn count(&self, asks: u64) {
-        self.asks.fetch_add(asks, Ordering::Relaxed);
+    pub fn count(&self, lookups: u64) {
+        self.lookups.fetch_add(lookups, Ordering::Relaxed);
     }
 
     /// Whether nobody asked for a minute.

@@ -11,8 +11,10 @@ use libp2p::{Multiaddr, PeerId, core::transport::ListenerId, multiaddr::Protocol
 use opus_core::{Rng, Time};
 use rand::seq::IteratorRandom;
 
-use super::{Core, told::Level};
-use crate::net::addr::{block_of, ip_of, is_global, is_relayed, relay_of};
+use crate::{
+    net::addr::{block_of, ip_of, is_global, is_relayed, relay_of},
+    runtime::{ctx::Ctx, event_log::Level},
+};
 
 /// Relays at which a node holds reservations: one may stop at any time.
 const RESERVATIONS: usize = 2;
@@ -30,7 +32,7 @@ const RENEWED_LAST: Duration = Duration::from_secs(55 * 60);
 const REFUSED_FOR: Duration = Duration::from_secs(60);
 /// Of the relays with the lowest delays, so many are drawn from. Otherwise all nodes would use the
 /// nearest one, or the bootstrap node.
-const DRAWN_FROM: usize = 4;
+const CANDIDATES_MAX: usize = 4;
 
 /// See the module.
 #[derive(Debug)]
@@ -46,7 +48,7 @@ pub(super) struct Circuits {
 
 /// A connected peer that relays.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Relay {
+pub(super) struct RelayPeer {
     pub(super) peer: PeerId,
     /// Where others may dial it.
     pub(super) address: Multiaddr,
@@ -70,161 +72,163 @@ impl Circuits {
 
     /// The relay to make a reservation at, if one is missing: preferably in an address block in
     /// which this node has none.
-    fn choose(&mut self, now: Time, relays: &[Relay]) -> Option<Relay> {
+    fn choose(&mut self, now: Time, relays: &[RelayPeer]) -> Option<RelayPeer> {
         self.refused
             .retain(|peer, until| *until > now && relays.iter().any(|relay| relay.peer == *peer));
         if self.held.len() >= RESERVATIONS {
             return None;
         }
-        let block = |relay: &Relay| ip_of(&relay.address).map(block_of);
-        let held = |relay: &&Relay| self.held.contains_key(&relay.peer);
+        let block = |relay: &RelayPeer| ip_of(&relay.address).map(block_of);
+        let held = |relay: &&RelayPeer| self.held.contains_key(&relay.peer);
         let blocks: Vec<Option<IpAddr>> = relays.iter().filter(held).map(block).collect();
-        let free = |relay: &&Relay| !held(relay) && !self.refused.contains_key(&relay.peer);
-        let mut free: Vec<&Relay> = relays.iter().filter(free).collect();
+        let free = |relay: &&RelayPeer| !held(relay) && !self.refused.contains_key(&relay.peer);
+        let mut free: Vec<&RelayPeer> = relays.iter().filter(free).collect();
         free.sort_by_key(|relay| (blocks.contains(&block(relay)), relay.rtt));
         let best = blocks.contains(&block(free.first()?));
         let near = free
             .iter()
             .filter(|relay| blocks.contains(&block(relay)) == best);
-        let chosen = near.take(DRAWN_FROM).choose(&mut self.rng)?;
+        let chosen = near.take(CANDIDATES_MAX).choose(&mut self.rng)?;
         Some((*chosen).clone())
     }
-}
 
-impl Core {
-    /// Makes a reservation if one is missing.
-    pub(super) fn look_at_circuits(&mut self) {
-        if !self.options.relay_client || self.draining {
-            return;
+    /// Drops the reservations that are no longer valid. Returns whether a relay has stopped relaying.
+    pub(super) fn expire(&mut self, ctx: &mut Ctx, now: Time) -> bool {
+        if ctx.peers.is_empty() {
+            self.connected_at = None;
+            return false;
         }
-        let now = self.now();
-        let relays = self.relays();
-        if self.links.is_empty() {
-            self.circuits.connected_at = None;
-            return;
-        }
-        let since = *self.circuits.connected_at.get_or_insert(now);
-        self.end_stale_reservation(now);
+        self.connected_at.get_or_insert(now);
+        self.end_stale_reservation(ctx, now);
         // One that lost its public address tells everybody so. Its listener stays: see above.
-        let (before, links) = (self.circuits.held.len(), &self.links);
-        let held = &mut self.circuits.held;
-        held.retain(|relay, _| !links.ceased_to_relay(relay));
-        if held.len() < before {
-            self.refresh_hint();
-        }
-        match self.reach.is_public(now) {
+        let (before, peers) = (self.held.len(), &ctx.peers);
+        let held = &mut self.held;
+        held.retain(|relay, _| !peers.stopped_relaying(relay));
+        held.len() < before
+    }
+
+    /// Makes a reservation if one is missing.
+    pub(super) fn reserve(&mut self, ctx: &mut Ctx, now: Time, is_public: Option<bool>) {
+        let Some(since) = self.connected_at else {
+            return;
+        };
+        match is_public {
             // It needs no relay. Reservations that it has cost an idle connection each.
             Some(true) => return,
-            None if now - since < self.first_wait() => return,
+            None if now - since < first_wait(ctx) => return,
             Some(false) | None => {}
         }
-        let Some(relay) = self.circuits.choose(now, &relays) else {
+        let Some(relay) = self.choose(now, &connected_relays(ctx)) else {
             return;
         };
         let address = relay.address.with(Protocol::P2p(relay.peer));
-        match self.swarm.listen_on(address.with(Protocol::P2pCircuit)) {
+        match ctx.swarm.listen_on(address.with(Protocol::P2pCircuit)) {
             Ok(listener) => {
-                self.circuits.held.insert(relay.peer, (listener, now));
+                self.held.insert(relay.peer, (listener, now));
             }
             Err(error) => {
                 tracing::debug!(relay = %relay.peer, %error, "cannot ask for a reservation");
-                self.circuits.refused.insert(relay.peer, now + REFUSED_FOR);
-            }
-        }
-    }
-
-    fn first_wait(&self) -> Duration {
-        let is_v4 = |at: &Multiaddr| ip_of(at).is_some_and(|ip| ip.is_ipv4());
-        let mut own = self.swarm.listeners().filter(|at| !is_relayed(at));
-        if own.any(|at| is_global(at) && is_v4(at)) {
-            FIRST_WAIT_PUBLIC
-        } else {
-            FIRST_WAIT
-        }
-    }
-
-    /// A reservation whose end libp2p missed: it reckons with the clocks of both nodes, and one of
-    /// them was wrong. Connecting anew is the only way to end it. libp2p panics if a relay answers
-    /// the request of a listener that was removed.
-    fn end_stale_reservation(&mut self, now: Time) {
-        let held = self.circuits.held.iter();
-        let oldest = held.min_by_key(|(_, (_, renewed))| *renewed);
-        let Some((&relay, &(_, renewed))) = oldest else {
-            return;
-        };
-        let is_alone = self.circuits.held.len() < RESERVATIONS;
-        let patience = if is_alone { RENEWED_LAST } else { RENEWED_MAX };
-        if now - renewed >= patience {
-            self.circuits.held.remove(&relay);
-            if self.swarm.disconnect_peer_id(relay).is_err() {
-                tracing::debug!(%relay, "gone already");
+                self.refused.insert(relay.peer, now + REFUSED_FOR);
             }
         }
     }
 
     /// A relay accepted or renewed a reservation.
-    pub(super) fn on_reservation(&mut self, relay: &PeerId) {
-        let now = self.now();
-        if let Some((_, renewed)) = self.circuits.held.get_mut(relay) {
+    pub(super) fn on_renewed(&mut self, ctx: &Ctx, relay: &PeerId) {
+        let now = ctx.now();
+        if let Some((_, renewed)) = self.held.get_mut(relay) {
             *renewed = now;
         }
     }
 
-    /// Connected peers that relay circuits, and others can dial.
-    fn relays(&self) -> Vec<Relay> {
-        let book = &self.swarm.behaviour().links.peers.book;
-        let relays = self.links.relays();
-        let relay = |(peer, rtt, dialled): (PeerId, Option<Duration>, Option<Multiaddr>)| {
-            let known = dialled.into_iter().chain(book.addresses(&peer));
-            let mut known = known.filter(|address| is_global(address) && !is_relayed(address));
-            // Few networks block TCP. Dialers that know the relay try its other addresses too.
-            let first = known.next()?;
-            let is_tcp =
-                |address: &Multiaddr| address.iter().any(|it| matches!(it, Protocol::Tcp(_)));
-            let address = if is_tcp(&first) {
-                first
-            } else {
-                known.find(is_tcp).unwrap_or(first)
-            };
-            Some(Relay {
-                peer,
-                address: crate::net::addr::without_peer(address),
-                rtt: rtt.unwrap_or(Duration::MAX),
-            })
-        };
-        relays.filter_map(relay).collect()
-    }
-
-    /// A reservation ended, with its connection or because the relay refused it.
-    pub(super) fn on_reservation_ended(&mut self, listener: ListenerId, was_held: bool) {
-        let held = self.circuits.held.iter();
+    /// A reservation ended, with its connection or because the relay refused it. Returns `false` if
+    /// the listener was not that of a reservation.
+    pub(super) fn on_listener_closed(
+        &mut self,
+        ctx: &Ctx,
+        listener: ListenerId,
+        was_held: bool,
+    ) -> bool {
+        let held = self.held.iter();
         let ended = held.filter(|(_, (id, _))| *id == listener);
         let Some(relay) = ended.map(|(relay, _)| *relay).next() else {
-            return;
+            return false;
         };
-        self.circuits.held.remove(&relay);
+        self.held.remove(&relay);
         if was_held {
             let msg = format!("the reservation at relay {relay} ended");
-            self.tellers.tell(Level::Info, "reach", msg);
+            ctx.log.tell(Level::Info, "reach", msg);
         } else {
-            let until = self.now() + REFUSED_FOR;
-            self.circuits.refused.insert(relay, until);
+            let until = ctx.now() + REFUSED_FOR;
+            self.refused.insert(relay, until);
         }
-        self.look_at_circuits();
+        true
     }
 
     /// One address of each relay that leads here.
-    pub(super) fn circuit_addresses(&self) -> Vec<Multiaddr> {
-        let held = |at: &&Multiaddr| {
-            relay_of(at).is_some_and(|relay| self.circuits.held.contains_key(&relay))
-        };
-        let circuits = self.swarm.external_addresses().filter(held);
+    pub(super) fn addresses(&self, ctx: &Ctx) -> Vec<Multiaddr> {
+        let held =
+            |at: &&Multiaddr| relay_of(at).is_some_and(|relay| self.held.contains_key(&relay));
+        let circuits = ctx.swarm.external_addresses().filter(held);
         let mut by_relay = BTreeMap::new();
         for circuit in circuits {
             by_relay.entry(relay_of(circuit)).or_insert(circuit);
         }
         by_relay.into_values().cloned().collect()
     }
+
+    /// A reservation whose end libp2p missed: it reckons with the clocks of both nodes, and one of
+    /// them was wrong. Connecting anew is the only way to end it. libp2p panics if a relay answers
+    /// the request of a listener that was removed.
+    fn end_stale_reservation(&mut self, ctx: &mut Ctx, now: Time) {
+        let held = self.held.iter();
+        let oldest = held.min_by_key(|(_, (_, renewed))| *renewed);
+        let Some((&relay, &(_, renewed))) = oldest else {
+            return;
+        };
+        let is_alone = self.held.len() < RESERVATIONS;
+        let age_max = if is_alone { RENEWED_LAST } else { RENEWED_MAX };
+        if now - renewed >= age_max {
+            self.held.remove(&relay);
+            if ctx.swarm.disconnect_peer_id(relay).is_err() {
+                tracing::debug!(%relay, "gone already");
+            }
+        }
+    }
+}
+
+fn first_wait(ctx: &Ctx) -> Duration {
+    let is_v4 = |at: &Multiaddr| ip_of(at).is_some_and(|ip| ip.is_ipv4());
+    let mut own = ctx.swarm.listeners().filter(|at| !is_relayed(at));
+    if own.any(|at| is_global(at) && is_v4(at)) {
+        FIRST_WAIT_PUBLIC
+    } else {
+        FIRST_WAIT
+    }
+}
+
+/// Connected peers that relay circuits, and others can dial.
+fn connected_relays(ctx: &Ctx) -> Vec<RelayPeer> {
+    let book = ctx.book();
+    let relays = ctx.peers.relays();
+    let relay = |(peer, rtt, dialled): (PeerId, Option<Duration>, Option<Multiaddr>)| {
+        let known = dialled.into_iter().chain(book.addresses(&peer));
+        let mut known = known.filter(|address| is_global(address) && !is_relayed(address));
+        // Few networks block TCP. Dialers that know the relay try its other addresses too.
+        let first = known.next()?;
+        let is_tcp = |address: &Multiaddr| address.iter().any(|it| matches!(it, Protocol::Tcp(_)));
+        let address = if is_tcp(&first) {
+            first
+        } else {
+            known.find(is_tcp).unwrap_or(first)
+        };
+        Some(RelayPeer {
+            peer,
+            address: crate::net::addr::without_peer(address),
+            rtt: rtt.unwrap_or(Duration::MAX),
+        })
+    };
+    relays.filter_map(relay).collect()
 }
 
 #[cfg(test)]
@@ -233,8 +237,8 @@ mod tests {
 
     use super::*;
 
-    fn relay(third: u8, rtt_ms: u64) -> Relay {
-        Relay {
+    fn relay(third: u8, rtt_ms: u64) -> RelayPeer {
+        RelayPeer {
             peer: PeerId::random(),
             address: format!("/ip4/203.0.{third}.9/tcp/1").parse().unwrap(),
             rtt: Duration::from_millis(rtt_ms),
@@ -242,7 +246,7 @@ mod tests {
     }
 
     impl Circuits {
-        fn hold(&mut self, relay: &Relay) {
+        fn hold(&mut self, relay: &RelayPeer) {
             let held = (ListenerId::next(), Time::ZERO);
             self.held.insert(relay.peer, held);
         }

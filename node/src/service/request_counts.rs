@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use opus_core::OverlayId;
 use opus_ipc::message::{AppReport, Step};
 
-use super::metrics::{APPS_MAX, put};
+use crate::page::metrics::{APPS_MAX, put};
 
 /// Bounds of the steps, milliseconds; one more step is for all that took longer.
 const BOUNDS_MS: [f64; 12] = [
@@ -19,18 +19,18 @@ const LATENCY: &str = "opus_service_latency_seconds";
 /// Sums over all reports since the node started, by application; at most [`APPS_MAX`]. Overflow:
 /// further ones are not counted.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Served(BTreeMap<OverlayId, Counts>);
+pub(super) struct RequestCounts(BTreeMap<OverlayId, AppCounts>);
 
 #[derive(Clone, Debug, Default)]
-struct Counts {
+struct AppCounts {
     served: u64,
     in_time: u64,
     /// How many answers fell into each step.
-    steps: [u64; BOUNDS_MS.len() + 1],
+    buckets: [u64; BOUNDS_MS.len() + 1],
 }
 
-impl Served {
-    pub(super) fn note(&mut self, app: OverlayId, report: &AppReport) {
+impl RequestCounts {
+    pub(super) fn record(&mut self, app: OverlayId, report: &AppReport) {
         if self.0.len() >= APPS_MAX && !self.0.contains_key(&app) {
             return;
         }
@@ -38,8 +38,8 @@ impl Served {
         counts.served = counts.served.saturating_add(report.served);
         counts.in_time = counts.in_time.saturating_add(report.in_time);
         for &Step(within_ms, answers) in report.hist.iter().flatten() {
-            let step = BOUNDS_MS.partition_point(|&bound| bound < within_ms);
-            counts.steps[step] = counts.steps[step].saturating_add(answers);
+            let bucket = BOUNDS_MS.partition_point(|&bound| bound < within_ms);
+            counts.buckets[bucket] = counts.buckets[bucket].saturating_add(answers);
         }
     }
 
@@ -50,7 +50,7 @@ impl Served {
 
     /// Appends them as `OpenMetrics` text. `names`: of the applications, in the same order.
     pub(super) fn write(&self, names: &[String], text: &mut String) {
-        type Counter = (&'static str, &'static str, fn(&Counts) -> u64);
+        type Counter = (&'static str, &'static str, fn(&AppCounts) -> u64);
         const COUNTERS: [Counter; 2] = [
             ("requests", "Requests that programs here answered.", |it| {
                 it.served
@@ -85,7 +85,7 @@ impl Served {
         for (app, counts) in apps() {
             let bounds = BOUNDS_MS.iter().map(|bound| format!("{:?}", bound / 1e3));
             let mut sum = 0_u64;
-            for (bound, answers) in bounds.chain(["+Inf".to_owned()]).zip(counts.steps) {
+            for (bound, answers) in bounds.chain(["+Inf".to_owned()]).zip(counts.buckets) {
                 sum = sum.saturating_add(answers);
                 put(
                     text,
@@ -100,23 +100,23 @@ impl Served {
 mod tests {
     use super::*;
 
-    fn report(steps: &[(f64, u64)]) -> AppReport {
-        let answers = steps.iter().map(|(_, answers)| answers).sum();
+    fn report(buckets: &[(f64, u64)]) -> AppReport {
+        let answers = buckets.iter().map(|(_, answers)| answers).sum();
         AppReport {
             att: 1,
             period_ms: 1_000,
             served: answers,
             in_time: answers / 2,
-            hist: Some(steps.iter().map(|&(ms, n)| Step(ms, n)).collect()),
+            hist: Some(buckets.iter().map(|&(ms, n)| Step(ms, n)).collect()),
             load: None,
         }
     }
 
     #[test]
     fn latencies_of_all_reports_add_up_whatever_their_steps() {
-        let mut served = Served::default();
-        served.note(OverlayId(7), &report(&[(3.0, 10), (1_000.0, 2)]));
-        served.note(OverlayId(7), &report(&[(5.0, 4), (9e9, 4)]));
+        let mut served = RequestCounts::default();
+        served.record(OverlayId(7), &report(&[(3.0, 10), (1_000.0, 2)]));
+        served.record(OverlayId(7), &report(&[(5.0, 4), (9e9, 4)]));
         let mut text = String::new();
         served.write(&["kv.abc".to_owned()], &mut text);
         for wanted in [
@@ -133,10 +133,10 @@ mod tests {
 
     #[test]
     fn applications_beyond_the_limit_are_not_counted() {
-        let mut served = Served::default();
+        let mut served = RequestCounts::default();
         for app in 0..100 {
-            served.note(OverlayId(app), &report(&[(1.0, u64::MAX)]));
-            served.note(OverlayId(app), &report(&[(1.0, u64::MAX)]));
+            served.record(OverlayId(app), &report(&[(1.0, u64::MAX)]));
+            served.record(OverlayId(app), &report(&[(1.0, u64::MAX)]));
         }
         assert_eq!(served.apps().len(), APPS_MAX);
     }

@@ -38,10 +38,10 @@ mod tests {
             "/dns/a.org/tcp/1",
         ];
         let addresses = addresses.map(|address| address.parse().unwrap());
-        let told = hints(&addresses, Some("Example Net"));
-        assert_eq!(told.len(), 2);
-        assert!(told.iter().all(|hint| hint.is_public()), "{told:?}");
-        assert_eq!(hints(&[], Some(" example net ")), told[..1]);
+        let all = hints(&addresses, Some("Example Net"));
+        assert_eq!(all.len(), 2);
+        assert!(all.iter().all(|hint| hint.is_public()), "{all:?}");
+        assert_eq!(hints(&[], Some(" example net ")), all[..1]);
         assert_eq!(hints(&[], None), []);
     }
 }

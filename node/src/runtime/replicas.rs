@@ -1,0 +1,171 @@
+//! The service replicas that run on this node: their ports, their load and their slots.
+
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    time::Duration,
+};
+
+use opus_core::{OverlayId, Time};
+use opus_site::{
+    Command,
+    routes::{Port, Serving},
+};
+
+use super::{ctx::Ctx, leases::Leases};
+use crate::net::addr::{ip_of, is_relayed};
+
+/// A report is believed for so many of its periods.
+const REPORT_PERIODS: u32 = 3;
+
+/// The replicas on this node, by service.
+#[derive(Debug, Default)]
+pub(super) struct Replicas {
+    serving: BTreeMap<OverlayId, LocalReplica>,
+    /// Listen addresses of this node's gateways.
+    gateways: Vec<SocketAddr>,
+}
+
+/// A replica at this node.
+#[derive(Debug)]
+struct LocalReplica {
+    att: u32,
+    ports: Vec<Port>,
+    /// Where peers may bring clients to it, TCP.
+    tunnel_ports: Vec<u16>,
+    /// It runs in slots of the market, and for as long as it has some.
+    leased: bool,
+    report: Option<Report>,
+}
+
+/// What a program did lately.
+#[derive(Clone, Copy, Debug)]
+pub struct Report {
+    /// The time that it is of.
+    pub period: Duration,
+    /// Requests answered in it.
+    pub served: u64,
+    /// Of these, in time.
+    pub in_time: u64,
+    /// Share of what it could do, 0 to 1.
+    pub load: Option<f32>,
+    /// When it came.
+    pub at: Time,
+}
+
+impl Replicas {
+    pub(super) fn insert(
+        &mut self,
+        overlay: OverlayId,
+        att: u32,
+        ports: Vec<Port>,
+        tunnel_ports: Vec<u16>,
+        leased: bool,
+    ) {
+        let local = LocalReplica {
+            att,
+            ports,
+            tunnel_ports,
+            leased,
+            report: None,
+        };
+        self.serving.insert(overlay, local);
+    }
+
+    pub(super) fn remove(&mut self, att: u32) {
+        // The site manager knows by itself.
+        self.serving.retain(|_, local| local.att != att);
+    }
+
+    /// Stores a report. Returns `false` if the attachment is not the replica of this service.
+    pub(super) fn set_report(&mut self, overlay: OverlayId, att: u32, report: Report) -> bool {
+        let local = self.serving.get_mut(&overlay);
+        let Some(local) = local.filter(|local| local.att == att) else {
+            return false;
+        };
+        local.report = Some(report);
+        true
+    }
+
+    pub(super) fn set_fronts(&mut self, gateways: Vec<SocketAddr>) {
+        self.gateways = gateways;
+    }
+
+    /// Who loses its last slot serves on until then, and gets no new clients.
+    pub(super) fn announce(&self, ctx: &mut Ctx, leases: &Leases) {
+        let now = ctx.now();
+        let mut commands = Vec::new();
+        for (&overlay, local) in &self.serving {
+            let slots = leases.slots_of(overlay);
+            let fresh = |report: &Report| now.since(report.at) < report.period * REPORT_PERIODS;
+            let report = local.report.filter(fresh);
+            let rate = |report: Report| {
+                #[expect(clippy::cast_precision_loss, reason = "a rate")]
+                let served = report.served as f32;
+                served / report.period.as_secs_f32()
+            };
+            let serving = (!local.leased || slots > 0).then(|| Serving {
+                ports: local.ports.clone(),
+                slots: if local.leased { slots } else { 0 },
+                load: report.and_then(|report| report.load),
+                served: report.map(rate),
+            });
+            commands.push(Command::Serving { overlay, serving });
+        }
+        for command in commands {
+            ctx.site_command(command);
+        }
+    }
+
+    /// The replicas here that take clients, and their ports.
+    pub(super) fn serving(&self, leases: &Leases) -> BTreeMap<OverlayId, Vec<Port>> {
+        let local = self.serving.iter();
+        let active = local.filter(|(app, local)| !local.leased || leases.slots_of(**app) > 0);
+        active.map(|(&app, at)| (app, at.ports.clone())).collect()
+    }
+
+    pub(super) fn places_of_replica(&self, ctx: &Ctx, service: OverlayId) -> Vec<SocketAddr> {
+        let own = ctx.swarm.listeners().filter(|at| !is_relayed(at));
+        let mut ips: Vec<IpAddr> = own.filter_map(ip_of).collect();
+        ips.extend([
+            IpAddr::from(Ipv4Addr::LOCALHOST),
+            Ipv6Addr::LOCALHOST.into(),
+        ]);
+        ips.sort_by_key(IpAddr::is_loopback);
+        let mut addresses = Vec::new();
+        let local = self.serving.get(&service);
+        for &port in local.into_iter().flat_map(|local| &local.tunnel_ports) {
+            for &ip in &ips {
+                let address = SocketAddr::new(ip, port);
+                let is_gateway = self
+                    .gateways
+                    .iter()
+                    .any(|&gateway| listens_at(gateway, address));
+                if !is_gateway && !addresses.contains(&address) {
+                    addresses.push(address);
+                }
+            }
+        }
+        addresses
+    }
+}
+
+/// Whether who listens at `gateway` answers at `address`.
+fn listens_at(gateway: SocketAddr, address: SocketAddr) -> bool {
+    gateway.port() == address.port()
+        && (gateway.ip().is_unspecified() || gateway.ip() == address.ip())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_gateway_is_at_its_own_address_or_at_all() {
+        let at = |text: &str| text.parse::<SocketAddr>().unwrap();
+        assert!(listens_at(at("0.0.0.0:80"), at("127.0.0.1:80")));
+        assert!(listens_at(at("127.0.0.1:80"), at("127.0.0.1:80")));
+        assert!(!listens_at(at("10.0.0.1:80"), at("127.0.0.1:80")));
+        assert!(!listens_at(at("0.0.0.0:80"), at("127.0.0.1:81")));
+    }
+}

@@ -1,0 +1,117 @@
+//! `node.doctor`: checks of the node, each with a cause and a remedy if it fails.
+
+use std::time::Duration;
+
+use opus_ipc::message::Check;
+
+pub(super) use self::files::DiskProbe;
+use super::{
+    checks::{bad, good},
+    clock,
+    ctx::Ctx,
+};
+use crate::{
+    limits::Limiter,
+    runtime::{Ailment, Core, Stopped},
+};
+
+mod capacity;
+mod files;
+
+/// A limit on connections that was reached counts against the node's health for so long.
+const LIMIT_AGE_MAX: Duration = Duration::from_secs(600);
+
+pub(super) async fn run(ctx: &Ctx, disk: &DiskProbe) -> Result<Vec<Check>, Stopped> {
+    // The first failure is the cause that `status` reports, and these two explain many others.
+    let mut checks: Vec<Check> = ctx.facts.limiter.iter().flat_map(Limiter::checks).collect();
+    checks.extend(ctx.handle.ask(network_checks).await?);
+    checks.push(ctx.slow_clients.check(ctx.handle.clock().now()));
+    checks.extend(clock::check(ctx).await?);
+    checks.extend(files::all(ctx, disk).await);
+    checks.extend(
+        ctx.facts
+            .cautions
+            .iter()
+            .map(|caution| bad(caution.name, caution.cause.clone(), caution.fix.clone())),
+    );
+    Ok(checks)
+}
+
+fn network_checks(core: &mut Core) -> Vec<Check> {
+    let listening = core.listening();
+    let ports = if listening.is_empty() {
+        bad(
+            "ports",
+            "the node listens on no address".to_owned(),
+            "give opus-node run a free --listen address".to_owned(),
+        )
+    } else {
+        good("ports")
+    };
+    let peers = match core.ailment() {
+        Some(Ailment::Alone) if core.has_bootstrap() => {
+            let (cause, fix) = core.why_alone();
+            bad("peers", cause, fix)
+        }
+        _ => good("peers"),
+    };
+    let tree = match core.ailment() {
+        Some(Ailment::Outside) => bad(
+            "tree",
+            "this node has had no place in the network's tree for 30 s".to_owned(),
+            "wait a minute; if it stays so, restart the node".to_owned(),
+        ),
+        Some(Ailment::Missing(missing, all)) => bad(
+            "tree",
+            format!("{missing} of {all} nodes are missing: the network may be split"),
+            "nothing: the parts look for each other; if it stays so, restart this node".to_owned(),
+        ),
+        Some(Ailment::Alone) | None => good("tree"),
+    };
+    let reach = if core.reach() == "no" {
+        bad(
+            "reach",
+            "other nodes cannot connect to this one, and no relay leads them here".to_owned(),
+            "forward port 4801 (TCP and UDP) in the router, or add a bootstrap address of a public \
+             node that relays"
+                .to_owned(),
+        )
+    } else {
+        good("reach")
+    };
+    let limits = limits_check(core);
+    let twin = core
+        .twin()
+        .map(|(cause, fix)| bad("unique", cause.to_owned(), fix.to_owned()));
+    let mut checks = vec![
+        twin.unwrap_or_else(|| good("unique")),
+        ports,
+        peers,
+        tree,
+        reach,
+        limits,
+    ];
+    checks.extend(capacity::check(core));
+    checks
+}
+
+fn limits_check(core: &Core) -> Check {
+    let reached = core.limit_reached(LIMIT_AGE_MAX);
+    let reached = reached.and_then(|denied| Some((denied.limit()?, denied)));
+    let dropped = core.data().events_dropped();
+    if let Some(((ip, key), denied)) = reached {
+        bad(
+            "limits",
+            format!("{denied}: others behind {ip} could not connect"),
+            format!("raise {key} in the configuration, or deny that address"),
+        )
+    } else if dropped > 0 {
+        bad(
+            "limits",
+            format!("{dropped} events of the data plane were dropped: the node is too busy"),
+            "give the node more of the processor".to_owned(),
+        )
+    } else {
+        good("limits")
+    }
+}

@@ -1,0 +1,52 @@
+//! IPC faults that several methods return.
+
+use opus_apps::AppRef;
+use opus_ipc::message::{Code, Fault};
+use opus_site::Refusal;
+
+use crate::runtime::{self, Stopped};
+
+/// Wait before a client asks again for a spec that has not arrived yet.
+const SPEC_RETRY_MS: u64 = 500;
+pub(super) fn parse_app(text: &str) -> Result<AppRef, Fault> {
+    text.parse()
+        .map_err(|error| Fault::new(Code::BadRequest, format!("{text:?}: {error}")))
+}
+
+/// The answer to calls on an attachment that has ended. Clients retry on `unavailable`, which is
+/// useless when the month is used up.
+pub(super) fn ended_because(why: &str) -> Fault {
+    if why == runtime::MONTH_USED_UP {
+        return month_used_up();
+    }
+    Fault::new(Code::Unavailable, format!("the attachment ended: {why}"))
+}
+
+pub(super) fn month_used_up() -> Fault {
+    Fault::new(Code::Quota, runtime::MONTH_USED_UP).help("opus-node limit --month SIZE")
+}
+
+/// What a refusal of the site manager is over IPC.
+#[expect(clippy::needless_pass_by_value, reason = "for use as map_err(refused)")]
+pub(super) fn refused(refusal: Refusal) -> Fault {
+    let msg = refusal.to_string();
+    match refusal {
+        Refusal::Spec(_) => Fault::new(Code::BadRequest, msg).help("opus-node app sign --help"),
+        Refusal::Version { .. } => Fault::new(Code::Exists, msg),
+        Refusal::NotFound(_) => Fault::new(Code::NotFound, msg)
+            .help("opus-node app list")
+            .retry_ms(SPEC_RETRY_MS),
+        Refusal::Retired(_) | Refusal::Ended(_) | Refusal::Draining => {
+            Fault::new(Code::Unavailable, msg)
+        }
+        Refusal::Ambiguous(_) | Refusal::Role(_) => Fault::new(Code::BadRequest, msg),
+        Refusal::Busy(_) => Fault::new(Code::Busy, msg),
+        Refusal::Full(_) => Fault::new(Code::Quota, msg),
+    }
+}
+
+impl From<Stopped> for Fault {
+    fn from(stopped: Stopped) -> Self {
+        Self::new(Code::Unavailable, stopped.to_string()).retry_ms(1_000)
+    }
+}
