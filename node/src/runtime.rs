@@ -1,8 +1,8 @@
-//! The loop of a node: one swarm, the glue between the machines, and what the service asks.
+//! The event loop of a node, which drives the swarm and runs the requests of the service.
 //!
-//! All decisions are the site manager's; this loop carries words between it, the other machines,
-//! the data plane and the service. It runs over any transport: real sockets in the daemon, the
-//! emulated network in the lab.
+//! The machines make the decisions. The loop passes commands and events between them, the data
+//! plane and the service. It runs over any transport: real sockets in the daemon, and the emulated
+//! network in the lab.
 
 use std::{sync::Arc, time::Duration};
 
@@ -75,39 +75,41 @@ mod replicas;
 mod routes;
 mod state;
 
-/// Most questions of the service that wait for the loop. Overflow: the asker waits.
+/// Maximum number of queued requests of the service. Overflow: the caller waits.
 const REQUESTS_MAX: usize = 256;
-/// Most reckoned plans that wait for the loop: one of each overlay at a time. Overflow: they wait.
+/// Maximum number of queued planning results; each overlay has at most one. Overflow: the planning
+/// thread waits.
 const PLANS_MAX: usize = 16;
 
-/// Streams in negotiation at once; the default is 128.
+/// Maximum number of inbound streams in negotiation; libp2p's default is 128.
 const NEGOTIATING_STREAMS_MAX: usize = 32;
-/// Time between two looks whether Kademlia should find neighbours.
+/// Interval between checks of whether the mesh needs more neighbours from Kademlia.
 const SEEK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Each better address of a node begins a new life of its seat in the tree; so many of them fit
-/// between two starts.
+/// Low bits of dicast's incarnation number. Each address change starts a new incarnation, so this
+/// leaves room for about a million changes between two starts.
 const HINTS_BITS: u32 = 20;
 
-/// What a node starts from.
+/// The inputs from which a node is built.
 pub struct Parts {
-    /// Its identity; must be ed25519.
+    /// The node's identity; must be ed25519.
     pub keypair: identity::Keypair,
-    /// How connections are made.
+    /// The transport for connections.
     pub transport: Connections,
-    /// What carries datagrams to strangers; `None`: their delays are measured by a dial.
+    /// The datagram socket for probing unconnected peers. With `None`, the probe dials them.
     pub line: Option<Box<dyn Line>>,
     /// The circuit relay client that belongs to the transport, if it has one.
     pub relay_client: Option<libp2p::relay::client::Behaviour>,
-    /// What may be dialled; shared with the transport where it checks too.
+    /// The dial policy, shared with the transport if that enforces it too.
     pub guard: Guard,
     /// Protocols and limits.
     pub options: NetOptions,
     /// Settings of the machines.
     pub machines: MachineConfigs,
-    /// How often this identity has started before: makes sequences rise over restarts.
+    /// Number of earlier starts of this identity. Keeps sequence numbers increasing across
+    /// restarts.
     pub boots: u32,
-    /// All randomness of the node.
+    /// The source of all randomness in the node.
     pub seed: Seed,
 }
 
@@ -122,23 +124,23 @@ impl std::fmt::Debug for Parts {
 /// Settings of the machines.
 #[derive(Clone, Debug, Default)]
 pub struct MachineConfigs {
-    /// Paths.
+    /// Path measurement.
     pub probe: opus_probe::Config,
-    /// The hierarchy; equal on all nodes of a network.
+    /// The hierarchy; must be equal on all nodes of a network.
     pub dicast: opus_dicast::Config,
-    /// Overlay edges.
+    /// Overlay construction.
     pub overlay: opus_overlay::Config,
-    /// What our operator says that links cost.
+    /// The link prices that the operator has configured.
     pub prices: LinkPrices,
     /// The data plane.
     pub relay: opus_relay::Config,
-    /// Programs that applications bring.
+    /// Transfer of application programs.
     pub fetch: opus_fetch::Config,
-    /// Decisions.
+    /// The site manager.
     pub site: opus_site::Config,
-    /// Public key of who grants weight to applications; `None`: all have the same.
+    /// Public key that signs the grants of applications. With `None`, all have the same weight.
     pub authority: Option<[u8; 32]>,
-    /// Slots. The network's name and the node's secret are filled in from the other parts.
+    /// The slot market. The runtime fills in the network name and the node's secret.
     pub trader: opus_market::cell::Config,
 }
 
@@ -148,12 +150,12 @@ pub enum StartError {
     /// The identity is not an ed25519 key.
     #[error("the identity must be an ed25519 key")]
     Identity,
-    /// An address cannot be listened on.
+    /// Listening on an address failed.
     #[error("cannot listen on {address}: {reason}; choose another --listen address")]
     Listen {
-        /// Which.
+        /// The listen address.
         address: Multiaddr,
-        /// Why.
+        /// The innermost error.
         reason: String,
     },
 }
@@ -163,7 +165,7 @@ pub enum StartError {
 pub struct Runtime {
     core: Core,
     requests: mpsc::Receiver<LoopRequest>,
-    /// What came in by datagrams.
+    /// Received datagrams.
     received: mpsc::Receiver<Heard>,
     plans: mpsc::Receiver<Command>,
 }
@@ -198,13 +200,13 @@ impl Runtime {
         let (swarm, limited) = start_swarm(parts.transport, behaviour, peer, &parts.options)?;
         let (requests_in, requests) = mpsc::channel(REQUESTS_MAX);
         let (plans_in, plans) = mpsc::channel(PLANS_MAX);
-        let tellers = Tellers::new(clock);
-        let handle = Handle::new(requests_in, Arc::clone(&data), me, clock, tellers.clone());
+        let log = Tellers::new(clock);
+        let handle = Handle::new(requests_in, Arc::clone(&data), me, clock, log.clone());
         let ctx = Ctx {
             me,
             clock,
             epoch,
-            log: tellers,
+            log,
             options: parts.options,
             prices,
             swarm,
@@ -227,7 +229,7 @@ impl Runtime {
         Ok((runtime, handle))
     }
 
-    /// Runs until every [`Handle`] is gone, or a question stops it.
+    /// Runs until every [`Handle`] is dropped or the data plane stops.
     pub async fn run(self) {
         let Self {
             mut core,
@@ -269,7 +271,7 @@ impl Runtime {
     }
 }
 
-/// Without them the probe measures by dials.
+/// Starts the datagram socket. Without one, the probe measures over connections.
 fn open_datagrams(parts: &mut Parts, clock: Clock) -> (Option<Datagrams>, mpsc::Receiver<Heard>) {
     let line = parts.line.take();
     let (keypair, options, guard) = (&parts.keypair, &parts.options, &parts.guard);
@@ -278,7 +280,7 @@ fn open_datagrams(parts: &mut Parts, clock: Clock) -> (Option<Datagrams>, mpsc::
     (datagrams, received)
 }
 
-/// Tells the trader who it is, and when.
+/// Completes the trader's configuration with the network name, the clock and the secret.
 fn open_market(machines: &mut MachineConfigs, network: &str, secret: [u8; 32]) -> Market {
     let epoch = machines.probe.epoch;
     let trader = &mut machines.trader;
@@ -294,7 +296,7 @@ fn secret_of(keypair: &identity::Keypair) -> Option<[u8; 32]> {
     keypair.secret().as_ref().try_into().ok()
 }
 
-/// The machines of node `me`, which knows nobody yet, and its data plane.
+/// Builds the machines and the data plane of node `me`.
 fn machines_of(
     configs: MachineConfigs,
     me: NodeId,

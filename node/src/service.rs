@@ -1,9 +1,9 @@
-//! What a node answers over `opus-ipc/1`: the methods of ipc.md on a running node.
+//! The `opus-ipc/1` service of a running node (docs/ipc.md).
 //!
-//! The dispatcher of `opus-ipc` decodes, limits and authorises; here each method becomes a question
-//! to the node's loop or to its data plane. Attachments, and values of keys, belong to their
-//! connection and end with it. *Confused deputy*: no method takes a path, command, URL or address
-//! that the node opens.
+//! The dispatcher of `opus-ipc` decodes, limits and authorises requests. Each method here becomes a
+//! request to the event loop or the data plane. Attachments and key values belong to their
+//! connection and end with it. To avoid a confused deputy, no method takes a path, command, URL or
+//! address that the node would open.
 
 use std::{
     net::IpAddr,
@@ -62,20 +62,20 @@ struct ServiceState {
     attachments: Arc<Attachments>,
     served: Mutex<RequestCounts>,
     disk: DiskProbe,
-    /// Set once a client asked the node to drain and end: within this time.
+    /// The time limit for draining, once a client has asked the node to stop.
     stop: watch::Sender<Option<Duration>>,
 }
 
 impl NodeService {
-    /// A service of the node behind `handle`.
-    pub fn new(handle: Handle, facts: Facts) -> Self {
-        if let Some(settings) = &facts.settings {
+    /// Creates the service of the node behind `handle`.
+    pub fn new(handle: Handle, process: Facts) -> Self {
+        if let Some(settings) = &process.settings {
             tokio::spawn(prices::follow(handle.clone(), settings.watch()));
         }
         Self(Arc::new(ServiceState {
             ctx: Arc::new(Ctx {
                 handle,
-                facts,
+                process,
                 slow_clients: SlowClients::default(),
             }),
             attachments: Arc::default(),
@@ -103,7 +103,7 @@ impl NodeService {
 
     /// Records the URL of the page, for `status`.
     pub fn set_page(&self, url: String) {
-        self.0.ctx.facts.page.get_or_init(|| url);
+        self.0.ctx.process.page.get_or_init(|| url);
     }
 
     /// Whether the current `metrics_allow` admits `client`. An empty list admits loopback and
@@ -112,7 +112,8 @@ impl NodeService {
         metrics::may_scrape(&self.0.ctx, client, own)
     }
 
-    /// Is set when a client asked the node to drain and end, to the time that this may take.
+    /// Yields the time limit for draining, once a client has asked the node to stop.
+    // RENAME-PUB stop_asked stop_requested
     pub fn stop_asked(&self) -> watch::Receiver<Option<Duration>> {
         self.0.stop.subscribe()
     }
@@ -121,13 +122,13 @@ impl NodeService {
 impl Service for NodeService {
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "`answer` names every request; only those that must keep an order are named here"
+        reason = "`dispatch` matches all requests; only the ordered ones are listed here"
     )]
     fn call(&self, conn: &Arc<Conn>, request: Request) {
         let ServiceState {
             ctx, attachments, ..
         } = &*self.0;
-        // What must keep the order of its calls is queued here; the rest may take its time.
+        // Requests that must keep their order are queued here. All others run as tasks.
         match request {
             Request::FramesSend(params, reply) => frames::send(attachments, conn, params, reply),
             Request::FramesFlush(params, reply) => frames::flush(attachments, conn, params, reply),
@@ -228,7 +229,7 @@ async fn dispatch(state: &ServiceState, conn: &Arc<Conn>, request: Request) {
     }
 }
 
-/// `call` queues these itself; reaching `dispatch` is a defect, told instead of hidden.
+/// The fault for an ordered request that reaches `dispatch`, which is a bug.
 fn out_of_order() -> Fault {
-    Fault::new(Code::Internal, "the call was not queued in its order")
+    Fault::new(Code::Internal, "an ordered request was not queued")
 }

@@ -1,9 +1,9 @@
-//! This node's own addresses: which others can dial, which are told, and what follows from that.
+//! The addresses of this node: which are reachable, which it advertises, and the roles that follow.
 //!
-//! An address is confirmed when servers have reached this node there ([`super::Reachability`]).
-//! While there is one, the node relays circuits for others and serves Kademlia. Others are told
-//! confirmed addresses first, then circuits. Private addresses are told in a network without public
-//! ones only: every home has the same.
+//! An address is confirmed once `AutoNAT` servers have reached the node there ([`Reachability`]). A
+//! node with a confirmed address relays circuits and is a Kademlia server. It advertises confirmed
+//! addresses first, then circuits. It advertises private addresses only in a network without public
+//! ones, because all homes use the same ranges.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,9 +29,9 @@ mod circuits;
 mod reachability;
 mod topology;
 
-/// Time between two looks at the own addresses and reservations.
+/// Interval between updates of the addresses and reservations.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// All connections are checked at most this often.
+/// Minimum interval between liveness checks of all connections.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(5);
 
 /// The reachability of this node, and the addresses that it advertises.
@@ -58,7 +58,7 @@ impl Addresses {
         }
     }
 
-    /// Follows what has changed of this node's reachability.
+    /// Applies changes of this node's reachability.
     pub(super) fn poll(&mut self, ctx: &mut Ctx) {
         self.forget_lost_addresses(ctx);
         self.apply_reachability(ctx);
@@ -78,7 +78,7 @@ impl Addresses {
             }
             Event::OutboundProbe(OutboundProbeEvent::Error {
                 peer: Some(peer),
-                // Other errors say nothing about this node.
+                // Other errors do not depend on this node's reachability.
                 error: OutboundProbeError::Response(autonat::v1::ResponseError::DialError),
                 ..
             }) => self.on_dialled_back(ctx, peer, None),
@@ -98,7 +98,7 @@ impl Addresses {
         };
         let observed = ctx.peers.observed();
         tracing::debug!(
-            %server, ?reached, ?observed, "a server has tested whether this node is reachable"
+            %server, ?reached, ?observed, "reachability test finished"
         );
         if let Some(at) = &reached
             && !ip_of(at).is_some_and(|ip| is_own(ip, &observed))
@@ -133,8 +133,8 @@ impl Addresses {
         };
         ctx.log.tell(level, "reach", format!("{what} {address}"));
         if !is_relayed(address) {
-            // A cable, a radio network or a provider's address has changed: what went over the old
-            // one is dead, and what failed there may work here.
+            // The network interface or the provider's address has changed. Connections over the old
+            // one are dead, and dials that failed there may succeed now.
             self.check_connections(ctx);
             let peers = &mut ctx.behaviour().links.peers;
             peers.book.forgive();
@@ -149,8 +149,8 @@ impl Addresses {
         self.refresh_hint(ctx);
     }
 
-    /// A peer does not answer: its connection may be dead. If it is the agent of this node's
-    /// cluster, others may be too.
+    /// Checks the connection to an unresponsive peer. If the peer is the agent of this node's
+    /// cluster, checks all connections, because they may be dead too.
     pub(super) fn on_unresponsive(&mut self, ctx: &mut Ctx, peer: NodeId) {
         let is_our_agent = ctx
             .dicast()
@@ -188,7 +188,8 @@ impl Addresses {
         }
     }
 
-    /// Whether there are public addresses around: then private ones from hints lead elsewhere.
+    /// Tracks whether any peer has a public address. If one has, private addresses in hints
+    /// probably belong to other networks.
     pub(super) fn refresh_seclusion(&mut self, ctx: &mut Ctx) {
         let has_changed = ctx.peers.update_seclusion();
         let is_secluded = ctx.peers.is_secluded();
@@ -198,7 +199,7 @@ impl Addresses {
         }
     }
 
-    /// Tells the machines where this node may be reached.
+    /// Reports the advertised addresses to the machines.
     pub(super) fn refresh_hint(&mut self, ctx: &mut Ctx) {
         let addresses = self.advertised_addresses(ctx);
         self.reach.is_relayed = !self.circuits.addresses(ctx).is_empty();
@@ -215,9 +216,11 @@ impl Addresses {
         ctx.site_command(opus_site::Command::Hint(hint));
     }
 
-    /// Tells dicast whether strangers can dial this node: only such nodes lead clusters, if there
-    /// are any. Where nobody tests it, it counts as reachable. A node with a narrow uplink does
-    /// not: the members of a cluster would fill that uplink with their connections.
+    /// Reports to dicast whether other nodes can dial this one; dicast prefers such nodes as
+    /// agents.
+    ///
+    /// Without `AutoNAT` the node counts as reachable. With a narrow uplink it counts as
+    /// unreachable, because the connections of a cluster's members would fill that uplink.
     pub(super) fn report_reachability(&mut self, ctx: &mut Ctx) {
         let is_proven = self.reach.is_public(ctx.now()) == Some(true);
         let is_narrow = ctx.guard.traffic().is_narrow();
@@ -265,7 +268,7 @@ impl Addresses {
         self.circuits.relays()
     }
 
-    /// Forgets what was proved of an IP address that no peer observes any more.
+    /// Discards the test results for IP addresses that no peer observes any more.
     fn forget_lost_addresses(&mut self, ctx: &Ctx) {
         let observed = ctx.peers.observed();
         let reached: BTreeSet<IpAddr> = self.reach.reached_at().filter_map(ip_of).collect();
@@ -277,8 +280,7 @@ impl Addresses {
         }
     }
 
-    /// Takes the result of the tests into force: confirmed addresses, and what this node does for
-    /// others.
+    /// Applies the test results to the confirmed addresses and the server roles.
     fn apply_reachability(&mut self, ctx: &mut Ctx) {
         if !ctx.options.autonat_client {
             return;
@@ -304,8 +306,7 @@ impl Addresses {
         self.report_reachability(ctx);
     }
 
-    /// Where strangers can dial this node: its listeners' ports, at each IP address at which a
-    /// server has reached one of them.
+    /// The public addresses: each listener's port, at each IP address that a server has reached.
     fn public_addresses(&self, ctx: &Ctx) -> BTreeSet<Multiaddr> {
         let reached: BTreeSet<IpAddr> = self.reach.reached_at().filter_map(ip_of).collect();
         let listeners = ctx.swarm.listeners().filter(|at| !is_relayed(at));
@@ -326,7 +327,7 @@ impl Addresses {
         public.collect()
     }
 
-    /// Relays circuits and keeps records for others, or ceases to.
+    /// Enables or disables the circuit relay and the Kademlia server mode.
     fn update_server_roles(&mut self, ctx: &mut Ctx) {
         if !ctx.options.autonat_client {
             return;
@@ -362,8 +363,8 @@ impl Addresses {
         }
     }
 
-    /// Where others can dial this node, the best first. Listeners only if nothing better is known,
-    /// and private ones only where all nodes share the network.
+    /// The addresses to advertise, best first. Listen addresses are the last resort, and private
+    /// ones are included only if all nodes share a network.
     fn advertised_addresses(&self, ctx: &Ctx) -> Vec<Multiaddr> {
         let external = ctx.swarm.external_addresses().filter(|at| !is_relayed(at));
         let mut addresses: Vec<Multiaddr> = external.cloned().collect();
@@ -403,8 +404,8 @@ pub(super) fn listening(ctx: &Ctx) -> Vec<Multiaddr> {
     ctx.swarm.listeners().map(full).collect()
 }
 
-/// A node whose listeners are all on loopback speaks to loopback only; a home node to its own
-/// subnets. Written policies stay.
+/// Updates the dial policy. A node that listens only on loopback dials only loopback, and a home
+/// node also dials its own subnets. A configured policy is not changed.
 fn refresh_policy(ctx: &mut Ctx) {
     let listeners = ctx.swarm.listeners().filter(|at| !is_relayed(at));
     let listening: Vec<&Multiaddr> = listeners.collect();
@@ -419,8 +420,8 @@ fn refresh_policy(ctx: &mut Ctx) {
     ctx.book_mut().set_policy(policy);
 }
 
-/// Whether `ip` is an address of this node: two peers observe it, or one if no more observe any
-/// address of that family. A server may name any address in its answer.
+/// Whether `ip` belongs to this node. Two peers must observe it, or one if there is only one
+/// observer for that address family. The check is needed because a server can claim any address.
 fn is_own(ip: IpAddr, observed: &BTreeMap<IpAddr, usize>) -> bool {
     let family = observed
         .iter()

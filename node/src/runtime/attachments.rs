@@ -10,40 +10,41 @@ use tokio::sync::{broadcast, oneshot};
 
 use super::ctx::Ctx;
 
-/// Most member changes that a slow watcher may lag behind before it is sent the whole set again.
+/// Maximum number of member changes that a subscriber can lag behind. Overflow: it receives the
+/// whole set again.
 const MEMBER_LAG_MAX: usize = 256;
 
-/// Answer to a deployment: the application and the version in force.
+/// The result of a deployment: the application and its current version.
 pub type DeployReply = Result<(AppRef, u64), Refusal>;
 
-/// Answer to an attachment.
+/// The result of an attach request.
 pub type AttachReply = Result<Attached, Refusal>;
 
-/// What a new attachment is.
+/// A new attachment.
 #[derive(Debug)]
 pub struct Attached {
-    /// Its number while the node runs.
+    /// Its id, unique until the node restarts.
     pub att: u32,
     /// `name.owner`.
     pub app: AppRef,
     /// The overlay of the application.
     pub overlay: OverlayId,
-    /// The spec in force.
+    /// The current spec.
     pub spec: Box<Spec>,
-    /// Says why, once the attachment ends without its program's wish.
+    /// Receives the reason if the node ends the attachment.
     pub ended: oneshot::Receiver<String>,
 }
 
-/// A change in the members of an overlay that this node roots.
+/// A membership change in an overlay whose root is this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberChange {
-    /// Which overlay.
+    /// The overlay.
     pub overlay: OverlayId,
-    /// Who.
+    /// The member.
     pub member: NodeId,
-    /// In which role.
+    /// The member's role.
     pub role: Role,
-    /// What happened.
+    /// The member's new state.
     pub state: MemberState,
 }
 
@@ -93,7 +94,7 @@ impl Attachments {
     ) -> oneshot::Receiver<AttachReply> {
         let (reply, answer) = oneshot::channel();
         let Ok(att) = u32::try_from(ctx.next_id()) else {
-            drop(reply.send(Err(Refusal::Full("attachments in one life of the node"))));
+            drop(reply.send(Err(Refusal::Full("attachments since the node started"))));
             return answer;
         };
         self.attaches.insert(att, (role, reply));

@@ -1,8 +1,8 @@
-//! Availability: the share of the frames due to programs of this node that came within what their
-//! application asks for (Opus 3.4), over the last ten seconds, the last hour, and in all.
+//! Availability: the fraction of the frames for local programs that met their application's
+//! deadline (Opus 3.4). It covers the last ten seconds, the last hour and the whole flow.
 //!
-//! The data plane keeps sums from the beginning of a flow. Samples of these, one a second for ten
-//! seconds and one a minute for an hour, tell what came about since.
+//! The data plane keeps cumulative counters. This module samples them every second for ten seconds
+//! and every minute for an hour, and computes the differences.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -15,39 +15,40 @@ use opus_site::plans::Forecast;
 
 use super::ctx::Ctx;
 
-/// Between two looks at the flows.
+/// Interval between samples.
 pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3_600);
 
-/// Shares of frames, 0 to 1; `None` where none were due.
+/// Fractions of frames that arrived in time, 0 to 1; `None` if no frames were due.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
+// RENAME-PUB Shares AvailabilityWindows
 pub struct Shares {
-    /// Of the last ten seconds.
+    /// Over the last ten seconds.
     pub last_10s: Option<f64>,
-    /// Of the last hour.
+    /// Over the last hour.
     pub last_1h: Option<f64>,
     /// Since the flow was first seen here.
     pub all: Option<f64>,
 }
 
-/// Frames of a flow so far.
+/// Cumulative frame counts of a flow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct FrameCounts {
     due: u64,
     on_time: u64,
 }
 
-/// What was known at a moment.
+/// Past samples of a flow's counts.
 #[derive(Clone, Debug, Default)]
 struct FlowHistory {
-    /// A second apart; 11 at most.
+    /// One per second; at most 11.
     seconds: VecDeque<(Time, FrameCounts)>,
-    /// A minute apart; 61 at most.
+    /// One per minute; at most 61.
     minutes: VecDeque<(Time, FrameCounts)>,
 }
 
-/// The histories of all flows that the data plane has: it bounds them.
+/// The histories of all flows. Bounded by the flows of the data plane.
 #[derive(Debug, Default)]
 pub(super) struct FlowHistories(BTreeMap<FlowId, FlowHistory>);
 
@@ -61,7 +62,7 @@ impl From<&FlowStats> for FrameCounts {
 }
 
 impl FrameCounts {
-    /// The share of what was due since `before`.
+    /// The fraction of the frames due since `before` that arrived in time.
     fn fraction_since(self, before: Self) -> Option<f64> {
         let due = self.due.checked_sub(before.due).filter(|&due| due > 0)?;
         let on_time = self.on_time.saturating_sub(before.on_time).min(due);
@@ -73,7 +74,7 @@ impl FlowHistory {
     fn record(&mut self, now: Time, counts: FrameCounts) {
         let before = self.seconds.back().map(|(_, before)| before.due);
         if before.is_some_and(|before| before > counts.due) {
-            // The flow was closed and begins anew.
+            // The flow was closed and has restarted.
             *self = Self::default();
         }
         keep(&mut self.seconds, now, counts, 10 * SAMPLE_INTERVAL);
@@ -92,7 +93,7 @@ impl FlowHistory {
     }
 }
 
-/// Adds a sample; of those that are older than `span` one is needed.
+/// Adds a sample, and keeps only one of the samples older than `span`.
 fn keep(
     samples: &mut VecDeque<(Time, FrameCounts)>,
     now: Time,
@@ -105,7 +106,7 @@ fn keep(
     }
 }
 
-/// The newest sample that is `span` old. A flow without one is younger: it began with nothing.
+/// The newest sample that is at least `span` old, or zero counts for a younger flow.
 fn before(samples: &VecDeque<(Time, FrameCounts)>, now: Time, span: Duration) -> FrameCounts {
     let old = samples.iter().rev().find(|(at, _)| now.since(*at) >= span);
     old.map(|&(_, counts)| counts).unwrap_or_default()
@@ -120,7 +121,7 @@ impl FlowHistories {
         }
     }
 
-    /// Notes what became of frames, and what plans can keep.
+    /// Samples all flows, and updates the attainable reliability of the local sources.
     pub(super) fn poll(&mut self, ctx: &Ctx) {
         let now = ctx.clock.now();
         let flows = ctx.data.inspect(Forward::flows);
@@ -148,8 +149,8 @@ impl FlowHistories {
     }
 }
 
-/// Share of the frames that the worst sink of an overlay with a plan gets in time, if that is
-/// less than its application is promised.
+/// The fraction of frames that the worst sink of a planned overlay is expected to get in time, if
+/// it is below the application's target.
 fn attainable_fraction(ctx: &Ctx, overlay: OverlayId) -> Option<f64> {
     let plan = ctx.site().plan(overlay)?;
     let target = ctx.site().spec(overlay)?.sla.reliability;
@@ -167,7 +168,7 @@ mod tests {
         FrameCounts { due, on_time }
     }
 
-    /// 100 frames a second; those of the first `bad` seconds are all late.
+    /// A history at 100 frames per second, in which all frames of the first `bad` seconds are late.
     fn after(seconds: u64, bad: u64) -> (FlowHistory, Time, FrameCounts) {
         let mut history = FlowHistory::default();
         let at = |second: u64| counts(100 * second, 100 * second.saturating_sub(bad));
@@ -178,10 +179,14 @@ mod tests {
     }
 
     #[test]
-    fn each_share_is_of_its_own_time() {
+    fn each_fraction_covers_its_own_window() {
         let (history, now, counts) = after(5, 1);
         let shares = history.shares(now, counts);
-        assert_eq!(shares.last_10s, Some(0.8), "all that there is");
+        assert_eq!(
+            shares.last_10s,
+            Some(0.8),
+            "the flow is younger than the window"
+        );
         assert_eq!(shares.last_10s, shares.last_1h);
         let (history, now, counts) = after(100, 50);
         let shares = history.shares(now, counts);
@@ -195,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn without_frames_there_is_no_share_and_a_new_life_begins_with_nothing() {
+    fn idle_flow_has_no_fraction_and_restart_resets_history() {
         let (mut history, _, last) = after(20, 20);
         let later = Time::from_secs(40);
         for second in 21..=40 {

@@ -1,4 +1,4 @@
-//! Why no bootstrap node is connected: for `status` and `doctor`.
+//! Explains failed dials to bootstrap addresses, for `status` and `doctor`.
 
 use std::error::Error;
 
@@ -25,7 +25,7 @@ pub(super) enum BootstrapFailure {
 }
 
 impl BootstrapFailure {
-    /// `None`: the error says nothing about the far end.
+    /// Classifies a dial error; `None` if the remote side did not cause it.
     #[expect(
         clippy::wildcard_enum_match_arm,
         reason = "all other errors are decisions of this node"
@@ -91,7 +91,7 @@ impl BootstrapFailure {
     }
 }
 
-/// The message of the error that caused all others.
+/// The message of the root cause of `error`.
 pub(super) fn innermost(error: &dyn Error) -> String {
     let mut innermost = error;
     while let Some(source) = innermost.source() {

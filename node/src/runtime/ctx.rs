@@ -89,8 +89,8 @@ impl Ctx {
         self.swarm.behaviour().opus.trader.machine()
     }
 
-    /// Whether this node has a seat in a tree, be it one of its own.
-    pub(super) fn is_seated(&self) -> bool {
+    /// Whether this node is a member of a cluster, which can be a cluster of one.
+    pub(super) fn is_in_cluster(&self) -> bool {
         self.dicast().leaf().is_some()
     }
 
@@ -99,10 +99,10 @@ impl Ctx {
         self.peers.has(&opus_swarm::peer_id(&peer))
     }
 
-    /// A peer and where it may be dialled, as far as it is known.
+    /// The contact of a peer, with its known addresses.
     pub(super) fn contact_of(&self, peer: &PeerId) -> Option<Contact> {
         let id = opus_swarm::node_id(peer)?;
-        // Others hear of it.
+        // The contact is passed on to other nodes.
         let known = self.book().shareable(peer);
         let places = self.book().places(peer);
         let port = places.first().map(SocketAddr::port);
@@ -154,20 +154,21 @@ impl Ctx {
         self.behaviour().opus.trader.command(command);
     }
 
-    /// Deployments and attachments share one rising count, so that a refusal names one of them.
+    /// The next request id. Deployments and attachments share one counter, so that the id in a
+    /// refusal is unambiguous.
     pub(super) fn next_id(&mut self) -> u64 {
         self.ids += 1;
         self.ids
     }
 
-    /// Has a plan reckoned beside the loop, which has messages to carry.
+    /// Runs a planning job on another thread, so that it does not delay messages.
     pub(super) fn plan(&self, job: Box<Job>) {
         let answers = self.plans.clone();
-        // Without a loop that listens the node has ended.
+        // Sending fails only if the node has stopped.
         tokio::task::spawn_blocking(move || drop(answers.blocking_send(job.answer())));
     }
 
-    /// The machine's own event; an adapter's report about a peer is told and ends here.
+    /// Returns the machine's event. A penalty report of the adapter is logged instead.
     pub(super) fn unwrap_adapted<E>(
         &mut self,
         machine: &'static str,
@@ -176,7 +177,11 @@ impl Ctx {
         match event {
             SwarmOutput::Machine(event) => Some(event),
             SwarmOutput::Datagram { to, .. } => {
-                tracing::error!(?to, machine, "only the probe speaks by datagrams");
+                tracing::error!(
+                    ?to,
+                    machine,
+                    "unexpected datagram from a machine other than the probe"
+                );
                 None
             }
             SwarmOutput::Penalised {
@@ -185,7 +190,7 @@ impl Ctx {
                 score,
                 ban,
             } => {
-                // A banned peer is refused by the adapter until half of its score has faded.
+                // The adapter refuses a banned peer until its score has decayed by half.
                 let reason = if ban { "banned" } else { machine };
                 self.log_abuse(&peer, &format!("{reason}:{offence:?}"), score);
                 None
@@ -193,7 +198,7 @@ impl Ctx {
         }
     }
 
-    /// The line that ban tools read (docs/operations.md).
+    /// Logs the line that ban tools parse (docs/operations.md).
     pub(super) fn log_abuse(&mut self, peer: &NodeId, reason: &str, score: u32) {
         let peer = opus_swarm::peer_id(peer);
         let mut addresses = self
@@ -207,7 +212,7 @@ impl Ctx {
         self.log.tell(Level::Warn, "peer", msg);
     }
 
-    /// Takes an address that somebody told. Returns whether it is good for dialling.
+    /// Stores an address of a peer. Returns whether it can be dialled.
     pub(super) fn learn(&mut self, peer: PeerId, address: &Multiaddr, source: Source) -> bool {
         let now = self.clock.now();
         let book = &mut self.behaviour().links.peers.book;
@@ -225,30 +230,31 @@ impl Ctx {
         known
     }
 
-    /// Takes the addresses of one who is about to be dialled; looks for some if there are none.
+    /// Stores the addresses of a peer that is about to be dialled, or looks them up if none is
+    /// known.
     pub(super) fn prepare_dial(&mut self, contact: &Contact) {
         let peer = opus_swarm::peer_id(&contact.id);
         if !self.learn_hint(contact)
             && !self.is_connected(contact.id)
             && self.book().addresses(&peer).is_empty()
         {
-            self.seek(peer);
+            self.find_peers_near(peer);
         }
     }
 
-    pub(super) fn seek(&mut self, near: PeerId) {
+    pub(super) fn find_peers_near(&mut self, near: PeerId) {
         if let Some(kad) = self.behaviour().reach.kad.as_mut() {
             kad.get_closest_peers(near);
         }
     }
 
-    /// Sends what the probe says to a stranger, as far as it is known where that is.
+    /// Sends a probe message to an unconnected peer, and informs the probe if no address is known.
     pub(super) fn send_datagram(&mut self, to: NodeId, message: Vec<u8>) {
         let book = &self.swarm.behaviour().links.peers.book;
         let places = book.places(&opus_swarm::peer_id(&to)).to_vec();
         let unknown = places.is_empty();
         if let Some(datagrams) = &self.datagrams {
-            // An answer goes back to where its question came from.
+            // This also covers replies, which go to the source address of their request.
             datagrams.send(to, places, message);
         }
         if unknown || self.datagrams.is_none() {

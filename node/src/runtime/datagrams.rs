@@ -1,4 +1,4 @@
-//! What the probe says to peers that are not connected, on its way to the socket and back.
+//! The datagram socket over which the probe reaches unconnected peers.
 
 use libp2p::identity;
 use opus_swarm::Clock;
@@ -9,7 +9,7 @@ use crate::net::{
     datagrams::{Datagrams, Heard, Line},
 };
 
-/// Runs the line, if there is one; without it nothing is ever heard.
+/// Starts the socket, if there is one. Otherwise the returned receiver is already closed.
 pub(super) fn start(
     line: Option<Box<dyn Line>>,
     keypair: &identity::Keypair,

@@ -1,8 +1,8 @@
-//! dicast's directory in Kademlia: what is asked of it, told it, and kept for others.
+//! dicast's directory in Kademlia: lookups, publications and the records stored for other nodes.
 //!
-//! Records are hints that anybody may write, each a few contacts under a name
-//! ([`crate::net::record`]). The last who writes wins. Without Kademlia there is no directory, and
-//! dicast does without.
+//! A record lists a few contacts under a name ([`crate::net::record`]). Any node can write it and
+//! the last write wins, so records are only hints. Without Kademlia, dicast runs without a
+//! directory.
 
 use libp2p::kad::{self, GetRecordOk, InboundRequest, PeerRecord, QueryId, QueryResult};
 use opus_core::Contact;
@@ -11,31 +11,32 @@ use opus_dicast::Name;
 use super::{ctx::Ctx, endpoints, records};
 use crate::net::record;
 
-/// Lookups under way. dicast asks for the root each ten seconds at most, and an agent for each
-/// label among its members. Overflow: the oldest is ended.
+/// Maximum number of lookups in progress. dicast looks up the root at most every ten seconds, and
+/// an agent looks up each label of its members. Overflow: the oldest is cancelled.
 const LOOKUPS_MAX: usize = 8;
 
-/// Different records of one lookup that are passed on; then it ends.
+/// A lookup ends after this many distinct records.
 const RECORDS_MAX: usize = 3;
 
-/// See the module.
+/// The lookups in progress, and the counters.
 #[derive(Debug, Default)]
 pub(super) struct Directory {
-    /// The oldest first.
+    /// Oldest first.
     lookups: Vec<Lookup>,
     counts: DirectoryCounts,
 }
 
-/// What went through the directory since the node was built.
+/// Counters of the directory since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DirectoryCounts {
-    /// Records that this node began to write.
+    /// Records that this node has started to publish.
     pub published: u64,
-    /// Records of others that it was asked to keep, and keeps or kept.
+    /// Records stored for other nodes.
+    // RENAME-PUB kept stored
     pub kept: u64,
-    /// The same, but that were none.
+    /// Records of other nodes that were rejected.
     pub refused: u64,
-    /// Records that it looked for, and that others told.
+    /// Records received from other nodes in lookups.
     pub found: u64,
 }
 
@@ -47,7 +48,7 @@ struct Lookup {
 }
 
 impl Directory {
-    /// Looks for records of `name`.
+    /// Starts a lookup of `name`.
     pub(super) fn look_up(&mut self, ctx: &mut Ctx, name: Name) {
         let key = record::key_of(&ctx.options.network, name);
         let Some(kad) = ctx.swarm.behaviour_mut().reach.kad.as_mut() else {
@@ -67,14 +68,14 @@ impl Directory {
         });
     }
 
-    /// Writes a record of `name`, in place of the last one.
+    /// Publishes a record of `name`, replacing the previous one.
     pub(super) fn publish(&mut self, ctx: &mut Ctx, name: Name, contacts: &[Contact]) {
         let key = record::key_of(&ctx.options.network, name);
         let written = records::write(ctx, &key, record::value_of(name, contacts), None, true);
         self.counts.published += u64::from(written);
     }
 
-    /// Another node wants us to keep a record: if it is one.
+    /// Stores the record of another node, if it is valid.
     pub(super) fn on_record_offered(&mut self, ctx: &mut Ctx, request: InboundRequest) {
         let InboundRequest::PutRecord {
             source,

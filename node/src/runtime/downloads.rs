@@ -1,7 +1,7 @@
-//! Programs that applications bring: fetched by their digest, and told of in the directory.
+//! Downloads of application programs, which are identified by their digest.
 //!
-//! Which nodes have one stands in Kademlia under a name that follows from the digest, beside the
-//! names of sites ([`crate::net::record`]). Without Kademlia only neighbours are asked.
+//! The directory lists the holders of a program under a name derived from its digest
+//! ([`crate::net::record`]). Without Kademlia, only neighbours are asked.
 
 use std::collections::BTreeMap;
 
@@ -38,13 +38,13 @@ impl Downloads {
 
     pub(super) fn finish(&mut self, digest: Digest, bytes: Option<&Bytes>) {
         for reply in self.waiting.remove(&digest).into_iter().flatten() {
-            // Who gave up needs no answer.
+            // The caller may be gone.
             drop(reply.send(bytes.cloned()));
         }
     }
 
-    /// The directory found who is said to have something: if it is an item that is waited for,
-    /// they are asked.
+    /// Passes the holders that the directory found to the fetch machine. Returns `false` if `name`
+    /// is not that of a pending download.
     pub(super) fn on_holders(&mut self, ctx: &mut Ctx, name: Name, contacts: &[Contact]) -> bool {
         let mut waited = self.waiting.keys();
         let Some(&digest) = waited.find(|digest| name_of_item(ctx, digest) == name) else {

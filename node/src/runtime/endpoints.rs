@@ -1,11 +1,9 @@
-//! Services of which nobody else tells this node where they are: it asks Kademlia, where their
-//! replicas have written it.
+//! Service discovery through Kademlia, where each replica publishes its endpoint.
 //!
-//! Usually the root of a service says who serves ([`opus_site::routes`]). A node does not hear it
-//! while the root is out of its reach, or where it does not know the service: its spec may be on
-//! its way, or one too many. Records may be false or old, so nobody is sent to a replica from one
-//! before its program has taken a connection ([`crate::tunnel`]); and that holds for
-//! [`BELIEVED`].
+//! Normally the root of a service announces its replicas ([`opus_site::routes`]). Kademlia is the
+//! fallback if the root is unreachable, or if this node lacks the spec because it is in transit or
+//! the table is full. Records can be false or stale. So clients are sent to such a replica only for
+//! a short time after its program has accepted a connection ([`crate::tunnel`]).
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -25,53 +23,54 @@ use super::{
 };
 use crate::net::endpoint::{self, Endpoint, LIFE_S, Signed};
 
-/// A replica writes its endpoint again after this time: three times while it holds.
+/// Interval at which a replica republishes its endpoint: three times per record lifetime.
 const REPUBLISH_INTERVAL: Duration = Duration::from_secs(300);
-/// The first time it does so earlier, since a young node knows few who keep records.
+/// The first interval is shorter, because a new node knows few Kademlia servers.
 const REPUBLISH_FIRST: Duration = Duration::from_secs(10);
-/// Endpoints of one look that are tried: it ends then.
+/// A search ends after this many endpoints.
 const CANDIDATES_MAX: usize = 8;
-/// Endpoints that wait until they are tried. Overflow: looked for again later.
+/// Maximum number of endpoints waiting to be tried. Overflow: a later search finds them again.
 const QUEUE_MAX: usize = 64;
 
-/// An endpoint of a service, which nobody has tried yet.
+/// A service endpoint that has not been tried yet.
 #[derive(Debug)]
+// RENAME-PUB Sought EndpointCandidate
 pub struct Sought {
-    /// For whose clients.
+    /// The service.
     pub service: Arc<Followed>,
-    /// As a record has it.
+    /// The endpoint from the record.
     pub endpoint: Endpoint,
 }
 
-/// See the module.
+/// Publishes the endpoints of local replicas, and searches for those of other nodes.
 #[derive(Debug)]
 pub(super) struct Endpoints {
     signer: SigningKey,
-    /// When the endpoint of each replica of this node is written next, and after which wait.
+    /// For each local replica, the time of its next publication and the interval after that.
     due: BTreeMap<OverlayId, (Time, Duration)>,
-    /// What is looked for: one at a time for each service that is followed.
+    /// Searches in progress; at most one per subscribed service.
     searches: Vec<EndpointSearch>,
-    sought: mpsc::Sender<Sought>,
+    candidates: mpsc::Sender<Sought>,
     receiver: Option<mpsc::Receiver<Sought>>,
 }
 
 impl Endpoints {
     pub(super) fn new(secret: &[u8; 32]) -> Self {
-        let (sought, receiver) = mpsc::channel(QUEUE_MAX);
+        let (candidates, receiver) = mpsc::channel(QUEUE_MAX);
         Self {
             signer: SigningKey::from_bytes(secret),
             due: BTreeMap::new(),
             searches: Vec::new(),
-            sought,
+            candidates,
             receiver: Some(receiver),
         }
     }
 
-    pub(super) fn sought(&mut self) -> Option<mpsc::Receiver<Sought>> {
+    pub(super) fn take_candidates(&mut self) -> Option<mpsc::Receiver<Sought>> {
         self.receiver.take()
     }
 
-    /// Writes where our replicas are, and looks for those of services that nobody tells us of.
+    /// Publishes the endpoints that are due, and searches for services without announced replicas.
     pub(super) fn poll(
         &mut self,
         ctx: &mut Ctx,
@@ -97,13 +96,12 @@ impl Endpoints {
         }
     }
 
-    /// Has the endpoints of our replicas written again soon: those in Kademlia expire by another
-    /// clock.
+    /// Makes all endpoints due for publication, because the records expire by the system clock.
     pub(super) fn renew(&mut self) {
         self.due.clear();
     }
 
-    /// A lookup goes on, or is over; perhaps one of endpoints.
+    /// Handles one step of a Kademlia lookup, if it is a search for endpoints.
     pub(super) fn on_search_step(
         &mut self,
         ctx: &mut Ctx,
@@ -157,7 +155,7 @@ impl Endpoints {
         }
     }
 
-    /// Those that this search has not found before are tried.
+    /// Queues the endpoints that are new to this search, to be tried.
     fn try_endpoints(
         &self,
         ctx: &Ctx,
@@ -168,7 +166,7 @@ impl Endpoints {
         let network = &ctx.options.network;
         let read = endpoint::read(network, record.key.as_ref(), &record.value);
         let read = read.filter(|(service, _)| *service == search.service);
-        let Some((service, (_, signed))) = routes.followed(search.service).zip(read) else {
+        let Some((service, (_, signed))) = routes.subscription(search.service).zip(read) else {
             return;
         };
         let now_s = ctx.now_s();
@@ -179,8 +177,8 @@ impl Endpoints {
             if let Some(endpoint) = signed.verify(network, search.service, now_s) {
                 search.found.push(signed.node());
                 let service = Arc::clone(&service);
-                // Overflow as written at the constant; and in a lab nobody tries them.
-                drop(self.sought.try_send(Sought { service, endpoint }));
+                // Dropped if the queue is full. In the lab, the queue has no reader.
+                drop(self.candidates.try_send(Sought { service, endpoint }));
             }
         }
     }
@@ -190,12 +188,12 @@ impl Endpoints {
 struct EndpointSearch {
     query: QueryId,
     service: OverlayId,
-    /// Whose endpoints it found.
+    /// The nodes whose endpoints were found.
     found: Vec<NodeId>,
 }
 
-/// Another node wants us to keep a record: whether it has an endpoint of its own in it, which
-/// is kept then. For others nobody speaks.
+/// Stores the sender's own endpoint from its record, and returns whether it was stored. Endpoints
+/// of third nodes are ignored.
 pub(super) fn on_record_offered(ctx: &mut Ctx, from: PeerId, offered: &Record) -> bool {
     let (network, key) = (&ctx.options.network, offered.key.as_ref());
     let Some((service, endpoints)) = endpoint::read(network, key, &offered.value) else {
@@ -213,8 +211,7 @@ pub(super) fn on_record_offered(ctx: &mut Ctx, from: PeerId, offered: &Record) -
     })
 }
 
-/// Our own endpoint goes to the nodes nearest to its key, and stands beside those of others
-/// that we keep.
+/// Sends this node's endpoint to the nodes closest to its key, and merges it into the local record.
 fn publish_endpoint(ctx: &mut Ctx, service: OverlayId, own: Signed) {
     let key = endpoint::key_of(&ctx.options.network, service);
     let known = stored_endpoints(ctx, &key);

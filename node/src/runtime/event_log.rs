@@ -1,4 +1,4 @@
-//! What the node tells its operator: the log, and `node.events` for whoever listens.
+//! Events for the operator. They go to the log and to the subscribers of `node.events`.
 
 use std::sync::Arc;
 
@@ -6,22 +6,22 @@ use opus_core::Time;
 use opus_swarm::Clock;
 use tokio::sync::broadcast;
 
-/// Most events that a slow listener may lag behind; beyond it he is told how many he lost.
+/// Maximum number of events that a subscriber can lag behind. Overflow: it learns how many it lost.
 const LAG_MAX: usize = 256;
 
-/// How grave an event is.
+/// The severity of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
     /// Only for developers.
     Debug,
-    /// Worth knowing.
+    /// Normal operation.
     Info,
-    /// Something the operator may want to mend.
+    /// A problem that the operator may need to fix.
     Warn,
 }
 
 impl Level {
-    /// As written in `node.events`.
+    /// The name used in `node.events`.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Debug => "debug",
@@ -31,21 +31,23 @@ impl Level {
     }
 }
 
-/// One event.
+/// An event for the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
+// RENAME-PUB Told LoggedEvent
 pub struct Told {
-    /// When.
+    /// Time of the event.
     pub at: Time,
-    /// How grave.
+    /// Severity.
     pub level: Level,
-    /// A word: app, overlay, member, relay, peer, reach, ipc, life.
+    /// Category, such as app, overlay, member, relay, peer, reach, ipc or life.
     pub kind: &'static str,
     /// One sentence.
     pub msg: Arc<str>,
 }
 
-/// Where events go. Cheap to clone.
+/// The destination of events. Cheap to clone.
 #[derive(Clone, Debug)]
+// RENAME-PUB Tellers EventLog
 pub struct Tellers {
     clock: Clock,
     listeners: broadcast::Sender<Told>,
@@ -59,7 +61,8 @@ impl Tellers {
         }
     }
 
-    /// Logs an event and hands it to the listeners.
+    /// Logs an event and sends it to the subscribers.
+    // RENAME-PUB tell record
     pub fn tell(&self, level: Level, kind: &'static str, msg: impl Into<Arc<str>>) {
         let msg = msg.into();
         match level {
@@ -67,7 +70,7 @@ impl Tellers {
             Level::Info => tracing::info!(kind, "{msg}"),
             Level::Warn => tracing::warn!(kind, "{msg}"),
         }
-        // Nobody listening is the usual case.
+        // Usually there is no subscriber.
         drop(self.listeners.send(Told {
             at: self.clock.now(),
             level,
@@ -76,7 +79,8 @@ impl Tellers {
         }));
     }
 
-    /// Listens from here on.
+    /// Subscribes to future events.
+    // RENAME-PUB listen subscribe
     pub fn listen(&self) -> broadcast::Receiver<Told> {
         self.listeners.subscribe()
     }

@@ -1,4 +1,4 @@
-//! What the service holds of a running node: a way to ask its loop, and the data plane.
+//! The handle through which other tasks reach a running node's event loop and data plane.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::{event_log::Tellers, state::Core};
 use crate::{data::Data, traffic::Traffic};
 
-/// A question for the loop: runs between two events, with the loop's state at hand.
+/// A closure that the loop runs between two events, with access to its state.
 pub(super) type LoopRequest = Box<dyn FnOnce(&mut Core) + Send>;
 
 /// The node stopped before it could answer.
@@ -17,12 +17,13 @@ pub(super) type LoopRequest = Box<dyn FnOnce(&mut Core) + Send>;
 #[error("the node is stopping")]
 pub struct Stopped;
 
-/// A place in the loop's queue, behind all that was put there before.
+/// A reserved entry in the loop's request queue.
 #[derive(Debug)]
+// RENAME-PUB Place QueueTicket
 pub struct Place<'a>(mpsc::Permit<'a, LoopRequest>);
 
 impl Place<'_> {
-    /// Runs `order` in the loop when its turn comes.
+    /// Queues `order` to run in the loop.
     pub fn order(self, order: impl FnOnce(&mut Core) + Send + 'static) {
         self.0.send(Box::new(order));
     }
@@ -35,7 +36,7 @@ pub struct Handle {
     data: Arc<Data>,
     me: NodeId,
     clock: Clock,
-    tellers: Tellers,
+    log: Tellers,
 }
 
 impl Handle {
@@ -44,33 +45,33 @@ impl Handle {
         data: Arc<Data>,
         me: NodeId,
         clock: Clock,
-        tellers: Tellers,
+        log: Tellers,
     ) -> Self {
         Self {
             requests,
             data,
             me,
             clock,
-            tellers,
+            log,
         }
     }
 
-    /// Runs `request` in the loop and gives its answer.
+    /// Runs `request` in the loop and returns its result.
     pub async fn ask<T: Send + 'static>(
         &self,
         request: impl FnOnce(&mut Core) -> T + Send + 'static,
     ) -> Result<T, Stopped> {
         let (reply, answer) = oneshot::channel();
         let ask: LoopRequest = Box::new(move |core| {
-            // The asker may have given up meanwhile; then nobody wants the answer.
+            // The caller may be gone.
             drop(reply.send(request(core)));
         });
         self.requests.send(ask).await.map_err(|_| Stopped)?;
         answer.await.map_err(|_| Stopped)
     }
 
-    /// Runs `order` in the loop, later; for use where nothing can wait. An order that finds the
-    /// queue full is handed to a task of its own.
+    /// Queues `order` to run in the loop, for callers that cannot wait. If the queue is full, a new
+    /// task waits instead.
     pub fn order(&self, order: impl FnOnce(&mut Core) + Send + 'static) {
         if let Err(mpsc::error::TrySendError::Full(ask)) = self.requests.try_send(Box::new(order)) {
             let requests = self.requests.clone();
@@ -78,7 +79,9 @@ impl Handle {
         }
     }
 
-    /// A place in the queue, for what must keep its order; `None` if it is full.
+    /// Reserves an entry in the queue, for requests that must keep their order. `None` if it is
+    /// full.
+    // RENAME-PUB place reserve
     pub fn place(&self) -> Result<Option<Place<'_>>, Stopped> {
         match self.requests.try_reserve() {
             Ok(permit) => Ok(Some(Place(permit))),
@@ -107,8 +110,9 @@ impl Handle {
         self.clock
     }
 
-    /// What the node tells its operator.
+    /// The log of events for the operator.
+    // RENAME-PUB tellers event_log
     pub fn tellers(&self) -> &Tellers {
-        &self.tellers
+        &self.log
     }
 }

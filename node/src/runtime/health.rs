@@ -1,5 +1,4 @@
-//! How the node is connected to the network, and for how long that has been so: what `status` calls
-//! degraded.
+//! Connectivity problems of the node and their duration. `status` reports them as degraded.
 
 use std::time::Duration;
 
@@ -10,12 +9,12 @@ use opus_dicast::{Scope, aggregate::KeyId};
 use super::{bootstrap::BootstrapFailure, ctx::Ctx, event_log::Level};
 use crate::net::{addr::without_peer, twins};
 
-/// A state that lasts shorter is part of a normal start, or of a recovery.
+/// Shorter problems are part of a normal start or recovery.
 const GRACE_PERIOD: Duration = Duration::from_secs(30);
-/// A network that misses more than one in so many of its nodes may be split.
+/// The network may be partitioned if at least one in this many nodes is missing.
 const MISSING_DIVISOR: u64 = 20;
 
-/// Since when something has been wrong.
+/// The current problems, each with its start time.
 #[derive(Debug, Default)]
 pub(super) struct Health {
     /// Whether a peer has been connected since the start.
@@ -29,24 +28,25 @@ pub(super) struct Health {
     missing: Option<(Time, u64, u64)>,
 }
 
-/// What is wrong with a node's place in the network.
+/// A connectivity problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME-PUB Ailment HealthProblem
 pub enum Ailment {
-    /// It has no seat in the tree, though peers are connected.
+    /// The node has peers, but is not a member of a cluster.
     Outside,
-    /// No other node is connected, or in its tree.
+    /// The node has no peers, or is the only node in its hierarchy.
     Alone,
-    /// So many known nodes are missing, of so many.
+    /// Known nodes are missing: their number, and the total.
     Missing(u64, u64),
 }
 
 impl Health {
-    /// Notes how it stands. To be called about once a second.
+    /// Updates the problems. Call it about once a second.
     pub(super) fn poll(&mut self, ctx: &Ctx) {
         let now = ctx.now();
         let members = ctx.dicast().view(now, KeyId::MEMBERS, Scope::Root);
         let (count, missing) = members.map_or((0, 0), |it| (it.count, it.missing_max));
-        let outside = !ctx.is_seated();
+        let outside = !ctx.is_in_cluster();
         let alone = ctx.peers.is_empty() || count <= 1;
         self.joined |= !ctx.peers.is_empty();
         let since = |before: Option<Time>, holds: bool| holds.then(|| before.unwrap_or(now));
@@ -74,7 +74,7 @@ impl Health {
         }
     }
 
-    /// A dial failed, perhaps one to a bootstrap address.
+    /// Records a failed dial, if it went to a bootstrap address.
     pub(super) fn on_dial_failed(&mut self, ctx: &Ctx, error: &DialError) {
         let failure =
             BootstrapFailure::of(error).filter(|failure| is_bootstrap(ctx, failure.address()));
@@ -83,7 +83,8 @@ impl Health {
         }
     }
 
-    /// A peer at `address` belongs to another network, which identify calls `theirs`.
+    /// Records that the peer at `address` belongs to another network, if it is a bootstrap node.
+    /// `theirs` is its protocol version.
     pub(super) fn on_other_network(&mut self, ctx: &Ctx, address: Option<Multiaddr>, theirs: &str) {
         let Some(address) = address.filter(|address| is_bootstrap(ctx, address)) else {
             return;
@@ -106,7 +107,7 @@ impl Health {
         ))
     }
 
-    pub(super) fn ailment(&self, ctx: &Ctx) -> Option<Ailment> {
+    pub(super) fn problem(&self, ctx: &Ctx) -> Option<Ailment> {
         let now = ctx.now();
         if !self.joined && self.bootstrap_failure.is_some() {
             return Some(Ailment::Alone);
@@ -122,15 +123,15 @@ impl Health {
         }
     }
 
-    pub(super) fn why_alone(&self, ctx: &Ctx) -> (String, String) {
+    pub(super) fn explain_isolation(&self, ctx: &Ctx) -> (String, String) {
         if !ctx.peers.is_empty() {
             let cause = "peers are connected, but this node has not joined their tree yet";
-            let fix = "wait a minute; if it stays so, restart the node";
+            let fix = "wait a minute; if the problem persists, restart the node";
             return (cause.to_owned(), fix.to_owned());
         }
         let Some(failure) = &self.bootstrap_failure else {
             let cause = "no peer is connected; the bootstrap addresses were not dialled yet";
-            return (cause.to_owned(), "wait for some seconds".to_owned());
+            return (cause.to_owned(), "wait a few seconds".to_owned());
         };
         failure.explain(&ctx.options.network, ctx.peer_id())
     }

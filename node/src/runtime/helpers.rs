@@ -1,4 +1,4 @@
-//! Input of the machine for helpers ([`opus_site::help`]): reachability of this node, and the peers
+//! Inputs of the helper protocol ([`opus_site::help`]): this node's reachability, and the peers
 //! that can help it.
 
 use std::collections::BTreeSet;
@@ -9,9 +9,9 @@ use opus_site::help::{self, Help, Reach};
 
 use super::ctx::Ctx;
 
-/// Overlays that a public node at home helps at a time.
+/// Maximum number of overlays that a public home node helps.
 const OVERLAYS_HOME: usize = 4;
-/// Overlays that a node of another profile helps at a time.
+/// Maximum number of overlays that a node of another profile helps.
 const OVERLAYS_SERVER: usize = 16;
 
 /// Peers that can help, and the last input of the machine.
@@ -23,8 +23,8 @@ pub(super) struct Helpers {
 }
 
 impl Helpers {
-    /// Takes the protocols of a peer, as identify named them. A node serves circuits only while it
-    /// is proven public.
+    /// Records whether a peer can help, from its identify protocols. A node offers circuits only
+    /// while it is proven public.
     pub(super) fn on_identified(&mut self, peer: PeerId, protocols: &[StreamProtocol]) {
         let supports = |name: &str| protocols.iter().any(|protocol| protocol.as_ref() == name);
         if supports(Help::PROTOCOL) && supports(relay::HOP_PROTOCOL_NAME.as_ref()) {

@@ -1,10 +1,8 @@
-//! The node's seat in dicast's tree: when it is sought, whom it may lead to, and what it is told.
+//! Starts dicast, supplies it with seed contacts, and publishes the site summary.
 //!
-//! dicast knows no addresses and measures nothing; this is the glue between it, the address book,
-//! the probe and what libp2p found out. Contacts that may lead to the tree are the operator's
-//! bootstrap addresses and connected peers that speak dicast, however they were found: by mDNS,
-//! Kademlia or a dial of theirs. Nothing is decided here but when to begin: with the first such
-//! peer, or after a wait, as a tree of one that others join or that joins them.
+//! Seeds are the bootstrap addresses and the connected peers that support dicast, whether mDNS,
+//! Kademlia or an inbound dial found them. dicast starts with the first such peer. If none appears
+//! in time, it starts as a tree of one node, which can merge with others later.
 
 use std::time::Duration;
 
@@ -21,14 +19,14 @@ use super::{
 };
 use crate::net::{addr::peer_of, record};
 
-/// How long a node that named nobody waits for neighbours: mDNS answers within a second.
+/// Wait for neighbours if no peers are configured or remembered. mDNS replies within a second.
 const WAIT_ALONE: Duration = Duration::from_secs(1);
-/// How long a node waits for those whom its operator named, or whom it knew in its last life.
-const WAIT_NAMED: Duration = Duration::from_secs(5);
-/// Most contacts told at once; dicast keeps sixteen.
+/// Wait for the bootstrap nodes and the peers remembered from the previous run.
+const WAIT_FOR_KNOWN: Duration = Duration::from_secs(5);
+/// Maximum number of contacts in one command; dicast keeps sixteen.
 const CONTACTS_MAX: usize = 8;
 
-/// See the module.
+/// The node's side of its dicast membership.
 #[derive(Debug)]
 pub(super) struct Hierarchy {
     rng: Rng,
@@ -45,7 +43,7 @@ impl Hierarchy {
         }
     }
 
-    /// Looks for the tree, if that has not begun.
+    /// Starts dicast, unless it has started or the node is draining.
     pub(super) fn start(&mut self, ctx: &mut Ctx) {
         if ctx.draining || std::mem::replace(&mut self.started, true) {
             return;
@@ -72,7 +70,7 @@ impl Hierarchy {
         });
     }
 
-    /// A connected peer turns out to speak dicast.
+    /// Handles a connected peer that turns out to support dicast.
     pub(super) fn on_neighbour(&mut self, ctx: &mut Ctx, peer: &PeerId) {
         if !self.started {
             self.start(ctx);
@@ -86,7 +84,7 @@ impl Hierarchy {
         }
     }
 
-    /// Names connected peers to dicast, which may lead to a tree.
+    /// Offers some connected peers to dicast as seeds.
     pub(super) fn offer_seeds(&mut self, ctx: &mut Ctx) {
         let contacts = self.sample_contacts(ctx);
         if !contacts.is_empty() {
@@ -100,7 +98,7 @@ impl Hierarchy {
         self.site.on_dicast_event(event)
     }
 
-    /// Tells the site manager what no event of dicast says about our cell.
+    /// Reports changes of the cell that no dicast event covers to the site manager.
     pub(super) fn poll_cell(&mut self, ctx: &mut Ctx) {
         let dicast = ctx.swarm.behaviour().opus.dicast.machine();
         if let Some(command) = self.site.poll_cell(dicast) {
@@ -108,9 +106,9 @@ impl Hierarchy {
         }
     }
 
-    /// Tells the tree what has changed of this site.
+    /// Publishes the changed values of the site summary.
     pub(super) fn publish_summary(&mut self, ctx: &mut Ctx) {
-        if ctx.draining || !ctx.is_seated() {
+        if ctx.draining || !ctx.is_in_cluster() {
             return;
         }
         let flows = ctx.data.inspect(Forward::flows);
@@ -125,13 +123,13 @@ impl Hierarchy {
         }
     }
 
-    /// Gives posts away and leaves the tree.
+    /// Transfers the node's agent roles and leaves the hierarchy.
     pub(super) fn leave(&mut self, ctx: &mut Ctx) {
         self.started = true;
         ctx.dicast_command(Command::Leave);
     }
 
-    /// Some of the connected peers that speak dicast.
+    /// A random sample of the connected peers that support dicast.
     fn sample_contacts(&mut self, ctx: &Ctx) -> Vec<Contact> {
         let dicast_peers = ctx.peers.dicast_peers();
         let chosen = dicast_peers.sample(&mut self.rng, CONTACTS_MAX);
@@ -140,24 +138,24 @@ impl Hierarchy {
     }
 }
 
-/// How long to wait for a neighbour before the node is a tree of its own.
+/// How long to wait for a neighbour before starting a tree of one node.
 pub(super) fn join_delay(ctx: &Ctx) -> Duration {
     let options = &ctx.options;
     if options.bootstrap.is_empty() && options.known.is_empty() {
         WAIT_ALONE
     } else {
-        WAIT_NAMED
+        WAIT_FOR_KNOWN
     }
 }
 
-/// Whether these protocols, as identify tells them, are those of a node in a tree.
+/// Whether a peer's identify protocols include dicast.
 pub(super) fn supports_dicast(protocols: &[libp2p::StreamProtocol]) -> bool {
     let mut names = protocols.iter();
     names.any(|name| name.as_ref() == Dicast::PROTOCOL)
 }
 
 pub(super) fn log_joined(ctx: &Ctx, cluster: u64) {
-    let msg = format!("a seat in cluster {cluster:016x}");
+    let msg = format!("joined cluster {cluster:016x}");
     ctx.log.tell(Level::Info, "dicast", msg);
 }
 
@@ -165,18 +163,18 @@ pub(super) fn log_left(ctx: &Ctx) {
     let msg = if ctx.draining {
         "left the tree"
     } else {
-        "the seat is lost; looking for another"
+        "lost cluster membership; searching for another cluster"
     };
     ctx.log.tell(Level::Info, "dicast", msg);
 }
 
 pub(super) fn log_removed_agent(ctx: &Ctx, agent: NodeId) {
     let peer = opus_swarm::peer_id(&agent);
-    let msg = format!("{peer} lied as the agent of a cluster, and lost its post");
+    let msg = format!("{peer} was removed as a cluster's agent for misreporting");
     ctx.log.tell(Level::Warn, "dicast", msg);
 }
 
 pub(super) fn log_root(ctx: &Ctx, cluster: u64) {
-    let msg = format!("the cluster at the top is {cluster:016x}");
+    let msg = format!("the root cluster is {cluster:016x}");
     ctx.log.tell(Level::Debug, "dicast", msg);
 }

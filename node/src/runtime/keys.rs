@@ -1,7 +1,9 @@
-//! Keys of programs' own: what the site manager allows goes to dicast, and a refusal comes back.
+//! Aggregation keys of local programs. The site manager validates each change, and dicast applies
+//! it.
 //!
-//! dicast says nothing of a command that it took; whether it did is to be seen at once. A refusal
-//! is an event that the loop meets later, so who asked waits for it, under a number of his own.
+//! dicast does not confirm a command, but its state shows immediately whether the command took
+//! effect. If it did not, the refusal arrives later as an event, and the caller waits for it under
+//! a unique id.
 
 use std::collections::BTreeMap;
 
@@ -18,32 +20,33 @@ use super::{
     event_log::Level,
 };
 
-/// Most commands that wait for dicast's word at once. Overflow: refused. It takes one turn of the
-/// loop, so there is more than one only if the loop is late.
+/// Maximum number of commands that wait for a refusal. Overflow: rejected. A refusal takes one
+/// iteration of the loop, so several wait only if the loop is late.
 const PENDING_MAX: usize = 256;
 
-/// The bit of a command's number that tells it from those of dicast's own measurements.
+/// Set in the ids of programs' commands, to distinguish them from dicast's measurements.
 const PROGRAM_BIT: u64 = 1 << 63;
 
-/// What became of what a program asked.
+/// The result of a program's request.
 #[derive(Debug)]
 pub enum KeyReply {
-    /// It is done.
+    /// The change was applied.
     Done {
         /// The key's number.
         key: u16,
-        /// Whether there was anything to do.
+        /// Whether anything changed.
         new: bool,
     },
-    /// It may not be.
+    /// The site manager rejected the change.
     Refused(Refusal),
-    /// dicast did not do it, and will say why.
+    /// dicast rejected the change; the receiver yields the reason.
+    // RENAME-PUB Waits Pending
     Waits(oneshot::Receiver<DicastRefusal>),
-    /// Too many wait already.
+    /// Too many requests are pending.
     Busy,
 }
 
-/// See the module.
+/// The keys of local programs, and their pending requests.
 #[derive(Debug)]
 pub(super) struct Keys {
     programs: Programs,
@@ -52,7 +55,7 @@ pub(super) struct Keys {
 }
 
 impl Keys {
-    /// Of the node `me`, whose programs may have `keys_max` keys.
+    /// Creates the state of node `me`, whose programs can define `keys_max` keys.
     pub(super) fn new(me: NodeId, keys_max: usize) -> Self {
         Self {
             programs: Programs::new(me, keys_max),
@@ -61,7 +64,7 @@ impl Keys {
         }
     }
 
-    /// A number for a command whose refusal is waited for; none if too many are.
+    /// Allocates a command id and a receiver for its refusal; `None` if too many are pending.
     fn wait(&mut self) -> Option<(u64, oneshot::Receiver<DicastRefusal>)> {
         self.pending.retain(|_, sender| !sender.is_closed());
         if self.pending.len() >= PENDING_MAX {
@@ -74,13 +77,13 @@ impl Keys {
         Some((id, refusal))
     }
 
-    /// Hands dicast's refusal to who waits for it. Tells whether anybody did.
+    /// Passes dicast's refusal to the waiting caller. Returns whether there was one.
     pub(super) fn on_refused(&mut self, id: u64, reason: DicastRefusal) -> bool {
         let Some(sender) = self.pending.remove(&id) else {
             return false;
         };
         if sender.send(reason).is_err() {
-            tracing::debug!(?reason, "nobody waits for dicast's word any more");
+            tracing::debug!(?reason, "caller gone before dicast replied");
         }
         true
     }
@@ -132,7 +135,7 @@ impl Keys {
         }
     }
 
-    /// Withdraws values of keys that have become others meanwhile.
+    /// Withdraws the values of keys that another node has redefined.
     pub(super) fn poll(&mut self, ctx: &mut Ctx) {
         let dicast = ctx.swarm.behaviour().opus.dicast.machine();
         for (key, name) in self.programs.look(dicast) {
@@ -141,8 +144,7 @@ impl Keys {
                 key,
             });
             let msg = format!(
-                "{name} is defined otherwise by another node: the value of a program here is \
-                 withdrawn"
+                "another node defines {name} differently; withdrew the value of a local program"
             );
             ctx.log.tell(Level::Warn, "dicast", msg);
         }
@@ -172,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_reaches_who_waits_for_it_and_nobody_else() {
+    fn refusal_reaches_only_its_caller() {
         let mut keys = keys();
         let (first, mut first_reply) = keys.wait().unwrap();
         let (second, mut second_reply) = keys.wait().unwrap();
@@ -180,18 +182,18 @@ mod tests {
         assert!(keys.on_refused(second, DicastRefusal::KeysFull));
         assert!(
             !keys.on_refused(second, DicastRefusal::KeysFull),
-            "it is told once"
+            "delivered only once"
         );
         assert!(
             !keys.on_refused(COMMAND_ID, DicastRefusal::NoValue),
-            "nobody asked"
+            "no caller waits for this id"
         );
         assert_eq!(second_reply.try_recv(), Ok(DicastRefusal::KeysFull));
         assert!(first_reply.try_recv().is_err());
     }
 
     #[test]
-    fn so_many_wait_and_who_gave_up_makes_room() {
+    fn pending_requests_are_bounded_and_abandoned_ones_freed() {
         let mut keys = keys();
         let mut receivers: Vec<_> = (0..PENDING_MAX).map(|_| keys.wait().unwrap()).collect();
         assert!(keys.wait().is_none());

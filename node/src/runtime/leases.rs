@@ -1,4 +1,4 @@
-//! Leases of this node's slots, and who hears of them.
+//! The leases of this node's slots, and notifications of their changes.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -6,68 +6,73 @@ use opus_core::{OverlayId, Time};
 use opus_market::{Money, lease::Lease};
 use tokio::sync::broadcast;
 
-/// News that a listener may lag behind. Overflow: it hears again what there is.
+/// Maximum number of updates that a subscriber can lag behind. Overflow: it reads the current
+/// leases again.
 const LAG_MAX: usize = 64;
 
-/// What became of a lease.
+/// A change of a lease.
 #[derive(Clone, Copy, Debug, PartialEq)]
+// RENAME-PUB LeaseNews LeaseUpdate
 pub struct LeaseNews {
-    /// Its number.
+    /// The lease id.
     pub lease: u64,
-    /// The overlay of the application that has it.
+    /// The overlay of the application that holds it.
     pub app: OverlayId,
-    /// Those that the news is about.
+    /// Number of slots that the update concerns.
     pub slots: u32,
-    /// What one costs a second.
+    /// Price per slot and second.
     pub price: Money,
-    /// How they stand.
+    /// The new phase of these slots.
+    // RENAME-PUB stands phase
     pub stands: Stands,
 }
 
-/// How slots stand.
+/// The phase of leased slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME-PUB Stands LeasePhase
 pub enum Stands {
-    /// The application has them.
+    /// The application holds them.
     Active,
-    /// It has them for so long yet.
+    /// The application loses them after this time.
     Draining(Duration, Ends),
-    /// It has none of this lease any more.
+    /// The lease has no slots left.
     Ended,
 }
 
 /// Why a lease ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME-PUB Ends LeaseEndReason
 pub enum Ends {
-    /// The market gave its slots to others, or nobody has a use for them here.
+    /// The market gave its slots to other applications, or they are no longer needed here.
     Sold,
     /// No agent renewed it.
     Lapsed,
-    /// The node offers no slots any more.
+    /// The node no longer offers slots.
     Drained,
 }
 
-/// See the module.
+/// The current leases.
 #[derive(Debug)]
 pub(super) struct Leases {
-    /// By number: at most one a slot.
+    /// At most one lease per slot.
     by_id: BTreeMap<u64, Lease>,
-    /// Of these, slots that end soon: how many, when, and why.
+    /// For each lease, the slots that end soon: their number, the end time and the reason.
     draining: BTreeMap<u64, Vec<(u32, Time, Ends)>>,
-    news: broadcast::Sender<LeaseNews>,
+    updates: broadcast::Sender<LeaseNews>,
 }
 
 impl Default for Leases {
     fn default() -> Self {
-        let (news, _) = broadcast::channel(LAG_MAX);
+        let (updates, _) = broadcast::channel(LAG_MAX);
         Self {
             by_id: BTreeMap::new(),
             draining: BTreeMap::new(),
-            news,
+            updates,
         }
     }
 }
 
-fn news(lease: &Lease, slots: u32, stands: Stands) -> LeaseNews {
+fn update(lease: &Lease, slots: u32, stands: Stands) -> LeaseNews {
     LeaseNews {
         lease: lease.id,
         app: lease.pair.app,
@@ -82,16 +87,16 @@ impl Leases {
         self.by_id.values()
     }
 
-    /// Nobody may listen: that is no error.
+    /// Notifies the subscribers, if there are any.
     fn publish(&self, lease: &Lease, slots: u32, stands: Stands) {
-        drop(self.news.send(news(lease, slots, stands)));
+        drop(self.updates.send(update(lease, slots, stands)));
     }
 
-    /// It was signed. `true`: it is new.
+    /// Records a signed lease. Returns whether it is new.
     pub(super) fn on_signed(&mut self, lease: Lease) -> bool {
         let before = self.by_id.insert(lease.id, lease);
         if before.is_some_and(|before| before.slots < lease.slots) {
-            // Who was to lose slots keeps them rather than to get others.
+            // A lease that grows keeps its draining slots instead of getting new ones.
             self.draining.remove(&lease.id);
         }
         if before.is_none_or(|before| before.slots != lease.slots) {
@@ -100,7 +105,7 @@ impl Leases {
         before.is_none()
     }
 
-    /// So many of its slots end `after` this; the others stay.
+    /// Records that `slots` of a lease end after a notice period. The others stay active.
     pub(super) fn on_notice(
         &mut self,
         now: Time,
@@ -129,31 +134,31 @@ impl Leases {
         }
     }
 
-    /// Slots of this node that an application has.
+    /// The number of slots that an application holds.
     pub(super) fn slots_of(&self, app: OverlayId) -> u32 {
         let leases = self.all().filter(|lease| lease.pair.app == app);
         leases.map(|lease| lease.slots.0).sum()
     }
 
-    /// What an application has here now, and what of it ends soon.
+    /// The active and the draining slots of an application.
     pub(super) fn of_app(&self, now: Time, app: OverlayId) -> Vec<LeaseNews> {
         let mut all = Vec::new();
         for lease in self.all().filter(|lease| lease.pair.app == app) {
             let draining = self.draining.get(&lease.id);
             for &(slots, end, why) in draining.into_iter().flatten() {
                 if end > now {
-                    all.push(news(lease, slots, Stands::Draining(end.since(now), why)));
+                    all.push(update(lease, slots, Stands::Draining(end.since(now), why)));
                 }
             }
             if lease.slots.0 > 0 {
-                all.push(news(lease, lease.slots.0, Stands::Active));
+                all.push(update(lease, lease.slots.0, Stands::Active));
             }
         }
         all
     }
 
-    /// Hears of each change from now on, of all applications.
+    /// Subscribes to the changes of all leases.
     pub(super) fn subscribe(&self) -> broadcast::Receiver<LeaseNews> {
-        self.news.subscribe()
+        self.updates.subscribe()
     }
 }

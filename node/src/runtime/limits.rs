@@ -1,4 +1,4 @@
-//! The loop's part in the owner's limits: what is lent, which connections exist, and the accounts.
+//! Enforces the owner's limits on connections and local programs, and accounts for traffic.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,17 +21,17 @@ use crate::{
 /// Kind of the event that reports, once a second, that a limit slows down local programs. Its
 /// message is the limit's key.
 pub const SLOWED_EVENT: &str = "slowed";
-/// Why a program cannot receive.
+/// The reason given to a program that can no longer receive.
 pub const MONTH_USED_UP: &str = "limits.month of this node is used up";
 /// Period over which the use of the upload limit is reported to the machines.
 const UP_PERIOD: Duration = Duration::from_millis(1_500);
-/// Waits of local programs within a second from which they count as slowed down. One lasts up to
-/// 30 ms, so a single large frame causes fewer.
+/// Local programs count as slowed down from this many waits per second. A wait lasts up to 30 ms,
+/// so a single large frame causes fewer.
 const SLOWED_WAITS_MIN: u64 = 10;
 /// The log reports slowed programs at most this often.
 const SLOWED_LOG_INTERVAL: Duration = Duration::from_secs(600);
 
-/// What the owner's limits permit at present.
+/// The activities that the owner's limits currently permit.
 #[derive(Clone, Debug)]
 pub struct Permits {
     /// The policy and the restraint. The loop fills in the upload limit and its use.
@@ -44,7 +44,7 @@ pub struct Permits {
     pub ring_bytes: usize,
 }
 
-/// See the module.
+/// The traffic accounts, and the restrictions that are in effect.
 #[derive(Debug)]
 pub(super) struct LimitState {
     activity: Activity,
@@ -53,7 +53,8 @@ pub(super) struct LimitState {
     /// The configured listeners. They have no id while the node is offline.
     listeners: Vec<(Multiaddr, Option<ListenerId>)>,
     programs_may_send: bool,
-    /// Overlays whose attachments the month has ended. Bounded by those that had attachments.
+    /// Overlays whose attachments the monthly limit has ended. Bounded by the overlays that had
+    /// attachments.
     cut_off: BTreeSet<OverlayId>,
     /// The time and the meter's totals at the last tick.
     last_tick: (Time, Totals),

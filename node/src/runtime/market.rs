@@ -1,7 +1,7 @@
-//! The node's part in the market: what its trader is told of it, and what the trader tells.
+//! The inputs and events of the node's trader.
 //!
-//! The trader decides; this carries the node's place in the hierarchy, the terms of applications
-//! and the demand that programs see to it, and keeps what it leased, to be looked at.
+//! The trader makes the decisions. This part supplies it with the hierarchy position, the terms of
+//! applications and the local demand. It records the resulting leases and charges.
 
 use std::collections::BTreeMap;
 
@@ -26,24 +26,24 @@ use crate::{config::Apps, ledger::Ledger};
 
 mod choice;
 
-/// Most demands that programs of this node hold at once. Overflow: refused.
+/// Maximum number of demands declared by local programs. Overflow: rejected.
 const DEMANDS_MAX: usize = 1_024;
-/// Questions that wait for the agent of the cell. Overflow: the oldest is given up.
+/// Maximum number of requests that wait for the cell's agent. Overflow: the oldest is dropped.
 const REQUESTS_MAX: usize = 64;
 
-/// See the module.
+/// The node's side of its market membership.
 #[derive(Debug, Default)]
 pub(super) struct Market {
-    /// Whose grants count.
+    /// Public key that signs valid grants.
     authority: Option<[u8; 32]>,
     position: PositionTracker,
     apps: AppTracker,
-    /// What the operator lets run; `None`: slots are for whoever attaches.
+    /// The programs that the operator allows. With `None`, slots are open to any application.
     programs: Option<Apps>,
     choice: Choice,
-    /// `None` where the node runs inside another program.
+    /// `None` if the node is embedded in another program.
     ledger: Option<Ledger>,
-    /// Slots that an application could use, by the connection that says so.
+    /// Demand in slots, by application and by the connection that declared it.
     demands: BTreeMap<(OverlayId, u64), f64>,
     clients: ClientDemand,
     leases: Leases,
@@ -52,7 +52,7 @@ pub(super) struct Market {
 }
 
 impl Market {
-    /// `authority`: whose grants count.
+    /// `authority`: the public key that signs valid grants.
     pub(super) fn new(authority: Option<[u8; 32]>) -> Self {
         Self {
             authority,
@@ -73,7 +73,7 @@ impl Market {
         grants.terms(app, spec)
     }
 
-    /// Tells the trader our place in the hierarchy, if that has changed.
+    /// Reports a changed hierarchy position to the trader.
     pub(super) fn poll_position(&mut self, ctx: &mut Ctx) {
         let opus = &ctx.swarm.behaviour().opus;
         let coordinate = opus.probe.machine().coordinate();
@@ -82,7 +82,7 @@ impl Market {
         }
     }
 
-    /// The same, and of applications.
+    /// Reports changes of the hierarchy position and of the applications to the trader.
     pub(super) fn poll(&mut self, ctx: &mut Ctx) {
         self.poll_position(ctx);
         let grants = Grants {
@@ -101,7 +101,7 @@ impl Market {
         }
     }
 
-    pub(super) fn want_slots(
+    pub(super) fn set_demand(
         &mut self,
         ctx: &mut Ctx,
         conn: u64,
@@ -121,7 +121,7 @@ impl Market {
         true
     }
 
-    /// The connection of a program has ended.
+    /// Withdraws the demands of a closed connection.
     pub(super) fn withdraw_demands(&mut self, ctx: &mut Ctx, conn: u64) {
         let of_conn = |key: &&(OverlayId, u64)| key.1 == conn;
         let ended: Vec<_> = self.demands.keys().filter(of_conn).copied().collect();
@@ -193,7 +193,7 @@ impl Market {
             }
             Event::Ended { lease, .. } => {
                 self.leases.on_ended(lease);
-                let msg = format!("lease {lease} is over");
+                let msg = format!("lease {lease} ended");
                 ctx.log.tell(Level::Info, "lease", msg);
             }
             Event::Offers { id, offers } => {
@@ -203,10 +203,10 @@ impl Market {
             }
             Event::Billed(used) => self.charge(ctx, used),
             Event::Sealed(seal) => {
-                // One that is lost is covered by the next.
+                // The next seal covers a lost one.
                 let stored = self.ledger.as_ref().map(|ledger| ledger.seal(*seal));
                 if let Some(Err(busy)) = stored {
-                    tracing::debug!(%busy, "a seal is not kept");
+                    tracing::debug!(%busy, "failed to store a ledger seal");
                 }
             }
             Event::Told(msg) => ctx.log.tell(Level::Warn, "market", msg),
@@ -217,7 +217,7 @@ impl Market {
         self.ledger = Some(ledger);
     }
 
-    /// What programs say, and what is measured where clients ask.
+    /// Reports the sum of the declared and the measured demand to the trader.
     fn report_demand(&mut self, ctx: &mut Ctx, app: OverlayId) {
         let declared = self.demands.range((app, 0)..=(app, u64::MAX));
         let declared: f64 = declared.map(|(_, slots)| slots).sum();

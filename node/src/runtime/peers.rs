@@ -1,4 +1,4 @@
-//! The table of connected peers, and what the rest of the node reads from it.
+//! The table of connected peers.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,13 +25,13 @@ pub struct PeerRow {
     pub relayed: bool,
     /// Round trip in milliseconds, if known.
     pub rtt_ms: Option<f64>,
-    /// Share of probes lost, if any were sent.
+    /// Fraction of probes lost, if any were sent.
     pub loss: Option<f64>,
     /// The version that it reports.
     pub version: String,
 }
 
-/// One end of a connection.
+/// One connection to a peer.
 #[derive(Debug)]
 pub(super) struct PeerConnection {
     /// Remote address.
@@ -51,7 +51,7 @@ pub(super) struct ConnectedPeer {
     pub(super) version: String,
     /// Whether identify named dicast among its protocols.
     pub(super) supports_dicast: bool,
-    /// Whether it is a circuit relay: only nodes that are proven public are.
+    /// Whether it is a circuit relay, which implies that it is proven public.
     pub(super) is_relay: bool,
     /// Whether it tests the reachability of others.
     pub(super) is_autonat_server: bool,
@@ -88,9 +88,9 @@ impl PeerTable {
 
     /// Removes a connection, and the peer with its last one.
     pub(super) fn remove(&mut self, peer: &PeerId, id: ConnectionId) {
-        if let Some(link) = self.peers.get_mut(peer) {
-            link.connections.remove(&id);
-            if link.connections.is_empty() {
+        if let Some(state) = self.peers.get_mut(peer) {
+            state.connections.remove(&id);
+            if state.connections.is_empty() {
                 self.peers.remove(peer);
             }
         }
@@ -123,22 +123,22 @@ impl PeerTable {
         self.peers.is_empty()
     }
 
-    /// Connected circuit relays, with their round trip and the address at which we dialled them.
+    /// Connected circuit relays, each with its round trip and the address that this node dialled.
     pub(super) fn relays(
         &self,
     ) -> impl Iterator<Item = (PeerId, Option<Duration>, Option<Multiaddr>)> {
-        let relays = self.peers.iter().filter(|(_, link)| link.is_relay);
-        relays.filter_map(|(peer, link)| {
-            let direct = link.direct().next()?;
+        let relays = self.peers.iter().filter(|(_, state)| state.is_relay);
+        relays.filter_map(|(peer, state)| {
+            let direct = state.direct().next()?;
             let dialled = direct.is_dialled.then(|| direct.address.clone());
-            Some((*peer, link.ping, dialled))
+            Some((*peer, state.ping, dialled))
         })
     }
 
     /// Whether a peer that is connected directly reports that it does not relay.
     pub(super) fn stopped_relaying(&self, peer: &PeerId) -> bool {
-        let link = self.peers.get(peer);
-        link.is_some_and(|link| !link.is_relay && link.direct().next().is_some())
+        let state = self.peers.get(peer);
+        state.is_some_and(|state| !state.is_relay && state.direct().next().is_some())
     }
 
     /// Public IP addresses of peers that are connected directly.
@@ -154,9 +154,9 @@ impl PeerTable {
         ends.find_map(|end| ip_of(&end.address).filter(|_| is_global(&end.address)))
     }
 
-    /// Address blocks of peers that can test whether strangers reach this node.
+    /// Address blocks of the connected `AutoNAT` servers.
     pub(super) fn autonat_blocks(&self) -> BTreeSet<IpAddr> {
-        let testers = self.peers.values().filter(|link| link.is_autonat_server);
+        let testers = self.peers.values().filter(|state| state.is_autonat_server);
         let ends = testers.flat_map(ConnectedPeer::direct);
         let ips = ends.filter(|end| is_global(&end.address));
         ips.filter_map(|end| ip_of(&end.address))
@@ -167,8 +167,8 @@ impl PeerTable {
     /// Public IP addresses of this node, as its peers observe them, with the number of peers.
     pub(super) fn observed(&self) -> BTreeMap<IpAddr, usize> {
         let mut peers = BTreeMap::new();
-        for link in self.peers.values() {
-            let ips = link.connections.values().filter_map(|end| end.observed);
+        for state in self.peers.values() {
+            let ips = state.connections.values().filter_map(|end| end.observed);
             for ip in ips.collect::<BTreeSet<_>>() {
                 *peers.entry(ip).or_default() += 1;
             }
@@ -178,16 +178,17 @@ impl PeerTable {
 
     /// The route of each direct connection, with its peer.
     pub(super) fn routes(&self) -> impl Iterator<Item = (&PeerId, Route)> {
-        self.peers.iter().flat_map(|(peer, link)| {
-            let routes = link.connections.values().filter_map(|end| end.route);
+        self.peers.iter().flat_map(|(peer, state)| {
+            let routes = state.connections.values().filter_map(|end| end.route);
             routes.map(move |route| (peer, route))
         })
     }
 
-    /// Connections that `lists` do not admit. One to a host name is judged by its peer alone.
+    /// Connections that `lists` do not admit. For a host name, only the peer id is checked.
     pub(super) fn unlisted(&self, lists: &Lists) -> Vec<ConnectionId> {
-        let ends = self.peers.iter().flat_map(|(peer, link)| {
-            link.connections
+        let ends = self.peers.iter().flat_map(|(peer, state)| {
+            state
+                .connections
                 .iter()
                 .map(move |(id, end)| (*peer, *id, &end.address))
         });
@@ -197,7 +198,8 @@ impl PeerTable {
 
     /// Peers that support dicast.
     pub(super) fn dicast_peers(&self) -> impl Iterator<Item = PeerId> {
-        let speak = |(peer, link): (&PeerId, &ConnectedPeer)| link.supports_dicast.then_some(*peer);
+        let speak =
+            |(peer, state): (&PeerId, &ConnectedPeer)| state.supports_dicast.then_some(*peer);
         self.peers.iter().filter_map(speak)
     }
 

@@ -1,20 +1,20 @@
-//! What links of this node cost by its operator's word: at the start as the configuration has it,
-//! and as it was changed since. Nothing of a change is written anywhere: the next start has the
-//! prices of the configuration again.
+//! The link prices that the operator has set. Changes at run time are not persisted, so the next
+//! start uses the configuration again.
 
 use crate::{config::LinkPrices, net::Behaviour};
 
-/// See the module.
+/// The configured and the current link prices.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+// RENAME-PUB Prices PriceSettings
 pub struct Prices {
-    /// Those of the configuration.
+    /// The prices from the configuration.
     pub at_start: LinkPrices,
-    /// Those that count.
+    /// The prices in effect.
     pub in_force: LinkPrices,
 }
 
 impl Prices {
-    /// Tells the overlay what the configuration has, before it is a member of anything.
+    /// Sends the configured prices to the overlay machine, before it joins any overlay.
     pub(super) fn begin(at_start: LinkPrices, behaviour: &mut Behaviour) -> Self {
         send_changes(behaviour, &at_start, &LinkPrices::default());
         Self {
@@ -23,7 +23,7 @@ impl Prices {
         }
     }
 
-    /// Takes the prices of a reloaded configuration. If they are new, they replace those of
+    /// Applies the prices of a reloaded configuration. If they have changed, they replace those of
     /// [`Self::set`].
     pub(super) fn configure(&mut self, behaviour: &mut Behaviour, prices: LinkPrices) {
         if prices == self.at_start {

@@ -10,15 +10,15 @@ use web_time::Instant;
 use super::ctx::Ctx;
 use crate::net::{KAD_RECORD_TTL, KAD_RECORDS_MAX, record};
 
-/// What we keep under a key.
+/// The value stored locally under `key`.
 pub(super) fn read(ctx: &mut Ctx, key: &[u8]) -> Option<Vec<u8>> {
     let kad = ctx.swarm.behaviour_mut().reach.kad.as_mut()?;
     let record = kad.store_mut().get(&kad::RecordKey::new(&key))?;
     Some(record.value.clone())
 }
 
-/// Keeps a record until it expires, at the latest after our own time for that; if it `replicate`,
-/// also at the nodes nearest to its key.
+/// Stores a record until it expires, for at most [`KAD_RECORD_TTL`]. With `replicate`, also sends
+/// it to the nodes closest to its key. Returns whether it was stored.
 pub(super) fn write(
     ctx: &mut Ctx,
     key: &[u8],
@@ -30,13 +30,13 @@ pub(super) fn write(
     let Some(kad) = ctx.swarm.behaviour_mut().reach.kad.as_mut() else {
         return false;
     };
-    // Our own copy would never expire otherwise.
+    // The local copy would otherwise never expire.
     let latest = Instant::now() + KAD_RECORD_TTL;
     let record = Record {
         expires: Some(expires.map_or(latest, |at| at.min(latest))),
         ..Record::new(kad::RecordKey::new(&key), value)
     };
-    // What is our own is spread only if it has room here.
+    // Kademlia replicates a record only if the local store accepts it.
     make_room(kad.store_mut(), replicate || record.key == root);
     let written = if replicate {
         kad.put_record(record, Quorum::One).map(drop)
@@ -44,18 +44,18 @@ pub(super) fn write(
         kad.store_mut().put(record)
     };
     if let Err(error) = &written {
-        tracing::debug!(?error, "a record is not kept");
+        tracing::debug!(?error, "failed to store a record");
     }
     written.is_ok()
 }
 
-/// Under which key the records of the root stand.
+/// The key of the root's record.
 fn root_key(network: &str) -> kad::RecordKey {
     kad::RecordKey::new(&record::key_of(network, Name::Root))
 }
 
-/// Drops what has expired, if the store is full; and for a record that `evict` have room another
-/// one, since anybody may fill the store with names of sites.
+/// Drops expired records if the store is full. With `evict`, also drops a live one if necessary,
+/// because any node can fill the store with site labels.
 fn make_room(store: &mut MemoryStore, evict: bool) {
     if store.records().count() < KAD_RECORDS_MAX {
         return;
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_full_of_sites_has_room_for_the_root_and_drops_what_has_expired() {
+    fn full_store_admits_the_root_and_drops_expired_records() {
         let limits = MemoryStoreConfig {
             max_records: KAD_RECORDS_MAX,
             ..Default::default()
@@ -106,7 +106,7 @@ mod tests {
         make_room(&mut store, true);
         store.put(root).unwrap();
         assert!(store.get(&root_key("main")).is_some());
-        // The one that was longest without a word has gone; one more has expired.
+        // The record closest to expiry was evicted. Now another one expires.
         let stale = record(7, Duration::ZERO);
         store.put(stale.clone()).unwrap();
         make_room(&mut store, false);

@@ -15,7 +15,7 @@ use opus_site::{
 use super::{ctx::Ctx, leases::Leases};
 use crate::net::addr::{ip_of, is_relayed};
 
-/// A report is believed for so many of its periods.
+/// A report is valid for this many of its periods.
 const REPORT_PERIODS: u32 = 3;
 
 /// The replicas on this node, by service.
@@ -26,30 +26,31 @@ pub(super) struct Replicas {
     gateways: Vec<SocketAddr>,
 }
 
-/// A replica at this node.
+/// A replica on this node.
 #[derive(Debug)]
 struct LocalReplica {
     att: u32,
     ports: Vec<Port>,
-    /// Where peers may bring clients to it, TCP.
+    /// TCP ports to which peers can tunnel their clients.
     tunnel_ports: Vec<u16>,
-    /// It runs in slots of the market, and for as long as it has some.
+    /// Whether it runs in leased slots. It then serves only while it holds some.
     leased: bool,
     report: Option<Report>,
 }
 
-/// What a program did lately.
+/// A program's report of its recent work.
 #[derive(Clone, Copy, Debug)]
+// RENAME-PUB Report ReplicaReport
 pub struct Report {
-    /// The time that it is of.
+    /// The period that the report covers.
     pub period: Duration,
-    /// Requests answered in it.
+    /// Requests answered in the period.
     pub served: u64,
-    /// Of these, in time.
+    /// Requests answered in time.
     pub in_time: u64,
-    /// Share of what it could do, 0 to 1.
+    /// Fraction of the program's capacity in use, 0 to 1.
     pub load: Option<f32>,
-    /// When it came.
+    /// Arrival time of the report.
     pub at: Time,
 }
 
@@ -73,7 +74,7 @@ impl Replicas {
     }
 
     pub(super) fn remove(&mut self, att: u32) {
-        // The site manager knows by itself.
+        // The site manager removes the replica when its attachment ends.
         self.serving.retain(|_, local| local.att != att);
     }
 
@@ -87,11 +88,12 @@ impl Replicas {
         true
     }
 
-    pub(super) fn set_fronts(&mut self, gateways: Vec<SocketAddr>) {
+    pub(super) fn set_gateways(&mut self, gateways: Vec<SocketAddr>) {
         self.gateways = gateways;
     }
 
-    /// Who loses its last slot serves on until then, and gets no new clients.
+    /// Reports all replicas to the site manager. A replica that is losing its last slot keeps
+    /// running, but gets no new clients.
     pub(super) fn announce(&self, ctx: &mut Ctx, leases: &Leases) {
         let now = ctx.now();
         let mut commands = Vec::new();
@@ -117,14 +119,14 @@ impl Replicas {
         }
     }
 
-    /// The replicas here that take clients, and their ports.
+    /// The replicas that accept clients, with their ports.
     pub(super) fn serving(&self, leases: &Leases) -> BTreeMap<OverlayId, Vec<Port>> {
         let local = self.serving.iter();
         let active = local.filter(|(app, local)| !local.leased || leases.slots_of(**app) > 0);
         active.map(|(&app, at)| (app, at.ports.clone())).collect()
     }
 
-    pub(super) fn places_of_replica(&self, ctx: &Ctx, service: OverlayId) -> Vec<SocketAddr> {
+    pub(super) fn addresses(&self, ctx: &Ctx, service: OverlayId) -> Vec<SocketAddr> {
         let own = ctx.swarm.listeners().filter(|at| !is_relayed(at));
         let mut ips: Vec<IpAddr> = own.filter_map(ip_of).collect();
         ips.extend([
@@ -150,7 +152,7 @@ impl Replicas {
     }
 }
 
-/// Whether who listens at `gateway` answers at `address`.
+/// Whether a listener bound to `gateway` accepts connections to `address`.
 fn listens_at(gateway: SocketAddr, address: SocketAddr) -> bool {
     gateway.port() == address.port()
         && (gateway.ip().is_unspecified() || gateway.ip() == address.ip())
@@ -161,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_gateway_is_at_its_own_address_or_at_all() {
+    fn gateway_matches_its_address_or_any_if_unspecified() {
         let at = |text: &str| text.parse::<SocketAddr>().unwrap();
         assert!(listens_at(at("0.0.0.0:80"), at("127.0.0.1:80")));
         assert!(listens_at(at("127.0.0.1:80"), at("127.0.0.1:80")));

@@ -1,8 +1,8 @@
-//! Services: whose replicas the clients of this node are sent to, and the replicas at this node.
+//! Subscriptions to services, which provide the replicas for local clients.
 //!
-//! Whoever answers clients (`route.resolve`, names, the gateway) takes a [`Followed`] from the loop
-//! once, and asks it from then on without the loop. The loop counts what was asked: from that comes
-//! the demand that the market hears of.
+//! `route.resolve`, the DNS server and the gateway each obtain a [`Followed`] once, and then
+//! resolve without the event loop. The loop samples their lookup counts and derives the demand for
+//! the market.
 
 use std::{
     collections::BTreeMap,
@@ -32,44 +32,45 @@ use crate::net::{
 
 mod subscription;
 
-/// Services that nobody asks for are followed for so many looks.
+/// A subscription ends after this many polls without a lookup.
 const IDLE_POLLS: u32 = 60;
-/// Services that nobody tells us of are looked for as long as somebody asked within so many looks.
+/// Kademlia is searched for a service only within this many polls of its last lookup.
 const ACTIVE_POLLS: u32 = 10;
-/// Of a service whose spec is not known here: a delay that everybody notices.
+/// Latency bound for a service whose spec is unknown: a delay that any user notices.
 const LATENCY_UNKNOWN_MS: u32 = 1_000;
-/// Time between two looks for the same service.
+/// Interval between Kademlia searches for one service.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(10);
-/// Who took a connection is believed to be there for so long: two looks, and some time for them.
+/// How long a replica from Kademlia is used after it accepted a connection: two search intervals,
+/// plus time for the searches.
 const ENDPOINT_LIFETIME: Duration = Duration::from_secs(30);
-/// Services without a spec here that are followed. Overflow: nobody knows them.
+/// Maximum number of subscribed services without a spec. Overflow: reported as not found.
 const UNKNOWN_MAX: usize = 64;
 
-/// See the module.
+/// The subscribed services.
 #[derive(Debug)]
 pub(super) struct Routes {
     rng: Rng,
-    followed: BTreeMap<OverlayId, SubscribedService>,
+    subscribed: BTreeMap<OverlayId, SubscribedService>,
 }
 
 #[derive(Debug)]
 struct SubscribedService {
     service: Arc<Followed>,
-    /// Asks a second.
+    /// Lookups per second.
     rate: f32,
-    /// Slots that one of them needs.
+    /// Slots needed for one lookup per second.
     need: f32,
-    /// Looks since somebody asked.
+    /// Polls since the last lookup.
     idle: u32,
     fallback: Fallback,
 }
 
-/// How it stands with a service, where nobody tells us who serves it.
+/// The Kademlia search for a service whose replicas the root does not announce.
 #[derive(Clone, Debug, Default)]
 struct Fallback {
-    /// When the last search began.
-    sought: Option<Time>,
-    /// Replicas that took a connection, and when.
+    /// Start of the last search.
+    searched_at: Option<Time>,
+    /// Replicas that accepted a connection, each with the time.
     reached: Vec<(Time, Replica)>,
 }
 
@@ -84,25 +85,29 @@ impl Routes {
     pub(super) fn new(rng: Rng) -> Self {
         Self {
             rng,
-            followed: BTreeMap::new(),
+            subscribed: BTreeMap::new(),
         }
     }
 
-    /// Services that are followed, and of which `site` has no spec.
+    /// Number of subscribed services for which `site` has no spec.
     fn unknown(&self, site: &Site) -> usize {
         let unknown = |app: &&OverlayId| site.spec(**app).is_none();
-        self.followed.keys().filter(unknown).count()
+        self.subscribed.keys().filter(unknown).count()
     }
 
-    /// A service whose clients ask here.
-    pub(super) fn followed(&self, service: OverlayId) -> Option<Arc<Followed>> {
-        let route = self.followed.get(&service)?;
+    /// The subscription to a service, if there is one.
+    pub(super) fn subscription(&self, service: OverlayId) -> Option<Arc<Followed>> {
+        let route = self.subscribed.get(&service)?;
         Some(Arc::clone(&route.service))
     }
 
-    pub(super) fn follow(&mut self, ctx: &mut Ctx, app: &AppRef) -> Result<Arc<Followed>, Refusal> {
+    pub(super) fn subscribe(
+        &mut self,
+        ctx: &mut Ctx,
+        app: &AppRef,
+    ) -> Result<Arc<Followed>, Refusal> {
         let (app, overlay, latency_ms) = self.service(ctx, app)?;
-        if let Some(route) = self.followed.get(&overlay) {
+        if let Some(route) = self.subscribed.get(&overlay) {
             return Ok(Arc::clone(&route.service));
         }
         let rng = Seed::from_entropy(self.rng.random()).rng();
@@ -122,7 +127,7 @@ impl Routes {
             idle: 0,
             fallback: Fallback::default(),
         };
-        self.followed.insert(overlay, route);
+        self.subscribed.insert(overlay, route);
         let lookups = 0.0;
         ctx.site_command(Command::Follow {
             overlay,
@@ -131,7 +136,7 @@ impl Routes {
         Ok(service)
     }
 
-    /// News of who serves.
+    /// Handles the replicas that the site manager announces.
     pub(super) fn on_replicas(
         &mut self,
         ctx: &mut Ctx,
@@ -140,10 +145,10 @@ impl Routes {
         need: f32,
     ) {
         let latency_ms = ctx.site().spec(overlay).map(|spec| spec.sla.latency_ms);
-        if let Some(route) = self.followed.get_mut(&overlay) {
+        if let Some(route) = self.subscribed.get_mut(&overlay) {
             route.need = need;
             route.fallback.reached.clear();
-            // The spec may have come after the first client.
+            // The spec may have arrived after the first lookup.
             if let Some(ms) = latency_ms {
                 route.service.latency_ms.store(ms, Ordering::Relaxed);
             }
@@ -155,7 +160,7 @@ impl Routes {
     pub(super) fn poll(&mut self, ctx: &mut Ctx) -> BTreeMap<OverlayId, f64> {
         let mut rates = Vec::new();
         let mut needs = BTreeMap::new();
-        for (&overlay, route) in &mut self.followed {
+        for (&overlay, route) in &mut self.subscribed {
             let count = route.service.lookups.swap(0, Ordering::Relaxed);
             #[expect(clippy::cast_precision_loss, reason = "a rate")]
             let lookups = count as f32;
@@ -166,8 +171,8 @@ impl Routes {
             needs.insert(overlay, f64::from(route.rate) * f64::from(route.need));
             rates.push((overlay, route.rate));
         }
-        // Who answers clients keeps its part for as long as it may be asked.
-        self.followed
+        // A subscription stays while another task holds it.
+        self.subscribed
             .retain(|_, route| route.idle < IDLE_POLLS || Arc::strong_count(&route.service) > 1);
         for (overlay, lookups) in rates {
             ctx.site_command(Command::Follow {
@@ -186,7 +191,7 @@ impl Routes {
         is_searching: impl Fn(OverlayId) -> bool,
     ) -> Vec<OverlayId> {
         let (mut wanted, mut shrunk) = (Vec::new(), Vec::new());
-        for route in self.followed.values_mut() {
+        for route in self.subscribed.values_mut() {
             let (service, fallback) = (&route.service, &mut route.fallback);
             let before = fallback.reached.len();
             let is_fresh = |(at, _): &(Time, _)| now.since(*at) < ENDPOINT_LIFETIME;
@@ -196,14 +201,14 @@ impl Routes {
             }
             let is_announced = before == 0 && !service.watch().borrow().replicas.is_empty();
             let is_due = fallback
-                .sought
+                .searched_at
                 .is_none_or(|at| now.since(at) >= SEARCH_INTERVAL);
             if route.idle < ACTIVE_POLLS
                 && !is_announced
                 && is_due
                 && !is_searching(service.overlay)
             {
-                fallback.sought = Some(now);
+                fallback.searched_at = Some(now);
                 wanted.push(service.overlay);
             }
         }
@@ -227,11 +232,11 @@ impl Routes {
             ..Serving::default()
         };
         let replica = Replica::new(endpoint.contact, None, &serving);
-        let Some(route) = self.followed.get_mut(&service) else {
+        let Some(route) = self.subscribed.get_mut(&service) else {
             return;
         };
-        let (followed, fallback) = (&route.service, &mut route.fallback);
-        if fallback.reached.is_empty() && !followed.watch().borrow().replicas.is_empty() {
+        let (subscription, fallback) = (&route.service, &mut route.fallback);
+        if fallback.reached.is_empty() && !subscription.watch().borrow().replicas.is_empty() {
             return;
         }
         fallback.reached.retain(|(_, known)| known.contact.id != id);
@@ -240,16 +245,16 @@ impl Routes {
         self.set_replicas(ctx, service, replicas);
     }
 
-    /// The full name of a service, its overlay and the bound of its spec.
+    /// The full name of a service, its overlay and its latency bound.
     fn service(&self, ctx: &Ctx, app: &AppRef) -> Result<(AppRef, OverlayId, u32), Refusal> {
         let row = match ctx.site().app(app) {
             Ok(row) => row,
-            // Its replicas may have written where they are.
+            // Its replicas may have published their endpoints.
             Err(refusal @ Refusal::NotFound(_)) => {
                 let overlay = app.owner.map(|owner| overlay_of(&app.name, &owner));
-                let sought =
-                    |app: &OverlayId| self.followed.contains_key(app) || self.may_search(ctx);
-                let overlay = overlay.filter(sought).ok_or(refusal)?;
+                let is_searchable =
+                    |app: &OverlayId| self.subscribed.contains_key(app) || self.may_search(ctx);
+                let overlay = overlay.filter(is_searchable).ok_or(refusal)?;
                 return Ok((app.clone(), overlay, LATENCY_UNKNOWN_MS));
             }
             Err(refusal) => return Err(refusal),
@@ -264,22 +269,22 @@ impl Routes {
         Ok((row.app.app.clone(), row.app.overlay, spec.sla.latency_ms))
     }
 
-    /// Whether services may be found in Kademlia.
+    /// Whether another service can be searched for in Kademlia.
     fn may_search(&self, ctx: &Ctx) -> bool {
         let kad = ctx.swarm.behaviour().reach.kad.as_ref();
         kad.is_some() && self.unknown(ctx.site()) < UNKNOWN_MAX
     }
 
-    /// Clients of a service go to these from here on.
+    /// Replaces the replicas to which clients are sent.
     fn set_replicas(&mut self, ctx: &mut Ctx, overlay: OverlayId, mut replicas: Vec<Replica>) {
         for replica in &mut replicas {
-            // For tunnels, which also take circuits.
+            // Tunnels can also use the circuit addresses.
             ctx.learn_hint(&replica.contact);
             let addresses = client_addresses(ctx, &replica.contact);
             replica.contact.hint = hint_of(&addresses, None);
         }
         let place = Some(ctx.probe().coordinate().into());
-        if let Some(route) = self.followed.get_mut(&overlay) {
+        if let Some(route) = self.subscribed.get_mut(&overlay) {
             let weights = weigh(&replicas, place, route.service.latency_ms());
             route.service.found.send_replace(Found {
                 replicas: replicas.into(),
@@ -290,9 +295,8 @@ impl Routes {
     }
 }
 
-/// Where clients of this node reach a replica without a gateway: at its public addresses, and
-/// at those that it has in our own network. An address is its node's own word, so clients go
-/// only where this node would dial.
+/// The addresses at which local clients reach a replica without a gateway: its public ones, and
+/// those in this node's network. A replica can claim any address, so the dial policy applies.
 fn client_addresses(ctx: &Ctx, replica: &Contact) -> Vec<Multiaddr> {
     if replica.id == ctx.me {
         let own = ctx.swarm.listeners().filter(|at| !is_relayed(at));

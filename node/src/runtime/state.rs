@@ -134,11 +134,11 @@ impl Core {
         self.hierarchy.start(&mut self.ctx);
     }
 
-    /// Asks Kademlia for peers near ourselves while the mesh is short of neighbours.
+    /// Searches Kademlia for nearby peers if the mesh has too few neighbours.
     pub(super) fn fill_mesh(&mut self) {
         let kept = self.ctx.swarm.behaviour().links.peers.kept();
         if kept < self.ctx.options.mesh.mesh_min {
-            self.ctx.seek(self.ctx.peer_id());
+            self.ctx.find_peers_near(self.ctx.peer_id());
         }
     }
 }

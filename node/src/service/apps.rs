@@ -1,4 +1,4 @@
-//! `app.*` but attaching: deploy, update, retire, programs, list, show.
+//! `app.deploy`, `app.update`, `app.retire`, `app.program`, `app.list` and `app.show`.
 
 use std::io;
 
@@ -23,7 +23,7 @@ use crate::{
     runtime::{Core, Stopped},
 };
 
-/// Most lines of one `app.list`.
+/// Maximum number of lines in one `app.list` reply.
 const LINES_MAX: usize = 256;
 
 pub(super) async fn deploy(ctx: &Ctx, signed: Vec<u8>, dry_run: bool) -> Result<Deployed, Fault> {
@@ -34,7 +34,7 @@ pub(super) async fn deploy(ctx: &Ctx, signed: Vec<u8>, dry_run: bool) -> Result<
         .await?;
     let (app, version) = answer.await.map_err(|_| Stopped)?.map_err(refused)?;
     if !dry_run
-        && let Some(specs) = &ctx.facts.specs
+        && let Some(specs) = &ctx.process.specs
         && let Ok(signed) = SignedApp::decode(&spec)
     {
         specs.deployed_here(*signed.owner(), &ctx.handle).await;
@@ -56,7 +56,7 @@ pub(super) async fn retire(ctx: &Ctx, signed: Vec<u8>, dry_run: bool) -> Result<
     deploy(ctx, signed, dry_run).await
 }
 
-/// Keeps a program that specs name, for other nodes to fetch.
+/// Stores a program that specs refer to, so that other nodes can fetch it.
 pub(super) async fn program(ctx: &Ctx, program: Vec<u8>) -> Result<ProgramKept, Fault> {
     if !programs::begins_as_wasm(&program) || program.len() > ITEM_BYTES_MAX {
         let msg = format!("no WebAssembly program of at most {ITEM_BYTES_MAX} bytes");
@@ -64,7 +64,7 @@ pub(super) async fn program(ctx: &Ctx, program: Vec<u8>) -> Result<ProgramKept, 
     }
     let program = Bytes::from(program);
     let digest = Digest::of(&program).0.to_vec();
-    if let Some(dir) = &ctx.facts.state {
+    if let Some(dir) = &ctx.process.state {
         let (programs, program) = (Programs::below(dir), program.clone());
         let stored = tokio::task::spawn_blocking(move || programs.keep(&program)).await;
         stored
@@ -141,7 +141,7 @@ fn view(core: &mut Core, app: &opus_apps::AppRef) -> Result<AppView, Fault> {
     })
 }
 
-/// What passed through this node.
+/// The counters of the overlay's flows at this node.
 fn flows(core: &Core, overlay: OverlayId) -> Vec<FlowLine> {
     let line = |(id, stats): (FlowId, FlowStats)| FlowLine {
         src: opus_swarm::peer_id(&id.source).to_string(),
@@ -190,7 +190,7 @@ fn edges(core: &Core, status: &Status) -> Vec<Edge> {
     up.chain(down).collect()
 }
 
-/// At the root the largest of the tree, else this node's own.
+/// The relative delay penalty: the tree's maximum at the root, otherwise this node's own.
 fn rdp(status: &Status) -> Option<f64> {
     if status.direct_us == Some(0) {
         return (status.sums.attached > 0).then(|| f64::from(status.sums.rdp_max_milli) / 1e3);

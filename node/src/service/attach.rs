@@ -1,4 +1,4 @@
-//! `app.attach`, `app.detach`: programs that take part in an application.
+//! `app.attach` and `app.detach`: local programs join and leave applications.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use super::{
 };
 use crate::runtime;
 
-/// How the reason begins for which a sink that takes nothing is cut.
+/// Prefix of the reason with which a sink that does not read is detached.
 const SLOW_PREFIX: &str = "slow_consumer";
 
 pub(super) async fn attach(
@@ -31,7 +31,7 @@ pub(super) async fn attach(
 ) {
     match try_attach(ctx, attachments, conn, params).await {
         Ok(attached) if reply.is_over() => {
-            // The client is gone: `closed` may have run before the attachment was filed.
+            // The client is gone, and `closed` may have run before the attachment was registered.
             attachments.remove(&ctx.handle, attached.att);
         }
         result => reply.end(result),
@@ -78,31 +78,34 @@ async fn try_attach(
         }
     };
     if params.role == As::Replica {
-        let mut inner = ports.clone();
+        let mut tunnel_ports = ports.clone();
         if conn.peer.role == message::Role::Component {
-            // It may name any port of this machine, but clients are brought to its own.
-            inner = component_ports(ctx, overlay);
+            // A component can name any local port, but tunnels lead only to its own.
+            tunnel_ports = component_ports(ctx, overlay);
             if ports.is_empty() {
-                ports.clone_from(&inner);
+                ports.clone_from(&tunnel_ports);
             }
             // Under an owner's limit it listens on loopback, which no client can reach.
-            let runner = ctx.facts.runner.as_ref();
+            let runner = ctx.process.runner.as_ref();
             if runner.is_some_and(|runner| runner.is_behind_gateways(overlay)) {
                 ports.clear();
             }
         }
-        let inner = inner.iter().filter(|port| !port.udp).map(|port| port.port);
-        let inner: Vec<u16> = inner.collect();
+        let tunnel_ports = tunnel_ports
+            .iter()
+            .filter(|port| !port.udp)
+            .map(|port| port.port);
+        let tunnel_ports: Vec<u16> = tunnel_ports.collect();
         let leased = lease.kind == LeaseKind::Market;
         ctx.handle
-            .order(move |core| core.serve(overlay, att, ports, inner, leased));
+            .order(move |core| core.serve(overlay, att, ports, tunnel_ports, leased));
     }
     Ok(register(ctx, attachments, conn, role, attached, lease).await?)
 }
 
-/// Where the node listens for its component of a service.
+/// The ports that the node has opened for its component of a service.
 fn component_ports(ctx: &Ctx, app: OverlayId) -> Vec<Port> {
-    let runner = ctx.facts.runner.as_ref();
+    let runner = ctx.process.runner.as_ref();
     let ports = runner
         .map(|runner| runner.ports_of(app))
         .unwrap_or_default();
@@ -122,7 +125,7 @@ async fn register(
     let att = u64::from(attached.att);
     let outbox = (role != Role::Sink).then(|| Outbox::open(&ctx.handle, attached.overlay));
     let attachment = Attachment::new(conn.id, attached.overlay, role, outbox);
-    // Filed before its end is watched: an end that came already must find it.
+    // Register it before starting the watcher, which may find that it has already ended.
     attachments.insert(att, attachment);
     let (weak_ctx, weak_attachments) = (Arc::downgrade(ctx), Arc::downgrade(attachments));
     let program = Arc::clone(conn);
@@ -134,7 +137,7 @@ async fn register(
             return;
         };
         if why.starts_with(SLOW_PREFIX) {
-            ctx.report_slow_client(format!("{} stream=frames.recv: {why}", named(&program)));
+            ctx.report_slow_client(format!("{} stream=frames.recv: {why}", describe(&program)));
         }
         attachments.mark_ended(att, why);
     });
@@ -159,8 +162,8 @@ pub(super) fn detach(
     Ok(Empty {})
 }
 
-/// A program, for those who look for it.
-fn named(conn: &Conn) -> String {
+/// Identifies a program in the log.
+fn describe(conn: &Conn) -> String {
     let pid = conn
         .peer
         .pid
@@ -168,7 +171,7 @@ fn named(conn: &Conn) -> String {
     format!("app={:?} pid={pid}", conn.app)
 }
 
-/// A component may name its own application only.
+/// Rejects a component that names another application than its own.
 fn in_scope(conn: &Arc<Conn>, app: &str) -> Result<(), Fault> {
     match &conn.peer.scope {
         Some(scope) if scope != app => Err(Fault::new(
@@ -187,7 +190,8 @@ const fn role_of(role: As) -> Role {
     }
 }
 
-/// Where a replica listens. The node adds its own addresses, so that nobody advertises a stranger.
+/// The ports of a replica. The node adds its own addresses, so a program cannot advertise another
+/// host.
 fn ports_of(params: &AppAttach) -> Result<Vec<Port>, Fault> {
     let ports = params.ports.as_deref().unwrap_or_default();
     if params.role != As::Replica && !ports.is_empty() {

@@ -23,13 +23,13 @@ pub(super) struct Attachment {
     conn: u64,
     pub(super) overlay: OverlayId,
     pub(super) role: Role,
-    /// Why it ended without its program's wish, once it has.
+    /// The reason, once the node has ended it.
     ended: Option<String>,
-    /// Sources: the queue of frames to send.
+    /// The send queue, unless it is a sink.
     pub(super) outbox: Option<Outbox>,
     /// Held by the one stream that receives its frames.
     pub(super) reader: Arc<tokio::sync::Mutex<()>>,
-    /// Gone as soon as the attachment has ended, for whatever reason.
+    /// Dropped when the attachment ends for any reason.
     pub(super) alive: Option<watch::Sender<()>>,
     watcher: Option<JoinHandle<()>>,
 }
@@ -140,18 +140,18 @@ impl Attachments {
     }
 }
 
-/// Lets `stream` tell `sink` as long as the client listens and the attachment lives, whose end
-/// `alive` says. `true`: it has ended.
+/// Runs `stream` until the client stops listening or the attachment ends, which closes `alive`.
+/// Returns whether the attachment has ended.
 pub(super) async fn stream_while_attached<T: Body>(
     mut alive: watch::Receiver<()>,
     sink: &Sink<T>,
     stream: impl Future<Output = Result<(), Over>>,
 ) -> bool {
     tokio::select! {
-        // The client is gone: nobody is left to tell.
+        // The client is gone.
         Ok(()) | Err(Over) = stream => false,
         () = sink.over() => false,
-        // Nothing is ever sent: an error says that the attachment has ended.
+        // No value is ever sent, so this returns only when the attachment has ended.
         _ = alive.changed() => true,
     }
 }

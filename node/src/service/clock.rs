@@ -18,10 +18,10 @@ const OFF_MS_MIN: u64 = 60_000;
 /// Turns automatic time on where systemd sets the clock.
 pub(crate) const FIX: &str = "timedatectl set-ntp true";
 
-/// Compares the system's clock with the build and with the network. `None` in process: a
-/// simulation has a clock of its own.
+/// Compares the system clock with the build date and the network's clock. `None` for an embedded
+/// node, because a simulation has its own clock.
 pub(super) async fn check(ctx: &Ctx) -> Result<Option<Check>, Stopped> {
-    if ctx.facts.data_dir.is_none() {
+    if ctx.process.data_dir.is_none() {
         return Ok(None);
     }
     let read = |core: &mut Core| (core.now_s(), core.trader().ahead_ms());
@@ -35,7 +35,7 @@ pub(super) async fn check(ctx: &Ctx) -> Result<Option<Check>, Stopped> {
     }))
 }
 
-/// What is wrong with a clock that shows `now_s`, while the network's clock is ahead of it.
+/// The problem with a clock that shows `now_s`, if the network's clock is `ahead_ms` ahead.
 fn cause(now_s: u64, ahead_ms: i64) -> Option<String> {
     if now_s < BUILT_S {
         return Some(before_build());
@@ -50,7 +50,7 @@ fn cause(now_s: u64, ahead_ms: i64) -> Option<String> {
     })
 }
 
-/// For a clock that nothing has set since the computer started.
+/// The message for a clock that has not been set since the computer started.
 pub(crate) fn before_build() -> String {
     "this computer's clock shows a date before 2026, when this program did not exist yet; set the \
      right date and time"

@@ -43,7 +43,7 @@ pub(super) async fn set_limits(ctx: &Ctx, params: NodeLimitSet) -> Result<Limits
         .map(|(key, text)| owner::change(key, text));
     let changes: Result<Vec<_>, String> = changes.collect();
     let changes = changes.map_err(|problem| Fault::new(Code::BadRequest, problem))?;
-    let dir = ctx.facts.state.clone().ok_or_else(unconfigured)?;
+    let dir = ctx.process.state.clone().ok_or_else(unconfigured)?;
     let set = with_settings(ctx, move |settings| settings.set_limits(&dir, &changes));
     set.await?.map_err(|error| {
         let code = match error {
@@ -59,7 +59,7 @@ async fn with_settings<T: Send + 'static>(
     ctx: &Ctx,
     action: impl FnOnce(&Settings) -> T + Send + 'static,
 ) -> Result<T, Fault> {
-    let settings = ctx.facts.settings.clone().ok_or_else(unconfigured)?;
+    let settings = ctx.process.settings.clone().ok_or_else(unconfigured)?;
     let done = tokio::task::spawn_blocking(move || action(&settings)).await;
     done.map_err(|error| Fault::new(Code::Internal, error.to_string()))
 }

@@ -1,4 +1,4 @@
-//! What all methods of the service share: the node and the process around it.
+//! The state that all methods of the service share: the node and the process around it.
 
 use std::{fmt, path::PathBuf, sync::Arc};
 
@@ -14,7 +14,7 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct Ctx {
     pub(super) handle: Handle,
-    pub(super) facts: Facts,
+    pub(super) process: Facts,
     pub(super) slow_clients: SlowClients,
 }
 
@@ -32,56 +32,59 @@ impl Ctx {
     }
 }
 
-/// Something that is wrong with the node from its start, until its next start.
+/// A problem found at the start, which lasts until the next start.
 #[derive(Clone, Debug, PartialEq, Eq)]
+// RENAME-PUB Caution StartupWarning
 pub struct Caution {
-    /// A word for `doctor`.
+    /// Name of the check in `doctor`.
     pub name: &'static str,
-    /// What happened and why.
+    /// The problem and its cause.
     pub cause: String,
-    /// The command that mends it.
+    /// The command that fixes it.
     pub fix: String,
 }
 
 /// Changes the log filter of the running process.
 pub trait LogControl: Send + Sync {
-    /// Sets a filter, and gives the one from before. Errors: what is wrong with it.
+    /// Sets a filter and returns the previous one. Errors: the reason why the filter is invalid.
     fn set(&self, filter: &str) -> Result<String, String>;
 }
 
-/// What the service knows of the process around the node.
+/// The process around the node. A node embedded in another program lacks the optional parts.
 #[derive(Clone)]
+// RENAME-PUB Facts ProcessInfo
 pub struct Facts {
     /// Network name.
     pub network: String,
     /// `home`, `server` or `isolated`.
     pub profile: String,
-    /// The socket's path; empty in process.
+    /// Path of the socket; empty for an embedded node.
     pub socket: PathBuf,
-    /// Where the node keeps its state; `None` in process.
+    /// Path of the data directory.
     pub data_dir: Option<PathBuf>,
-    /// The owner's limits; `None` in process.
+    /// The owner's limits.
     pub limiter: Option<Limiter>,
-    /// What its leases earned; `None` in process.
+    /// The earnings of the node's leases.
     pub ledger: Option<Ledger>,
-    /// What runs in its slots; `None` in process.
+    /// The runner of components.
     pub runner: Option<Runner>,
-    /// The configuration in force; `None` in process.
+    /// The current configuration.
     pub settings: Option<crate::settings::Settings>,
-    /// The data directory, with its account of space; `None` in process.
+    /// The data directory, with its space accounting.
     pub state: Option<crate::state::StateDir>,
-    /// The stored specs; `None` in process.
+    /// The stored specs.
     pub specs: Option<crate::specs::Specs>,
     /// URL of the page, once it is served.
     pub page: Arc<std::sync::OnceLock<String>>,
-    /// What was wrong at start.
+    /// Problems found at the start.
+    // RENAME-PUB cautions warnings
     pub cautions: Vec<Caution>,
     /// The log of the process, if the node may change it.
     pub log: Option<Arc<dyn LogControl>>,
 }
 
 impl Facts {
-    /// Of a node that runs inside another program: no socket, no files, no log of its own.
+    /// The values for a node embedded in another program, which has no socket, files or log.
     pub fn in_process() -> Self {
         Self {
             network: "main".to_owned(),

@@ -1,4 +1,4 @@
-//! `dicast.*`: the tree as this node knows it, and its answers with their bounds.
+//! `dicast.show` and `dicast.view`: the local view of the tree, and aggregates with error bounds.
 
 use opus_core::{NodeId, Time};
 use opus_dicast::{
@@ -15,9 +15,9 @@ use opus_site::{keys, summary};
 use super::ctx::Ctx;
 use crate::runtime::Core;
 
-/// Of a distribution these are told.
+/// The quantiles reported for a distribution.
 const QUANTILES: [f64; 5] = [0.1, 0.25, 0.5, 0.9, 0.99];
-/// What is not known yet may be known after this.
+/// Retry delay for a value that is not known yet.
 const RETRY_MS: u64 = 1_000;
 
 pub(super) async fn view(ctx: &Ctx, params: DicastView) -> Result<View, Fault> {
@@ -28,7 +28,7 @@ pub(super) async fn show(ctx: &Ctx) -> Result<Tree, Fault> {
     Ok(ctx.handle.ask(|core| tree(core)).await?)
 }
 
-/// How many nodes the network has, as far as this one knows.
+/// The estimated number of nodes in the network.
 pub(super) fn nodes(core: &Core) -> Option<Answer> {
     let answer = core
         .dicast()
@@ -66,7 +66,7 @@ fn read_view(core: &Core, params: &DicastView) -> Result<View, Fault> {
     })
 }
 
-/// The key and its name, if it has one here. Errors: no key can have this name.
+/// Resolves a key, with its name if that is known. Errors: the name is invalid.
 fn key_of(core: &Core, named: Option<&KeyName>) -> Result<(KeyId, Option<String>), Fault> {
     let key = match named {
         None => KeyId::MEMBERS,
@@ -84,17 +84,17 @@ fn key_of(core: &Core, named: Option<&KeyName>) -> Result<(KeyId, Option<String>
     Ok((key, key_name(core, key)))
 }
 
-/// The name of a key that every node has, or that programs of this one named.
+/// The name of a built-in key, or of a key that local programs use.
 fn key_name(core: &Core, key: KeyId) -> Option<String> {
     let name = summary::name_of(key).or_else(|| core.program_keys().name_of(key));
     name.map(str::to_owned)
 }
 
-/// The tree has no such key.
+/// The fault for a key that the tree does not have.
 fn unknown(key: KeyId, known_as: &str) -> Fault {
     let fault = |msg| Fault::new(Code::NotFound, msg).help("opus-node dicast");
     if summary::name_of(key).is_some() {
-        // Those of the site manager come with the tree.
+        // The built-in keys are defined shortly after the tree forms.
         return fault(format!("no key {known_as} in this tree yet")).retry_ms(RETRY_MS);
     }
     if known_as == key.0.to_string() {
@@ -102,8 +102,8 @@ fn unknown(key: KeyId, known_as: &str) -> Fault {
     }
     let built_in: Vec<_> = summary::KEYS.iter().map(|key| key.name).collect();
     fault(format!(
-        "no key {known_as:?} in this tree (it would be {}): no program has defined it, as far as \
-         is known here; those of every node are {}",
+        "no key {known_as:?} in this tree (it would be {}): no program is known to have defined \
+         it; the built-in keys are {}",
         key.0,
         built_in.join(", ")
     ))
@@ -165,7 +165,7 @@ fn quantiles(answer: &aggregate::Answer, spec: &KeySpec) -> Option<Vec<QuantileL
     Some(QUANTILES.into_iter().filter_map(line).collect())
 }
 
-/// What is known of each neighbour, the nearest level first.
+/// The aggregate of each sibling, lowest level first.
 fn parts(core: &Core, key: KeyId, spec: &KeySpec) -> Vec<PartLine> {
     let dicast = core.dicast();
     let ours = dicast.posts().find(|view| view.level == 1);

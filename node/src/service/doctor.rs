@@ -18,18 +18,23 @@ use crate::{
 mod capacity;
 mod files;
 
-/// A limit on connections that was reached counts against the node's health for so long.
+/// How long `doctor` reports a connection limit after it was reached.
 const LIMIT_AGE_MAX: Duration = Duration::from_secs(600);
 
 pub(super) async fn run(ctx: &Ctx, disk: &DiskProbe) -> Result<Vec<Check>, Stopped> {
-    // The first failure is the cause that `status` reports, and these two explain many others.
-    let mut checks: Vec<Check> = ctx.facts.limiter.iter().flat_map(Limiter::checks).collect();
+    // `status` reports the first failure. The limits come first, because they explain many others.
+    let mut checks: Vec<Check> = ctx
+        .process
+        .limiter
+        .iter()
+        .flat_map(Limiter::checks)
+        .collect();
     checks.extend(ctx.handle.ask(network_checks).await?);
     checks.push(ctx.slow_clients.check(ctx.handle.clock().now()));
     checks.extend(clock::check(ctx).await?);
     checks.extend(files::all(ctx, disk).await);
     checks.extend(
-        ctx.facts
+        ctx.process
             .cautions
             .iter()
             .map(|caution| bad(caution.name, caution.cause.clone(), caution.fix.clone())),
@@ -58,20 +63,21 @@ fn network_checks(core: &mut Core) -> Vec<Check> {
     let tree = match core.ailment() {
         Some(Ailment::Outside) => bad(
             "tree",
-            "this node has had no place in the network's tree for 30 s".to_owned(),
-            "wait a minute; if it stays so, restart the node".to_owned(),
+            "this node has not been a member of a cluster for 30 s".to_owned(),
+            "wait a minute; if the problem persists, restart the node".to_owned(),
         ),
         Some(Ailment::Missing(missing, all)) => bad(
             "tree",
             format!("{missing} of {all} nodes are missing: the network may be split"),
-            "nothing: the parts look for each other; if it stays so, restart this node".to_owned(),
+            "wait for the partitions to merge; if the problem persists, restart this node"
+                .to_owned(),
         ),
         Some(Ailment::Alone) | None => good("tree"),
     };
     let reach = if core.reach() == "no" {
         bad(
             "reach",
-            "other nodes cannot connect to this one, and no relay leads them here".to_owned(),
+            "other nodes cannot connect to this one, directly or through a relay".to_owned(),
             "forward port 4801 (TCP and UDP) in the router, or add a bootstrap address of a public \
              node that relays"
                 .to_owned(),
@@ -109,7 +115,7 @@ fn limits_check(core: &Core) -> Check {
         bad(
             "limits",
             format!("{dropped} events of the data plane were dropped: the node is too busy"),
-            "give the node more of the processor".to_owned(),
+            "give the node more CPU time".to_owned(),
         )
     } else {
         good("limits")

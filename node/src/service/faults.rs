@@ -13,8 +13,8 @@ pub(super) fn parse_app(text: &str) -> Result<AppRef, Fault> {
         .map_err(|error| Fault::new(Code::BadRequest, format!("{text:?}: {error}")))
 }
 
-/// The answer to calls on an attachment that has ended. Clients retry on `unavailable`, which is
-/// useless when the month is used up.
+/// The fault for calls on an attachment that has ended. Clients retry on `unavailable`, which is
+/// useless once the monthly limit is reached.
 pub(super) fn ended_because(why: &str) -> Fault {
     if why == runtime::MONTH_USED_UP {
         return month_used_up();
@@ -26,7 +26,7 @@ pub(super) fn month_used_up() -> Fault {
     Fault::new(Code::Quota, runtime::MONTH_USED_UP).help("opus-node limit --month SIZE")
 }
 
-/// What a refusal of the site manager is over IPC.
+/// Converts a refusal of the site manager to a fault.
 #[expect(clippy::needless_pass_by_value, reason = "for use as map_err(refused)")]
 pub(super) fn refused(refusal: Refusal) -> Fault {
     let msg = refusal.to_string();

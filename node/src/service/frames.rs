@@ -1,7 +1,7 @@
 //! `frames.send`, `frames.flush`, `frames.recv`: the payload path between program and data plane.
 //!
-//! A frame is acknowledged when the client's socket has it. What this node holds when it dies is
-//! therefore still held upstream, and the client, attaching anew, goes on without a gap.
+//! A frame is acknowledged once it is in the client's socket. So if this node crashes, the frames
+//! that it held are still held upstream, and the client can attach again without a gap.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::{attachments::Attachments, ctx::Ctx, outbox::Job};
 
-/// How long a stream waits for the one before it on the same attachment to end.
+/// How long a stream waits for the previous stream of its attachment to end.
 const READER_LIMIT: Duration = Duration::from_secs(1);
 
 pub(super) fn send(
@@ -53,8 +53,8 @@ fn enqueue(attachments: &Attachments, conn: &Arc<Conn>, att: u64, job: Job) {
     }
 }
 
-/// Frames of an attachment, to one stream at a time. With `flow`, those of the others are
-/// passed over: they count as taken.
+/// Streams the frames of an attachment, to one stream at a time. With `flow`, frames of other flows
+/// are skipped and count as taken.
 pub(super) async fn recv(
     ctx: &Ctx,
     attachments: &Attachments,
@@ -66,7 +66,7 @@ pub(super) async fn recv(
         .owned(conn, params.att, |a| Arc::clone(&a.reader))
         .ok();
     let reading = match &reader {
-        // A stream that was just cancelled may still be on its way out.
+        // A stream that was just cancelled may not have ended yet.
         Some(reader) => timeout(READER_LIMIT, reader.lock()).await.map(Some),
         None => Ok(None),
     };
@@ -110,8 +110,8 @@ pub(super) async fn recv(
             return sink.end(Code::Unavailable, why);
         };
         if let Err(unsent) = deliver(&sink, &batch, params.flow).await {
-            // A client that is gone comes back for all of them, by another attachment; one that
-            // cancelled the stream may open another on this one.
+            // A lost client gets the whole batch again through a new attachment. A client that
+            // cancelled the stream can open another on this one.
             if sink.is_lost() {
                 batch.give_up();
             } else {
@@ -122,10 +122,10 @@ pub(super) async fn recv(
     }
 }
 
-/// Sends frames and waits until they are the client's: in its socket, where they outlive this node.
-/// Only then may they be acknowledged.
+/// Sends frames and waits until they are in the client's socket, where they survive a crash of this
+/// node. Only then can they be acknowledged.
 ///
-/// Errors: the place of the first one that was not sent.
+/// Errors: the index of the first frame that was not sent.
 async fn deliver(
     sink: &Sink<Frame>,
     deliveries: &[Delivery],

@@ -1,7 +1,7 @@
-//! `dicast.define`, `dicast.set`, `dicast.unset`: keys of programs' own.
+//! `dicast.define`, `dicast.set` and `dicast.unset`: aggregation keys of local programs.
 //!
-//! *In the order of the calls*: each is put into the loop's queue as it comes, so that of two
-//! values the later one stands, and the end of a connection comes after all that it asked.
+//! These requests enter the loop's queue in the order of the calls. So the later of two values
+//! wins, and the end of a connection is handled after all of its requests.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,9 +20,9 @@ use tokio::{sync::oneshot, time::timeout};
 use super::ctx::Ctx;
 use crate::runtime::{Core, KeyReply};
 
-/// Longest wait for dicast's word on what it did not do: it comes within a turn of the loop.
+/// Maximum wait for dicast's refusal, which normally arrives within one iteration of the loop.
 const REFUSAL_WAIT: Duration = Duration::from_secs(5);
-/// What is not known yet, or has no room yet, may be or have it after this.
+/// Retry delay for temporary failures.
 const RETRY_MS: u64 = 1_000;
 
 pub(super) fn define(ctx: &Ctx, params: DicastDefine, reply: Reply<Defined>) {
@@ -60,7 +60,7 @@ pub(super) fn unset(ctx: &Ctx, conn: &Arc<Conn>, params: DicastUnset, reply: Rep
     });
 }
 
-/// Has the loop do it, behind what was asked before.
+/// Runs `ask` in the loop, after all earlier requests.
 fn run_in_order<T: Body>(
     ctx: &Ctx,
     reply: Reply<T>,
@@ -69,22 +69,22 @@ fn run_in_order<T: Body>(
 ) {
     let ticket = match ctx.handle.place() {
         Ok(Some(ticket)) => ticket,
-        Ok(None) => return reply.err(busy("the node has too much to do just now")),
+        Ok(None) => return reply.err(busy("the node is too busy")),
         Err(stopped) => return reply.err(stopped.into()),
     };
     ticket.order(move |core| {
-        // Nobody would know of it: a value that nobody waits for is not set.
+        // The client is gone, so its value would never be withdrawn.
         if reply.is_over() {
             return;
         }
         if core.is_draining() {
-            let msg = "the node is draining and leaves the tree of all nodes";
+            let msg = "the node is draining and is leaving the hierarchy";
             return reply.err(Fault::new(Code::Unavailable, msg));
         }
         match ask(core) {
             KeyReply::Done { key, new } => reply.ok(&done(key, new)),
             KeyReply::Refused(refusal) => reply.err(refused(&refusal)),
-            KeyReply::Busy => reply.err(busy("too many keys are being changed just now")),
+            KeyReply::Busy => reply.err(busy("too many key changes are pending")),
             KeyReply::Waits(refusal) => {
                 tokio::spawn(async move { reply.err(await_refusal(refusal).await) });
             }
@@ -92,7 +92,7 @@ fn run_in_order<T: Body>(
     });
 }
 
-/// Errors: there is no such function, or an age beyond all bounds.
+/// Builds the spec of a key. Errors: the function is unknown.
 fn spec_of(params: &DicastDefine) -> Result<KeySpec, Fault> {
     let Some(function) = keys::function(&params.function) else {
         let msg = format!(
@@ -104,7 +104,7 @@ fn spec_of(params: &DicastDefine) -> Result<KeySpec, Fault> {
     };
     #[expect(
         clippy::cast_possible_truncation,
-        reason = "beyond an f32 it is refused as infinite"
+        reason = "a value beyond f32 becomes infinite and is rejected"
     )]
     let eps = params.eps.unwrap_or(0.0) as f32;
     let mut spec = KeySpec::new(function, params.range, eps);
@@ -125,7 +125,7 @@ fn busy(msg: &str) -> Fault {
     Fault::new(Code::Busy, msg).retry_ms(RETRY_MS)
 }
 
-/// What a refusal of the site manager is over IPC.
+/// Converts a refusal of the site manager to a fault.
 fn refused(refusal: &Refusal) -> Fault {
     let fault = |code| Fault::new(code, refusal.to_string());
     match refusal {
@@ -147,34 +147,36 @@ fn refused(refusal: &Refusal) -> Fault {
     }
 }
 
-/// What dicast says of what it did not do.
+/// Waits for dicast's refusal, and converts it to a fault.
 async fn await_refusal(refusal: oneshot::Receiver<DicastRefusal>) -> Fault {
     let Ok(Ok(refusal)) = timeout(REFUSAL_WAIT, refusal).await else {
-        let msg = "the tree neither took it nor said why not within 5 s";
+        let msg = "dicast neither applied nor refused the change within 5 s";
         return Fault::new(Code::Unavailable, msg).retry_ms(RETRY_MS);
     };
     match refusal {
         DicastRefusal::KeysFull => {
-            let msg = "the network has 63 keys, and its table has room for no more; one is gone \
-                       ten minutes after its last value";
+            let msg = "the network has 63 keys, the maximum; a key expires ten minutes after \
+                 its last value";
             Fault::new(Code::Quota, msg).help("opus-node dicast")
         }
         DicastRefusal::Owned(owner) => {
             let owner = opus_swarm::peer_id(&owner);
-            let msg = format!("node {owner} defined the key first, and it alone may change it");
+            let msg =
+                format!("node {owner} defined the key first, and only that node can change it");
             Fault::new(Code::Exists, msg).help("opus-node dicast")
         }
         DicastRefusal::Spec(error) => {
-            let msg = format!("no key can be like this: {error}");
+            let msg = format!("invalid key definition: {error}");
             Fault::new(Code::BadRequest, msg).help("opus-node dicast define --help")
         }
-        DicastRefusal::BuiltIn => Fault::new(Code::Exists, "every node has this key already"),
-        DicastRefusal::Sample => {
-            Fault::new(Code::BadRequest, "this is no value of the key's function")
-        }
-        DicastRefusal::NoValue => Fault::new(Code::NotFound, "this node has no value of the key"),
+        DicastRefusal::BuiltIn => Fault::new(Code::Exists, "this is a built-in key"),
+        DicastRefusal::Sample => Fault::new(
+            Code::BadRequest,
+            "the value does not match the key's function",
+        ),
+        DicastRefusal::NoValue => Fault::new(Code::NotFound, "this node has no value for the key"),
         DicastRefusal::Started | DicastRefusal::NotStarted | DicastRefusal::UnknownMeasurement => {
-            let msg = "the node has no place in the tree of all nodes yet";
+            let msg = "the node has not joined the hierarchy yet";
             Fault::new(Code::Unavailable, msg).retry_ms(RETRY_MS)
         }
     }
@@ -193,7 +195,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn dicasts_word_becomes_a_fault_and_its_silence_too() {
+    async fn refusal_and_timeout_become_faults() {
         assert_eq!(fault_for(DicastRefusal::KeysFull).await.code, Code::Quota);
         let owned = fault_for(DicastRefusal::Owned(NodeId([7; 32]))).await;
         assert_eq!(owned.code, Code::Exists);
@@ -209,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_definition_becomes_a_spec_with_what_was_not_said_as_usual() {
+    fn definition_becomes_a_spec_with_defaults() {
         let mut params = DicastDefine {
             name: "t".to_owned(),
             function: "top-3".to_owned(),

@@ -1,4 +1,4 @@
-//! `lease.watch`: what becomes of the slots that an application has at this node.
+//! `lease.watch`: changes of the slots that an application holds on this node.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -16,13 +16,14 @@ use super::{
 };
 use crate::runtime::{Ends, LeaseNews, Stands};
 
-/// The lease that a component of `app` has: the one it names or, if that has ended since, the
-/// one with most slots.
+/// The lease of a component of `app`: the one that it names or, if that has ended, the largest.
 pub(super) async fn lease_of(ctx: &Ctx, app: OverlayId, named: &[u8]) -> Result<Lease, Fault> {
     let leases = ctx.handle.ask(move |core| core.leases_of(app)).await?;
-    let by_name = leases.iter().find(|news| news.lease.to_be_bytes() == named);
-    let most = leases.iter().max_by_key(|news| news.slots);
-    let held = by_name.or(most).map(|news| to_item(news).lease);
+    let by_name = leases
+        .iter()
+        .find(|update| update.lease.to_be_bytes() == named);
+    let most = leases.iter().max_by_key(|update| update.slots);
+    let held = by_name.or(most).map(|update| to_item(update).lease);
     held.ok_or_else(|| {
         let msg = "the application has no slots at this node any more";
         Fault::new(Code::Unavailable, msg)
@@ -59,32 +60,32 @@ async fn send_changes(ctx: &Ctx, app: OverlayId, sink: &Sink<LeaseItem>) -> Resu
         let Ok((mut changes, leases)) = start.await else {
             return Ok(());
         };
-        // Who was too slow to hear of an end hears of it now.
-        sent.retain(|id, _| !leases.iter().any(|news| news.lease == *id));
-        for news in std::mem::take(&mut sent).into_values() {
+        // Report the leases that ended while this subscriber lagged.
+        sent.retain(|id, _| !leases.iter().any(|update| update.lease == *id));
+        for update in std::mem::take(&mut sent).into_values() {
             let over = LeaseNews {
                 slots: 0,
                 stands: Stands::Ended,
-                ..news
+                ..update
             };
             sink.send(&to_item(&over)).await?;
         }
-        for news in leases {
-            sink.send(&to_item(&news)).await?;
-            sent.insert(news.lease, news);
+        for update in leases {
+            sink.send(&to_item(&update)).await?;
+            sent.insert(update.lease, update);
         }
         loop {
             match changes.recv().await {
-                Ok(news) if news.app == app => {
-                    sink.send(&to_item(&news)).await?;
-                    if news.stands == Stands::Ended {
-                        sent.remove(&news.lease);
+                Ok(update) if update.app == app => {
+                    sink.send(&to_item(&update)).await?;
+                    if update.stands == Stands::Ended {
+                        sent.remove(&update.lease);
                     } else {
-                        sent.insert(news.lease, news);
+                        sent.insert(update.lease, update);
                     }
                 }
                 Ok(_) => {}
-                // Too slow: what there is, again.
+                // The subscriber lagged, so send the current leases again.
                 Err(RecvError::Lagged(_)) => break,
                 Err(RecvError::Closed) => return Ok(()),
             }
@@ -92,14 +93,14 @@ async fn send_changes(ctx: &Ctx, app: OverlayId, sink: &Sink<LeaseItem>) -> Resu
     }
 }
 
-fn to_item(news: &LeaseNews) -> LeaseItem {
-    let (state, left, why) = match news.stands {
+fn to_item(update: &LeaseNews) -> LeaseItem {
+    let (state, left, why) = match update.stands {
         Stands::Active => (LeaseState::Active, None, "the application has them"),
         Stands::Draining(after, why) => {
             let why = match why {
                 Ends::Sold => "the market gives them to others",
-                Ends::Lapsed => "nobody has renewed the lease",
-                Ends::Drained => "the node drains",
+                Ends::Lapsed => "the lease was not renewed",
+                Ends::Drained => "the node is draining",
             };
             (LeaseState::Draining, Some(after), why)
         }
@@ -107,10 +108,10 @@ fn to_item(news: &LeaseNews) -> LeaseItem {
     };
     LeaseItem {
         lease: Lease {
-            id: news.lease.to_be_bytes().to_vec(),
+            id: update.lease.to_be_bytes().to_vec(),
             kind: LeaseKind::Market,
-            slots: news.slots.into(),
-            price: value(news.price.0.into()),
+            slots: update.slots.into(),
+            price: value(update.price.0.into()),
             left_ms: left.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX)),
         },
         state,

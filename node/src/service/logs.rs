@@ -1,4 +1,4 @@
-//! `app.logs`: what the component of an application printed at this node.
+//! `app.logs`: the output of an application's component on this node.
 
 use opus_ipc::{
     message::{AppLogs, Code, Fault, LogItem, LogLine},
@@ -17,7 +17,7 @@ pub(super) async fn stream(ctx: &Ctx, params: &AppLogs, sink: Sink<LogItem>) {
         Err(fault) => return sink.err(fault),
     };
     let node = opus_swarm::peer_id(&ctx.handle.me()).to_string();
-    // An error says that nobody listens any more.
+    // An error means that the client is gone.
     if let Ok(()) = send_lines(ctx, &log, &node, params.follow != Some(false), &sink).await {
         sink.finish();
     }
@@ -28,7 +28,7 @@ async fn log_of(ctx: &Ctx, app: &str) -> Result<std::sync::Arc<Log>, Fault> {
     let overlay = ctx.handle.ask(move |core| core.site().overlay_of(&named));
     let overlay = overlay.await?.map_err(refused)?;
     let log = ctx
-        .facts
+        .process
         .runner
         .as_ref()
         .and_then(|runner| runner.log(overlay));
@@ -49,7 +49,7 @@ async fn send_lines(
     let mut from = 0;
     loop {
         let page = log.read(from);
-        // What was pushed out before anybody asked is not missed.
+        // Lines dropped before the first read do not count as lost.
         if page.lost > 0 && from > 0 {
             sink.send(&LogItem::Lost(page.lost)).await?;
         }
@@ -67,7 +67,7 @@ async fn send_lines(
             return Ok(());
         }
         tokio::select! {
-            // The log is held here: it does not end.
+            // This cannot fail, because `log` keeps the sender alive.
             _ = more.wait_for(|next| *next > from) => {}
             () = sink.over() => return Err(Over),
         }

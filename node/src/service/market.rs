@@ -1,4 +1,4 @@
-//! `market.*`, `app.why`, and the quote of a deployment: what slots cost, and why.
+//! `market.*`, `app.why` and deployment quotes: slot prices and their reasons.
 
 use std::{sync::Arc, time::Duration};
 
@@ -28,19 +28,19 @@ use super::{
 };
 use crate::runtime::Core;
 
-/// Between two looks for `market.watch`: a round of the market.
+/// Poll interval of `market.watch`: one round of the market.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the agent of the cell may take to answer.
 const AGENT_WAIT: Duration = Duration::from_secs(3);
-/// Requests a second that one slot is reckoned to serve where a spec names regions and rates.
-/// Nothing else is known before an application runs.
+/// Requests per second that one slot is assumed to serve, for specs that name regions and rates.
+/// There is no measurement before an application runs.
 const SLOT_RATE: f64 = 100.0;
 
 pub(super) async fn show(ctx: &Ctx) -> Result<MarketView, Fault> {
     Ok(ctx.handle.ask(|core| view(core)).await?)
 }
 
-/// The cell each time it has changed.
+/// Streams the state of the cell whenever it changes.
 pub(super) async fn watch(ctx: &Ctx, sink: Sink<MarketItem>) {
     let mut ticks = interval(POLL_INTERVAL);
     let mut last = None;
@@ -64,19 +64,19 @@ pub(super) async fn watch(ctx: &Ctx, sink: Sink<MarketItem>) {
     }
 }
 
-/// In the order of the calls, like values of keys: the last word of a program counts.
+/// Sets a program's demand. Like key values, demands keep the order of the calls, so the last wins.
 pub(super) fn want(ctx: &Ctx, conn: &Arc<Conn>, params: MarketWant, reply: Reply<Empty>) {
     let place = match ctx.handle.place() {
         Ok(Some(place)) => place,
         Ok(None) => {
-            let msg = "the node has too much to do just now";
+            let msg = "the node is too busy";
             return reply.err(Fault::new(Code::Busy, msg).retry_ms(1_000));
         }
         Err(stopped) => return reply.err(stopped.into()),
     };
     let conn = conn.id;
     place.order(move |core| {
-        // The connection may have ended meanwhile; nobody would take the demand back.
+        // If the connection has ended, the demand would never be withdrawn.
         if !reply.is_over() {
             reply.end(set_demand(core, conn, &params));
         }
@@ -98,7 +98,7 @@ pub(super) async fn why(ctx: &Ctx, params: AppWhy) -> Result<WhyView, Fault> {
     let named = ctx
         .handle
         .ask(move |core| explain_offers(core, &terms, &offers));
-    let runner = ctx.facts.runner.as_ref();
+    let runner = ctx.process.runner.as_ref();
     let failing = runner.and_then(|runner| runner.failing(overlay));
     Ok(WhyView {
         paths,
@@ -111,7 +111,7 @@ pub(super) async fn why(ctx: &Ctx, params: AppWhy) -> Result<WhyView, Fault> {
     })
 }
 
-/// What an application would get now, for the regions and rates that its spec names.
+/// The allocation that an application would get now, for the regions and rates in its spec.
 pub(super) async fn quote(ctx: &Ctx, signed: &[u8]) -> Result<Quote, Fault> {
     let signed = SignedApp::decode(signed).ok();
     let spec = signed
@@ -168,10 +168,10 @@ async fn await_offers(
     })
 }
 
-/// Whoever takes part carries the frames of an application whose spec names no demand.
+/// The quote for a spec without demand, whose frames are carried by the participating nodes.
 fn edge_quote() -> Quote {
-    let why = "edge attachments only: the nodes of those who attach carry it, and it costs no \
-               slot; name regions and rates in the spec for a quote";
+    let why = "edge attachments only: the attached nodes carry it, and it costs no slot; name \
+               regions and rates in the spec for a quote";
     Quote {
         admitted: true,
         slots: 0.0,
@@ -187,7 +187,7 @@ fn set_demand(core: &mut Core, conn: u64, params: &MarketWant) -> Result<Empty, 
     if core.want_slots(conn, overlay, params.slots) {
         Ok(Empty {})
     } else {
-        let msg = "programs of this node want slots for as many applications as they may";
+        let msg = "local programs have declared the maximum number of demands";
         Err(Fault::new(Code::Quota, msg))
     }
 }
@@ -200,7 +200,7 @@ fn price(money: Money) -> f64 {
     value(money.0.into())
 }
 
-/// The cell of this node. A new agent needs a moment until it names a price.
+/// The cell of this node; `None` until its agent has announced a price.
 fn cell_of(trader: &Trader) -> Option<String> {
     let cell = trader.cell().filter(|_| trader.price() > Money::ZERO);
     cell.map(named)
@@ -256,7 +256,7 @@ fn cell_item(core: &Core) -> Option<MarketItem> {
         hi: v,
         nodes: nodes.into(),
         of: nodes.into(),
-        // The agent tells each change at once, and all again within an epoch.
+        // The agent sends each change immediately, and the full state once per epoch.
         age_ms: 10_000,
     };
     Some(MarketItem::Cell {
@@ -292,7 +292,7 @@ fn explain_offers(core: &Core, terms: &AppTerms, offers: &Offers) -> WhyView {
     }
 }
 
-/// What the network chose for an overlay rooted here, because it pays.
+/// The settings chosen for an overlay rooted here because their value exceeds their cost.
 fn chosen(core: &Core, overlay: OverlayId, plan: Option<&PlanView>) -> Vec<WhyLine> {
     let pays = |at: String, value: f64, price: f64| WhyLine {
         at,
@@ -316,7 +316,8 @@ fn chosen(core: &Core, overlay: OverlayId, plan: Option<&PlanView>) -> Vec<WhyLi
     knob.into_iter().chain(aim).chain(copies).collect()
 }
 
-/// Whom frames reach in time, if this node plans their paths.
+/// The chosen settings, and for each sink whether frames reach it in time, if this node plans the
+/// paths.
 fn paths(core: &Core, overlay: OverlayId, target: f64) -> Vec<WhyLine> {
     let plan = core.site().plan(overlay);
     let chosen = chosen(core, overlay, plan.as_ref());

@@ -1,4 +1,4 @@
-//! `membership.watch`: who receives what this source sends.
+//! `membership.watch`: the members that receive from a source.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -74,7 +74,7 @@ async fn send_changes(ctx: &Ctx, overlay: OverlayId, sink: &Sink<MemberItem>) ->
                     sink.send(&item).await?;
                 }
                 Ok(_) => {}
-                // Too slow: the whole set again, and who went meanwhile.
+                // The subscriber lagged, so send the whole set and the departures again.
                 Err(RecvError::Lagged(_)) => break,
                 Err(RecvError::Closed) => return Ok(()),
             }
@@ -97,7 +97,7 @@ fn to_item(id: NodeId, role: Role, state: MemberState) -> MemberItem {
             MemberState::Leaving => IpcMemberState::Leaving,
             MemberState::Gone => IpcMemberState::Gone,
         },
-        // News come by push and are told as they come.
+        // Changes are pushed and forwarded immediately.
         age_ms: 0,
     }
 }

@@ -79,7 +79,7 @@ const GAUGES: [Gauge; 19] = [
     ),
     (
         "mesh_degree_max",
-        "Most edges of one member of a spanner.",
+        "Maximum number of edges of one member of a spanner.",
         |line| mesh(line).map(|mesh| mesh.degree_max as f64),
     ),
     (
@@ -97,12 +97,14 @@ const GAUGES: [Gauge; 19] = [
         "Largest stretch of a measured pair: its path less 5 ms, divided by its round trip.",
         |line| mesh(line)?.stretch_max,
     ),
-    ("knob", "LAST alpha or spanner k in force here.", |line| {
-        Some(line.knob)
-    }),
+    (
+        "knob",
+        "Current LAST alpha or spanner k at this node.",
+        |line| Some(line.knob),
+    ),
     (
         "knob_epoch",
-        "Rises with each change of the knob.",
+        "Increases with each change of the knob.",
         |line| Some(line.epoch as f64),
     ),
 ];
@@ -132,7 +134,7 @@ pub(super) async fn render(
 }
 
 pub(super) fn may_scrape(ctx: &Ctx, client: IpAddr, own: IpAddr) -> bool {
-    let config = ctx.facts.settings.as_ref().map(Settings::current);
+    let config = ctx.process.settings.as_ref().map(Settings::current);
     match config
             .as_ref()
             .map(|config| &config.frontends.metrics_allow[..])

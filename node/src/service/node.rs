@@ -1,4 +1,4 @@
-//! `node.*`: what a person or a program sees of a node.
+//! `node.peers`, `node.events` and `node.log_set`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -30,7 +30,7 @@ pub(super) async fn events(ctx: &Ctx, params: &NodeEvents, sink: Sink<EventItem>
         Some("debug" | "trace") => Level::Debug,
         Some("warn" | "error") => Level::Warn,
         Some(other) => {
-            let msg = format!("no level {other:?}; say error, warn, info, debug or trace");
+            let msg = format!("no level {other:?}; use error, warn, info, debug or trace");
             return sink.err(Fault::new(Code::BadRequest, msg));
         }
     };
@@ -65,7 +65,7 @@ pub(super) async fn events(ctx: &Ctx, params: &NodeEvents, sink: Sink<EventItem>
             kind: event.kind.to_owned(),
             msg: event.msg.to_string(),
         };
-        // Each event is a key of its own: none replaces another while credit lasts.
+        // Each event has its own key, so that it does not replace a queued one.
         let key = format!("{}@{:?}", event.kind, event.at);
         if sink.publish(&key, &EventItem::Event(line)).is_err() {
             return;
@@ -74,7 +74,7 @@ pub(super) async fn events(ctx: &Ctx, params: &NodeEvents, sink: Sink<EventItem>
 }
 
 pub(super) fn set_log_filter(ctx: &Arc<Ctx>, params: &NodeLogSet) -> Result<Empty, Fault> {
-    let Some(log) = ctx.facts.log.clone() else {
+    let Some(log) = ctx.process.log.clone() else {
         let msg = "this node runs inside another program, which owns the log";
         return Err(Fault::new(Code::Unsupported, msg));
     };
@@ -89,7 +89,7 @@ pub(super) fn set_log_filter(ctx: &Arc<Ctx>, params: &NodeLogSet) -> Result<Empt
         tokio::spawn(async move {
             tokio::time::sleep(Duration::from_millis(ms)).await;
             if let (Err(why), Some(ctx)) = (log.set(&before), weak_ctx.upgrade()) {
-                let msg = format!("the log filter {before:?} cannot be set back: {why}");
+                let msg = format!("failed to restore the log filter {before:?}: {why}");
                 ctx.handle.tellers().tell(Level::Warn, "life", msg);
             }
         });

@@ -15,7 +15,7 @@ use crate::{
     runtime::Handle,
 };
 
-/// Calls that may wait in one outbox: as many as the dispatcher lets a connection have in flight.
+/// Maximum number of queued calls, equal to the dispatcher's limit per connection.
 const OUTBOX_MAX: usize = 64;
 #[derive(Debug)]
 pub(super) enum Job {
@@ -23,11 +23,12 @@ pub(super) enum Job {
     Flush(FramesFlush, Reply<Empty>),
 }
 
-/// Sends the frames of one source in the order of its calls. Dropped, it answers what still waits.
+/// Sends the frames of one source in the order of its calls. When dropped, it fails the queued
+/// calls.
 #[derive(Debug)]
 pub(super) struct Outbox {
     jobs: mpsc::Sender<Job>,
-    /// Set, or gone, when the attachment has ended.
+    /// Set or dropped when the attachment has ended.
     ended: watch::Sender<Option<String>>,
 }
 
@@ -44,7 +45,7 @@ impl Outbox {
         Self { jobs, ended }
     }
 
-    /// Answers what waits and what comes with the reason why the attachment ended.
+    /// Fails all queued calls with the reason why the attachment ended.
     pub(super) fn close(self, why: &str) {
         self.ended.send_replace(Some(why.to_owned()));
     }
@@ -53,7 +54,8 @@ impl Outbox {
         match self.jobs.try_send(job) {
             Ok(()) => {}
             Err(mpsc::error::TrySendError::Full(job) | mpsc::error::TrySendError::Closed(job)) => {
-                let msg = format!("over {OUTBOX_MAX} sends wait already; wait for their answers");
+                let msg =
+                    format!("more than {OUTBOX_MAX} sends are queued; wait for their replies");
                 job.refuse(Fault::new(Code::Quota, msg));
             }
         }
@@ -69,8 +71,8 @@ impl Job {
     }
 }
 
-/// One job; its client may be gone, and its attachment may end, before it is done. What was taken
-/// stays sent.
+/// Runs one job, until its client disconnects or its attachment ends. Frames that the data plane
+/// has accepted stay sent.
 async fn run(data: &Data, overlay: OverlayId, job: Job, end: &mut watch::Receiver<Option<String>>) {
     match job {
         Job::Send(params, reply) => tokio::select! {
@@ -88,7 +90,7 @@ async fn run(data: &Data, overlay: OverlayId, job: Job, end: &mut watch::Receive
     }
 }
 
-/// Returns when the attachment has ended: by its program, or for a reason that is told.
+/// Waits for the end of the attachment, and returns the fault for it.
 async fn ended(end: &mut watch::Receiver<Option<String>>) -> Fault {
     let why = end
         .wait_for(Option::is_some)

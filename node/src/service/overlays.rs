@@ -1,4 +1,4 @@
-//! `overlay.*`: what the overlays of this node tell about themselves.
+//! `overlay.list` and `overlay.show`: statistics of this node's overlays.
 
 use opus_apps::AppRef;
 use opus_ipc::message::{
@@ -24,7 +24,7 @@ pub(super) async fn show(ctx: &Ctx, app: &str) -> Result<OverlayView, Fault> {
     ctx.handle.ask(move |core| view(core, &app)).await?
 }
 
-/// A line for each overlay that this node is a member of: 64 at most.
+/// One line for each overlay that this node is a member of; at most 64.
 fn lines(core: &Core) -> Vec<OverlayLine> {
     let line = |row: AppRow<'_>| {
         let status = core.overlay().status(row.app.overlay)?;
@@ -36,7 +36,10 @@ fn lines(core: &Core) -> Vec<OverlayLine> {
 fn view(core: &Core, app: &AppRef) -> Result<OverlayView, Fault> {
     let row = core.site().app(app).map_err(refused)?;
     let status = core.overlay().status(row.app.overlay).ok_or_else(|| {
-        let msg = format!("this node is no member of the overlay of {}", row.app.app);
+        let msg = format!(
+            "this node is not a member of the overlay of {}",
+            row.app.app
+        );
         Fault::new(Code::NotFound, msg).help("opus-node overlays")
     })?;
     Ok(OverlayView {
@@ -62,7 +65,7 @@ fn line(core: &Core, row: &AppRow<'_>, status: &Status) -> OverlayLine {
     }
 }
 
-/// Members but this node that the root has heard of and that have not gone.
+/// Number of joining and joined members that the root lists, excluding itself.
 fn listed(core: &Core, row: &AppRow<'_>) -> u64 {
     let members = core.site().members(row.app.overlay);
     let here = members.iter().filter(|member| {
@@ -75,7 +78,7 @@ fn listed(core: &Core, row: &AppRow<'_>) -> u64 {
     here.count() as u64
 }
 
-/// `listed`: at the root, members that it knows beside itself.
+/// `listed`: at the root, the number of other members that it lists.
 fn sums(sums: &Sums, listed: Option<u64>) -> OverlaySums {
     let attached = f64::from(sums.attached);
     let ms = |us: u64| us as f64 / 1e3;
@@ -156,7 +159,7 @@ mod tests {
     };
 
     #[test]
-    fn at_the_root_whom_the_sums_do_not_cover_is_unattached() {
+    fn root_counts_uncovered_members_as_unattached() {
         let whole = sums(&SUMS, Some(6));
         assert!(whole.whole);
         assert_eq!((whole.unattached, whole.covered), (Some(2), 5));
@@ -167,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_spanner_its_own_edges_are_told_beside_the_tree() {
+    fn spanner_reports_its_edges_next_to_the_tree() {
         let mesh = opus_overlay::MeshSums {
             edges: 6,
             cost_us: 70_500,
@@ -186,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_alone_has_no_ratio() {
+    fn single_member_has_no_ratios() {
         let alone = Sums {
             covered: 1,
             ..Sums::default()

@@ -1,5 +1,5 @@
-//! `plan` of `app.show`: over which links the frames of a timed application go, and what its sinks
-//! are to expect.
+//! The `plan` of `app.show`: the links that carry a timed application's frames, and the forecast
+//! for each sink.
 
 use std::collections::{BTreeMap, VecDeque, btree_map::Entry};
 
@@ -9,13 +9,13 @@ use opus_site::plans;
 
 type DirectedLink = (NodeId, NodeId);
 
-/// What is told of the plan of `source`, made for `target`.
+/// The IPC view of the plan of `source` for the reliability `target`.
 pub(super) fn view(source: NodeId, target: f64, plan: &plans::PlanView) -> PlanView {
     let name = |id: &NodeId| opus_swarm::peer_id(id).to_string();
     let sink = |forecast: &plans::Forecast| PlanSink {
         node: name(&forecast.sink),
         predicted: forecast.predicted,
-        // All links at once send nothing again, a plan may: it can bring more.
+        // The bound for all links assumes no retransmission, so a plan can exceed it.
         attainable: forecast.attainable.max(forecast.predicted),
         measured: forecast.measured,
         paths: disjoint_paths(&plan.hot, source, forecast.sink) as u64,
@@ -34,7 +34,7 @@ pub(super) fn view(source: NodeId, target: f64, plan: &plans::PlanView) -> PlanV
     }
 }
 
-/// Number of ways from `from` to `to` that share no link: augmenting paths, each by breadth first.
+/// Number of link-disjoint paths from `from` to `to`, found by breadth-first augmenting paths.
 fn disjoint_paths(links: &[DirectedLink], from: NodeId, to: NodeId) -> usize {
     let mut taken = vec![false; links.len()];
     let mut count = 0;
@@ -47,7 +47,8 @@ fn disjoint_paths(links: &[DirectedLink], from: NodeId, to: NodeId) -> usize {
     count
 }
 
-/// Links of a way over free ones, and over taken ones backwards, which frees them.
+/// The links of an augmenting path. It uses free links forwards, and taken links backwards, which
+/// frees them.
 fn augmenting(
     links: &[DirectedLink],
     taken: &[bool],
@@ -94,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn ways_that_share_a_link_are_one() {
+    fn paths_that_share_a_link_count_once() {
         let joined = [(0, 1), (0, 2), (1, 3), (2, 3), (3, 4)];
         assert_eq!(paths(&joined, 0, 4), 1);
         assert_eq!(paths(&joined, 0, 3), 2);
@@ -103,8 +104,8 @@ mod tests {
     }
 
     #[test]
-    fn the_first_way_found_is_given_up_for_two_others() {
-        // The shortest way, 0 1 4 5, blocks both 0 1 2 5 and 0 3 4 5.
+    fn shortest_path_is_replaced_by_two_disjoint_ones() {
+        // The shortest path, 0 1 4 5, blocks both 0 1 2 6 5 and 0 3 7 4 5.
         let links = [
             (0, 1),
             (1, 4),

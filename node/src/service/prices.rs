@@ -1,7 +1,6 @@
-//! `overlay.prices`, `overlay.price_set`: what links of this node cost, while it runs.
+//! `overlay.prices` and `overlay.price_set`: link prices at run time.
 //!
-//! Names and ranges are those of the configuration, and so is the word on a value that does not
-//! fit.
+//! Names, ranges and error messages are those of the configuration.
 
 use std::sync::Arc;
 
@@ -20,7 +19,7 @@ use crate::{
     runtime::{Handle, Prices},
 };
 
-/// Longest name of a provider that is taken over the socket.
+/// Maximum length of a provider name set over IPC.
 const PROVIDER_BYTES_MAX: usize = 64;
 
 pub(super) async fn show(ctx: &Ctx) -> Result<PricesView, Fault> {
@@ -44,7 +43,7 @@ pub(super) async fn follow(handle: Handle, mut configs: watch::Receiver<Arc<Conf
     }
 }
 
-/// The prices in force after a change. Errors: a value does not fit, and nothing changes.
+/// The prices that result from a change. Errors: a value is invalid, and nothing changes.
 fn changed(prices: &Prices, change: &OverlayPriceSet) -> Result<LinkPrices, Fault> {
     let reset = change.reset == Some(true);
     let base = if reset {
@@ -86,7 +85,7 @@ fn changed(prices: &Prices, change: &OverlayPriceSet) -> Result<LinkPrices, Faul
     Ok(new)
 }
 
-/// Thousandths of a number that the key takes.
+/// Validates a value for a configuration key, and converts it to thousandths.
 fn validated(key: &str, value: f64) -> Result<u32, Fault> {
     let known = Key::find(key).map_or(Ok(()), |key| key.accept(&value.into()).map(drop));
     known.map_err(|why| Fault::new(Code::BadRequest, format!("{key}: {why}")))?;
@@ -134,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_named_stays_and_a_reset_comes_first() {
+    fn omitted_values_stay_and_reset_applies_first() {
         let (near, far) = (peer(), peer());
         let mut prices = Prices::default();
         prices.at_start.half_us = 2_500;
@@ -157,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_does_not_fit_is_named() {
+    fn error_names_the_invalid_value() {
         let prices = Prices::default();
         let refused = |change: &OverlayPriceSet| changed(&prices, change).unwrap_err().msg;
         let inside = OverlayPriceSet {

@@ -1,7 +1,7 @@
-//! What programs at this node answered, and how fast, for scrapers.
+//! Request counts and latencies of local programs, for the metrics.
 //!
-//! Each program chooses the steps of its latencies itself. Here they fall into the same ones for
-//! all, so that the figures of several nodes add up.
+//! Each program chooses its own latency buckets. They are mapped to fixed ones here, so that the
+//! histograms of several nodes can be added.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +10,14 @@ use opus_ipc::message::{AppReport, Step};
 
 use crate::page::metrics::{APPS_MAX, put};
 
-/// Bounds of the steps, milliseconds; one more step is for all that took longer.
+/// Upper bounds of the buckets, in milliseconds. One more bucket holds all slower requests.
 const BOUNDS_MS: [f64; 12] = [
     1.0, 2.0, 5.0, 10.0, 20.0, 50.0, 100.0, 200.0, 500.0, 1_000.0, 2_000.0, 5_000.0,
 ];
 const LATENCY: &str = "opus_service_latency_seconds";
 
-/// Sums over all reports since the node started, by application; at most [`APPS_MAX`]. Overflow:
-/// further ones are not counted.
+/// Totals of all reports since the start, for at most [`APPS_MAX`] applications. Overflow: further
+/// applications are not counted.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RequestCounts(BTreeMap<OverlayId, AppCounts>);
 
@@ -25,7 +25,7 @@ pub(super) struct RequestCounts(BTreeMap<OverlayId, AppCounts>);
 struct AppCounts {
     served: u64,
     in_time: u64,
-    /// How many answers fell into each step.
+    /// Number of requests in each bucket.
     buckets: [u64; BOUNDS_MS.len() + 1],
 }
 
@@ -43,21 +43,23 @@ impl RequestCounts {
         }
     }
 
-    /// Applications with counts, rising.
+    /// The applications with counts, in ascending order.
     pub(super) fn apps(&self) -> Vec<OverlayId> {
         self.0.keys().copied().collect()
     }
 
-    /// Appends them as `OpenMetrics` text. `names`: of the applications, in the same order.
+    /// Appends the counts as `OpenMetrics` text. `names` are in the order of [`Self::apps`].
     pub(super) fn write(&self, names: &[String], text: &mut String) {
         type Counter = (&'static str, &'static str, fn(&AppCounts) -> u64);
         const COUNTERS: [Counter; 2] = [
-            ("requests", "Requests that programs here answered.", |it| {
+            ("requests", "Requests that local programs answered.", |it| {
                 it.served
             }),
-            ("requests_in_time", "Those answered in time.", |it| {
-                it.in_time
-            }),
+            (
+                "requests_in_time",
+                "Requests that local programs answered in time.",
+                |it| it.in_time,
+            ),
         ];
         let apps = || names.iter().zip(self.0.values());
         for (name, help, count) in COUNTERS {
@@ -79,7 +81,7 @@ impl RequestCounts {
             text,
             format_args!(
                 "# TYPE {LATENCY} histogram\n# UNIT {LATENCY} seconds\n\
-                 # HELP {LATENCY} How long answers took, as far as programs say."
+                 # HELP {LATENCY} Request latency, as reported by programs."
             ),
         );
         for (app, counts) in apps() {
@@ -113,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn latencies_of_all_reports_add_up_whatever_their_steps() {
+    fn latencies_add_up_across_different_buckets() {
         let mut served = RequestCounts::default();
         served.record(OverlayId(7), &report(&[(3.0, 10), (1_000.0, 2)]));
         served.record(OverlayId(7), &report(&[(5.0, 4), (9e9, 4)]));

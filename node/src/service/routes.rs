@@ -1,4 +1,4 @@
-//! `route.resolve`, `route.watch`, `app.report`: where clients of a service are sent.
+//! `route.resolve`, `route.watch` and `app.report`: the replicas for clients of a service.
 
 use std::{
     net::SocketAddr,
@@ -28,15 +28,15 @@ use crate::{
     runtime::{Drawn, Followed, Report},
 };
 
-/// Replicas of an answer, unless the client wants more or fewer.
+/// Default number of replicas in a reply.
 const NODES: usize = 3;
-/// How long the first client of a service waits until this node knows who serves.
+/// How long the first client of a service waits for its replicas to become known.
 const FIRST_WAIT: Duration = Duration::from_secs(2);
-/// A client should ask again after this: by then others may be nearer, or idle.
+/// Validity of a reply. After that, other replicas may be closer or less loaded.
 const VALID: Duration = Duration::from_secs(5);
-/// Between two items of a watch: changes of one moment travel together.
+/// Minimum interval between the items of a watch, which batches simultaneous changes.
 const WATCH_INTERVAL_MIN: Duration = Duration::from_millis(250);
-/// A client that watches sends requests without asking again: it counts as one ask in this time.
+/// A watching client sends requests without lookups, so it counts as one lookup per interval.
 const WATCH_COUNT_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn resolve(ctx: &Ctx, params: RouteResolve) -> Result<IpcRoutes, Fault> {
@@ -85,7 +85,7 @@ pub(super) async fn watch(ctx: &Ctx, params: RouteWatch, sink: Sink<IpcRoutes>) 
     }
 }
 
-/// Errors: nobody serves it, and this node does not even know it.
+/// Errors: the service has no replicas, and this node does not have its spec.
 async fn ensure_known(ctx: &Ctx, service: &Followed) -> Result<(), Fault> {
     let is_served = !service.watch().borrow().replicas.is_empty();
     let app = service.app.clone();
@@ -140,7 +140,7 @@ pub(super) async fn report(
         .ask(move |core| core.report(overlay, att, report));
     stored.await?;
     if let Some(runner) = ctx
-        .facts
+        .process
         .runner
         .as_ref()
         .filter(|_| conn.peer.scope.is_some())
@@ -154,19 +154,19 @@ fn peer_of(text: &str) -> Result<(String, opus_core::NodeId), Fault> {
     let peer = text.parse().ok();
     let id = peer.and_then(|peer| opus_swarm::node_id(&peer));
     let id = id.ok_or_else(|| {
-        let msg = format!("near is the peer id of a node, and {text:?} is none");
+        let msg = format!("near must be the peer id of a node, not {text:?}");
         Fault::new(Code::BadRequest, msg).help("opus-node peers")
     })?;
     Ok((text.to_owned(), id))
 }
 
 fn unmeasured(peer: &str) -> Fault {
-    let msg = format!("this node does not know where {peer} stands; leave `near` out");
+    let msg = format!("the position of {peer} is unknown; omit `near`");
     Fault::new(Code::NotFound, msg).help("opus-node peers")
 }
 
 fn no_replicas(app: &AppRef) -> Fault {
-    let msg = format!("nobody serves {app} yet, as far as this node has heard");
+    let msg = format!("nobody serves {app} yet");
     Fault::new(Code::Unavailable, msg)
         .help("opus-node app why")
         .retry_ms(1_000)
@@ -191,7 +191,7 @@ fn to_ipc(drawn: Vec<Drawn>) -> IpcRoutes {
     }
 }
 
-/// Where a replica listens: its ports at each address under which its node is known.
+/// The socket addresses of a replica: each of its ports at each known address of its node.
 pub(crate) fn places(replica: &Replica) -> impl Iterator<Item = (Port, SocketAddr)> + use<'_> {
     let mut ips: Vec<_> = addresses_of(&replica.contact.hint)
         .iter()
@@ -215,7 +215,7 @@ fn named(port: Port, place: SocketAddr) -> String {
 
 fn why(drawn: &Drawn) -> String {
     let far = drawn.trip_ms.map_or_else(
-        || "nobody knows how far".to_owned(),
+        || "distance unknown".to_owned(),
         |ms| format!("{ms:.1} ms away"),
     );
     let load = drawn.replica.load().map_or_else(
@@ -223,11 +223,11 @@ fn why(drawn: &Drawn) -> String {
         |load| format!("load {load:.2}"),
     );
     let slots = match drawn.replica.slots {
-        0 => "its owner's own".to_owned(),
+        0 => "run by its owner".to_owned(),
         1 => "1 slot".to_owned(),
         slots => format!("{slots} slots"),
     };
-    // Who is fuller than the others.
+    // A replica with more load than the others gets fewer clients.
     let pull = drawn.replica.pull();
     let held = if pull < 0.995 {
         format!(", held back to {:.0} % of its clients", 100.0 * pull)

@@ -11,10 +11,10 @@ use opus_ipc::message::Check;
 
 use super::checks::{bad, good};
 
-/// Most slow clients remembered for `doctor`. Overflow: the oldest is forgotten.
+/// Maximum number of slow clients stored for `doctor`. Overflow: the oldest is dropped.
 const SLOW_MAX: usize = 16;
 
-/// A slow client counts against the node's health for so long.
+/// How long `doctor` reports a slow client.
 const SLOW_AGE_MAX: Duration = Duration::from_secs(600);
 
 /// The most recent slow clients, each with the time and a description.

@@ -1,4 +1,5 @@
-//! `node.status` and `node.traffic`: the one value that `status`, the page and the metrics render.
+//! `node.status` and `node.traffic`. The `status` command, the page and the metrics all render the
+//! same value.
 
 use opus_ipc::message::{Code, Fault, NodeTraffic, Role, Status, Traffic, TrafficLine, Verdict};
 
@@ -12,12 +13,12 @@ use crate::{limits::Limiter, runtime::Core};
 pub(super) async fn status(ctx: &Ctx, disk: &DiskProbe, role: Role) -> Result<Status, Fault> {
     let checks = doctor::run(ctx, disk).await?;
     let failed = checks.iter().find(|check| !check.ok).cloned();
-    let (facts, limiter) = (ctx.facts.clone(), ctx.facts.limiter.as_ref());
+    let (process, limiter) = (ctx.process.clone(), ctx.process.limiter.as_ref());
     let (limits, resources) = limiter.map(|it| (it.limits(), it.resources())).unzip();
     let month = limiter.map_or(0, Limiter::month_bytes);
-    let carry = facts.settings.as_ref().map(|it| it.current().carry.policy);
+    let carry = process.settings.as_ref().map(|it| it.current().carry.policy);
     let meter = ctx.handle.traffic().meter().clone();
-    // A component is a stranger's program, and other applications do not concern it.
+    // A component is untrusted, so it does not see other applications.
     let sees_all = role != Role::Component;
     let read = move |core: &mut Core| {
         let (now, totals) = (core.now(), meter.totals());
@@ -39,9 +40,9 @@ pub(super) async fn status(ctx: &Ctx, disk: &DiskProbe, role: Role) -> Result<St
             cause: failed.as_ref().and_then(|check| check.cause.clone()),
             fix: failed.and_then(|check| check.fix),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            network: facts.network,
-            profile: facts.profile,
-            socket: facts.socket.display().to_string(),
+            network: process.network,
+            profile: process.profile,
+            socket: process.socket.display().to_string(),
             pid: std::process::id(),
             uptime_ms: core.uptime_ms(),
             reach: core.reach().to_owned(),
@@ -49,7 +50,7 @@ pub(super) async fn status(ctx: &Ctx, disk: &DiskProbe, role: Role) -> Result<St
             nodes: dicast::nodes(core),
             peers_relayed: Some(core.relayed_peer_count() as u64),
             carry: Some(carry.unwrap_or_default().name().to_owned()),
-            page: facts.page.get().cloned(),
+            page: process.page.get().cloned(),
             traffic: Some(traffic),
             limits,
             resources,
@@ -61,7 +62,7 @@ pub(super) async fn status(ctx: &Ctx, disk: &DiskProbe, role: Role) -> Result<St
 }
 
 pub(super) async fn traffic(ctx: &Ctx, params: NodeTraffic) -> Result<Vec<TrafficLine>, Fault> {
-    let Some(limiter) = &ctx.facts.limiter else {
+    let Some(limiter) = &ctx.process.limiter else {
         let msg = "this node runs inside another program, and records no traffic";
         return Err(Fault::new(Code::Unsupported, msg));
     };

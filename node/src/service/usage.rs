@@ -1,4 +1,4 @@
-//! `node.usage`: what applications used of this node's slots, and what they were charged.
+//! `node.usage`: the slot usage and the charges of each application on this node.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::{
 };
 
 pub(super) async fn usage(ctx: &Ctx, params: NodeUsage) -> Result<Vec<UsageLine>, Fault> {
-    let Some(ledger) = &ctx.facts.ledger else {
+    let Some(ledger) = &ctx.process.ledger else {
         let msg = "this node runs inside another program, and keeps no ledger";
         return Err(Fault::new(Code::Unsupported, msg));
     };
@@ -43,7 +43,7 @@ pub(super) async fn usage(ctx: &Ctx, params: NodeUsage) -> Result<Vec<UsageLine>
     Ok(lines)
 }
 
-/// The overlay of an application, also of one whose spec is gone if its owner is named.
+/// The overlay of an application. If the owner is given, the spec is not needed.
 fn overlay(core: &Core, app: &AppRef) -> Result<OverlayId, Fault> {
     match app.owner {
         Some(owner) => Ok(overlay_of(&app.name, &owner)),
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_has_credits_and_seconds_and_names_whom_it_can() {
+    fn line_converts_units_and_names_known_apps() {
         let row = |app| Row {
             app,
             region: Some(Region {

@@ -1,4 +1,4 @@
-//! Reservations: a node that strangers cannot dial is reached through two relays.
+//! Circuit reservations. A node that cannot be dialled stays reachable through two relays.
 //!
 //! Relays are connected peers that are proven public. The node makes its reservations 3 s after
 //! its first connection, and does not wait for a definite `no`: by then, identify has reported the
@@ -16,12 +16,12 @@ use crate::{
     runtime::{ctx::Ctx, event_log::Level},
 };
 
-/// Relays at which a node holds reservations: one may stop at any time.
+/// Number of reservations. There are two because a relay can stop at any time.
 const RESERVATIONS: usize = 2;
 /// Time after the first connection until a node that is not known to be public makes reservations.
 const FIRST_WAIT: Duration = Duration::from_secs(3);
-/// The same for a node that listens on a public IPv4 address: it is most likely about to be proven
-/// public. Computers at home have public IPv6 addresses too, but few home routers let strangers in.
+/// The same wait for a node that listens on a public IPv4 address, which will probably be proven
+/// public. Home computers have public IPv6 addresses too, but most routers block inbound dials.
 const FIRST_WAIT_PUBLIC: Duration = Duration::from_secs(60);
 /// A reservation that was not renewed for this time is replaced: relays end it after 60 min, and
 /// libp2p renews it after 45 min.
@@ -30,18 +30,18 @@ const RENEWED_MAX: Duration = Duration::from_secs(50 * 60);
 const RENEWED_LAST: Duration = Duration::from_secs(55 * 60);
 /// A relay that refused is asked again after this time.
 const REFUSED_FOR: Duration = Duration::from_secs(60);
-/// Of the relays with the lowest delays, so many are drawn from. Otherwise all nodes would use the
-/// nearest one, or the bootstrap node.
+/// The relay is chosen at random among this many with the lowest delays. Otherwise all nodes would
+/// use the nearest one, or the bootstrap node.
 const CANDIDATES_MAX: usize = 4;
 
-/// See the module.
+/// The reservations of this node.
 #[derive(Debug)]
 pub(super) struct Circuits {
     rng: Rng,
     /// By relay, with the time of the request or of the last renewal; at most [`RESERVATIONS`].
     held: BTreeMap<PeerId, (ListenerId, Time)>,
-    /// Relays that refused, and until when they are left alone. Bounded by the connections: others
-    /// are forgotten.
+    /// Relays that refused, with the end of their backoff. Bounded by the connections, because
+    /// disconnected relays are removed.
     refused: BTreeMap<PeerId, Time>,
     connected_at: Option<Time>,
 }
@@ -50,7 +50,7 @@ pub(super) struct Circuits {
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct RelayPeer {
     pub(super) peer: PeerId,
-    /// Where others may dial it.
+    /// The address at which other nodes can dial it.
     pub(super) address: Multiaddr,
     pub(super) rtt: Duration,
 }
@@ -70,8 +70,7 @@ impl Circuits {
         self.held.keys().copied().collect()
     }
 
-    /// The relay to make a reservation at, if one is missing: preferably in an address block in
-    /// which this node has none.
+    /// Chooses the relay for a missing reservation. Prefers an address block without a reservation.
     fn choose(&mut self, now: Time, relays: &[RelayPeer]) -> Option<RelayPeer> {
         self.refused
             .retain(|peer, until| *until > now && relays.iter().any(|relay| relay.peer == *peer));
@@ -92,7 +91,8 @@ impl Circuits {
         Some((*chosen).clone())
     }
 
-    /// Drops the reservations that are no longer valid. Returns whether a relay has stopped relaying.
+    /// Drops the reservations that are no longer valid. Returns whether a relay has stopped
+    /// relaying.
     pub(super) fn expire(&mut self, ctx: &mut Ctx, now: Time) -> bool {
         if ctx.peers.is_empty() {
             self.connected_at = None;
@@ -100,7 +100,8 @@ impl Circuits {
         }
         self.connected_at.get_or_insert(now);
         self.end_stale_reservation(ctx, now);
-        // One that lost its public address tells everybody so. Its listener stays: see above.
+        // A relay that loses its public address announces that through identify. The listener
+        // stays; see `end_stale_reservation`.
         let (before, peers) = (self.held.len(), &ctx.peers);
         let held = &mut self.held;
         held.retain(|relay, _| !peers.stopped_relaying(relay));
@@ -113,7 +114,8 @@ impl Circuits {
             return;
         };
         match is_public {
-            // It needs no relay. Reservations that it has cost an idle connection each.
+            // A public node needs no relay. Existing reservations only cost an idle connection
+            // each.
             Some(true) => return,
             None if now - since < first_wait(ctx) => return,
             Some(false) | None => {}
@@ -127,7 +129,7 @@ impl Circuits {
                 self.held.insert(relay.peer, (listener, now));
             }
             Err(error) => {
-                tracing::debug!(relay = %relay.peer, %error, "cannot ask for a reservation");
+                tracing::debug!(relay = %relay.peer, %error, "failed to request a reservation");
                 self.refused.insert(relay.peer, now + REFUSED_FOR);
             }
         }
@@ -165,7 +167,7 @@ impl Circuits {
         true
     }
 
-    /// One address of each relay that leads here.
+    /// One circuit address for each relay with a reservation.
     pub(super) fn addresses(&self, ctx: &Ctx) -> Vec<Multiaddr> {
         let held =
             |at: &&Multiaddr| relay_of(at).is_some_and(|relay| self.held.contains_key(&relay));
@@ -177,9 +179,9 @@ impl Circuits {
         by_relay.into_values().cloned().collect()
     }
 
-    /// A reservation whose end libp2p missed: it reckons with the clocks of both nodes, and one of
-    /// them was wrong. Connecting anew is the only way to end it. libp2p panics if a relay answers
-    /// the request of a listener that was removed.
+    /// Ends a reservation whose expiry libp2p missed because the clock of one of the two nodes was
+    /// wrong. Reconnecting is the only way: libp2p panics if a relay replies to the request of a
+    /// removed listener.
     fn end_stale_reservation(&mut self, ctx: &mut Ctx, now: Time) {
         let held = self.held.iter();
         let oldest = held.min_by_key(|(_, (_, renewed))| *renewed);
@@ -191,7 +193,7 @@ impl Circuits {
         if now - renewed >= age_max {
             self.held.remove(&relay);
             if ctx.swarm.disconnect_peer_id(relay).is_err() {
-                tracing::debug!(%relay, "gone already");
+                tracing::debug!(%relay, "already disconnected");
             }
         }
     }
@@ -207,7 +209,7 @@ fn first_wait(ctx: &Ctx) -> Duration {
     }
 }
 
-/// Connected peers that relay circuits, and others can dial.
+/// The connected circuit relays that have a public address.
 fn connected_relays(ctx: &Ctx) -> Vec<RelayPeer> {
     let book = ctx.book();
     let relays = ctx.peers.relays();
@@ -257,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn two_relays_in_different_blocks_are_chosen() {
+    fn chooses_two_relays_in_different_blocks() {
         let relays = [relay(1, 10), relay(1, 11), relay(1, 12), relay(2, 300)];
         let mut circuits = circuits();
         let first = circuits.choose(Time::ZERO, &relays[..3]).unwrap();
@@ -269,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_relay_that_refused_rests() {
+    fn backs_off_from_a_relay_that_refused() {
         let relays = [relay(1, 10), relay(2, 10)];
         let mut circuits = circuits();
         let until = Time::ZERO + REFUSED_FOR;

@@ -1,4 +1,4 @@
-//! Reachability: what others found out when they dialled this node, and how long ago.
+//! Reachability of this node, derived from the recent dial-backs of `AutoNAT` servers.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,14 +11,14 @@ use opus_core::Time;
 
 use crate::net::addr::ip_of;
 
-/// Answers of servers in so many address blocks have to agree.
+/// Number of address blocks whose servers must agree.
 const BLOCKS_MIN: usize = 2;
-/// Most answers kept. Overflow: the oldest goes.
+/// Maximum number of stored results. Overflow: the oldest is dropped.
 const RESULTS_MAX: usize = 32;
-/// An older answer does not count. A node is tested about once a minute.
+/// Older results are ignored. A node is tested about once a minute.
 const RESULT_AGE_MAX: Duration = Duration::from_secs(600);
-/// How long the result of the last run holds without a new test: public nodes that restart keep
-/// their part in the network.
+/// How long the result of the previous run is valid without a new test. This lets a public node
+/// keep its roles across a restart.
 const RESTORED_FOR: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Debug)]
@@ -26,35 +26,35 @@ struct DialBack {
     at: Time,
     /// Address block of the server.
     block: IpAddr,
-    /// Where it reached this node; `None`: nowhere.
+    /// The address at which it reached this node, or `None` if it failed.
     reached: Option<Multiaddr>,
 }
 
-/// Where the nodes around this one are.
+/// The address blocks of this node and its peers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PeerBlocks {
     /// Address block of this node, as others observe it.
     pub own_block: Option<IpAddr>,
-    /// Other blocks in which connected peers are.
+    /// Number of other blocks with connected servers.
     pub other_blocks: usize,
 }
 
-/// What is known of this node's reachability.
+/// The test results, and the reachability that follows from them.
 #[derive(Debug, Default)]
 pub struct Reachability {
-    /// The newest answer of each server.
+    /// The latest result of each server.
     results: BTreeMap<PeerId, DialBack>,
-    /// What answers agreed on last, and until when that holds.
+    /// The last agreed result, and its expiry.
     is_public: Option<(bool, Time)>,
-    /// Addresses that the last run proved, until tests have a result of their own.
+    /// Addresses proven in the previous run. Cleared when new tests agree.
     restored: Vec<Multiaddr>,
-    /// Whether a relay leads others here.
+    /// Whether this node is reachable through a relay.
     pub is_relayed: bool,
 }
 
 impl Reachability {
-    /// Takes the result of one test: a server in address block `block` dialled this node, and
-    /// reached it at an address or not at all.
+    /// Records one test. A server in address block `block` dialled this node, and `reached` is the
+    /// address that worked, if any.
     pub fn record(
         &mut self,
         now: Time,
@@ -79,8 +79,9 @@ impl Reachability {
         }
     }
 
-    /// What the newest answers from different address blocks agree on. Servers beside this node may
-    /// be behind the same router; one is enough if there is no other block.
+    /// The result on which the latest tests from different address blocks agree. Servers in this
+    /// node's own block may be behind the same router, so they count only if there is no other
+    /// block.
     fn agreed(&self, peers: PeerBlocks) -> Option<bool> {
         let needed = peers.other_blocks.clamp(1, BLOCKS_MIN);
         let counts =
@@ -95,7 +96,7 @@ impl Reachability {
         agree.then_some(first)
     }
 
-    /// Believes what the last run of this node found out a few minutes ago.
+    /// Restores the addresses that the previous run proved a few minutes ago.
     pub fn restore(&mut self, now: Time, addresses: Vec<Multiaddr>) {
         if self.is_public.is_none() && !addresses.is_empty() {
             self.is_public = Some((true, now + RESTORED_FOR));
@@ -103,7 +104,7 @@ impl Reachability {
         }
     }
 
-    /// This node has lost an IP address: nothing is known of the one that it has now.
+    /// Discards the results for an IP address that this node has lost.
     pub fn forget(&mut self, lost: IpAddr) {
         let is_lost = |address: &Multiaddr| ip_of(address) == Some(lost);
         let before = self.results.len() + self.restored.len();
@@ -116,14 +117,14 @@ impl Reachability {
         }
     }
 
-    /// Where others reached this node.
+    /// The addresses at which servers reached this node.
     pub fn reached_at(&self) -> impl Iterator<Item = &Multiaddr> {
         let results = self.results.values();
         let reached = results.filter_map(|result| result.reached.as_ref());
         reached.chain(&self.restored)
     }
 
-    /// Whether strangers can dial this node, if that is known.
+    /// Whether other nodes can dial this one; `None` if unknown.
     pub fn is_public(&self, now: Time) -> Option<bool> {
         let (is_public, until) = self.is_public?;
         (now < until).then_some(is_public)
@@ -150,7 +151,7 @@ mod tests {
         IpAddr::from([198, 51, third, 0])
     }
 
-    /// A test by a new server in this block.
+    /// Records a test by a new server in the block `third`.
     fn test(reach: &mut Reachability, second: u64, third: u8, ok: bool) {
         let peers = PeerBlocks {
             own_block: Some(block(0)),
@@ -174,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn one_server_is_enough_where_all_others_are_in_one_block() {
+    fn one_server_suffices_with_only_one_other_block() {
         let peers = PeerBlocks {
             own_block: Some(block(0)),
             other_blocks: 1,
@@ -187,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_answers_count_and_one_alone_changes_nothing() {
+    fn changing_the_result_takes_two_new_tests() {
         let mut reach = Reachability::default();
         test(&mut reach, 0, 1, true);
         test(&mut reach, 1, 2, true);
@@ -198,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_address_is_forgotten_with_what_it_proved() {
+    fn losing_an_address_discards_its_results() {
         let mut reach = Reachability::default();
         test(&mut reach, 0, 1, true);
         test(&mut reach, 1, 2, true);
@@ -210,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_run_is_believed_for_five_minutes() {
+    fn restored_result_expires_after_five_minutes() {
         let mut reach = Reachability::default();
         reach.restore(Time::ZERO, vec![HERE.parse().unwrap()]);
         assert_eq!(reach.summary(Time::from_secs(299)), "yes");

@@ -1,5 +1,5 @@
-//! Where this node stands in the network, as its probe tells others: nodes of one subnet or one
-//! provider may fail together though they never did yet (Opus 3.4, topology hints).
+//! Topology hints that the probe sends to its peers. Nodes in one subnet or at one provider form a
+//! shared-risk group, even before a common failure is observed (Opus 3.4).
 
 use std::net::IpAddr;
 
@@ -8,8 +8,8 @@ use opus_probe::hint::Hint;
 
 use crate::{config::prices::label_of, net::addr::ip_of};
 
-/// Hints of `addresses`, under which others reach this node, and of its `provider`, as its
-/// operator calls it. Those of private addresses are left out by the probe.
+/// The hints for the advertised `addresses` and the configured `provider`. The probe omits the
+/// hints of private addresses.
 pub(super) fn hints(addresses: &[Multiaddr], provider: Option<&str>) -> Vec<Hint> {
     let subnet = |ip: IpAddr| {
         let ip = match ip {
@@ -21,7 +21,7 @@ pub(super) fn hints(addresses: &[Multiaddr], provider: Option<&str>) -> Vec<Hint
     let mut hints: Vec<Hint> = addresses.iter().filter_map(ip_of).map(subnet).collect();
     hints.sort_unstable();
     hints.dedup();
-    // First, for the probe takes eight.
+    // The provider comes first, because the probe keeps only eight hints.
     hints.splice(0..0, provider.map(label_of).map(Hint::System));
     hints
 }
@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_subnet_is_named_once_and_a_provider_however_it_is_written() {
+    fn deduplicates_subnets_and_normalises_the_provider() {
         let addresses = [
             "/ip4/8.8.4.1/tcp/1",
             "/ip4/8.8.4.2/udp/1/quic-v1",

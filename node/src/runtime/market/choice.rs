@@ -1,5 +1,5 @@
-//! Which applications have slots here: those that `carry` and `apps.only` allow, and whose programs
-//! run.
+//! Selects the applications that can lease slots here. `carry` and `apps.only` must allow them, and
+//! one of their programs must be able to run.
 
 use std::collections::BTreeMap;
 
@@ -14,13 +14,12 @@ use crate::{
 };
 
 impl Market {
-    pub(in crate::runtime) fn serve_as(&mut self, ctx: &mut Ctx, programs: Apps) {
+    pub(in crate::runtime) fn set_program_policy(&mut self, ctx: &mut Ctx, programs: Apps) {
         self.programs = Some(programs);
         self.update_choice(ctx);
     }
 
-    /// Tells the trader, if it is another choice than before: applications and local programs
-    /// come and go.
+    /// Reports the selection to the trader if it has changed.
     pub(in crate::runtime) fn update_choice(&mut self, ctx: &mut Ctx) {
         let (runnable, only) = self.runnable(ctx);
         let site = ctx.site();
@@ -37,7 +36,7 @@ impl Market {
         ctx.trader_command(Command::Serve(choice));
         for (&app, _) in runnable.iter().filter(|(_, runs)| only && !**runs) {
             let name = ctx.name_of(app);
-            let msg = format!("apps.only names {name}, and no program of it runs here");
+            let msg = format!("apps.only names {name}, but none of its programs can run here");
             ctx.log.tell(Level::Warn, "market", msg);
         }
     }
@@ -56,7 +55,7 @@ impl Market {
         let Some(programs) = programs.filter(|programs| !programs.only.is_empty()) else {
             return (apps, false);
         };
-        // An application whose spec has not arrived yet may well run.
+        // An application whose spec has not arrived yet counts as runnable.
         let named = programs.only.iter();
         let named = named.map(|app| (*app, apps.get(app).copied().unwrap_or(true)));
         (named.collect(), true)

@@ -1,4 +1,4 @@
-//! A service as those have it who answer its clients: they ask without the node's loop.
+//! A subscription to a service. Other tasks use it to resolve replicas without the event loop.
 
 use std::{
     sync::{
@@ -14,47 +14,50 @@ use opus_model::Position;
 use opus_site::routes::{Replica, draw, weigh};
 use tokio::{sync::watch, time::timeout};
 
-/// A service whose clients ask at this node. Shared with those who answer them.
+/// A service that local clients use. Shared with the tasks that answer these clients.
 #[derive(Debug)]
+// RENAME-PUB Followed Subscription
 pub struct Followed {
     /// `name.owner`.
     pub app: AppRef,
     /// Its overlay.
     pub overlay: OverlayId,
-    /// The bound of its spec.
+    /// The latency bound of its spec.
     pub(super) latency_ms: AtomicU32,
     pub(super) lookups: AtomicU64,
-    /// Nobody asked for a while.
+    /// Whether there has been no recent lookup.
     pub(super) idle: AtomicBool,
     pub(super) found: watch::Sender<Found>,
     pub(super) rng: Mutex<Rng>,
 }
 
-/// Who serves a service, as last heard.
+/// The last known replicas of a service.
 #[derive(Clone, Debug, Default)]
+// RENAME-PUB Found ReplicaSet
 pub struct Found {
-    /// The best for this node, at most sixteen.
+    /// The best replicas for this node; at most sixteen.
     pub replicas: Arc<[Replica]>,
-    /// How many of this node's clients each should get.
+    /// The relative share of this node's clients for each replica.
     pub(super) weights: Arc<[f32]>,
-    /// Where this node stands.
+    /// The position of this node.
     pub place: Option<Position>,
 }
 
-/// A replica that was drawn for a client.
+/// A replica chosen for a client.
 #[derive(Clone, Debug)]
+// RENAME-PUB Drawn ChosenReplica
 pub struct Drawn {
-    /// Which.
+    /// The replica.
     pub replica: Replica,
-    /// The share of the clients that it should get, 0 to 1.
+    /// The fraction of the clients that it should get, 0 to 1.
     pub share: f32,
-    /// Round trip to it, as coordinates have it, ms.
+    /// Round trip in milliseconds, estimated from coordinates.
     pub trip_ms: Option<f64>,
 }
 
 impl Followed {
-    /// A client asks: up to `n` replicas in the order in which it should try them, drawn by weight,
-    /// so that no two clients all run to the same one. `near`: where it is, if not here.
+    /// Counts a lookup, and returns up to `n` replicas in the order to try them. They are drawn by
+    /// weight, which spreads the clients. `near`: the client's position, if it is not at this node.
     pub fn ask(&self, n: usize, near: Option<Position>) -> Vec<Drawn> {
         self.count(1);
         let found = self.found.borrow().clone();
@@ -65,30 +68,30 @@ impl Followed {
         self.latency_ms.load(Ordering::Relaxed)
     }
 
-    /// Clients asked without [`Followed::ask`].
+    /// Counts lookups that did not use [`Self::ask`].
     pub fn count(&self, lookups: u64) {
         self.lookups.fetch_add(lookups, Ordering::Relaxed);
     }
 
-    /// Whether nobody asked for a minute.
+    /// Whether there has been no lookup for a minute.
     pub fn is_idle(&self) -> bool {
         self.idle.load(Ordering::Relaxed)
     }
 
-    /// Waits until somebody serves, for at most so long.
+    /// Waits until there is a replica, for at most `limit`.
     pub async fn wait(&self, limit: Duration) {
         let mut found = self.found.subscribe();
         let served = found.wait_for(|found| !found.replicas.is_empty());
-        // Whether there is anybody, who asks next will see.
+        // The next lookup shows whether a replica was found.
         drop(timeout(limit, served).await);
     }
 
-    /// Who serves now, and each change.
+    /// Subscribes to the replicas and their changes.
     pub fn watch(&self) -> watch::Receiver<Found> {
         self.found.subscribe()
     }
 
-    /// See [`Followed::ask`]; nothing is counted.
+    /// Chooses replicas like [`Self::ask`], without counting a lookup.
     pub fn draw(&self, found: &Found, n: usize, near: Option<Position>) -> Vec<Drawn> {
         let place = near.or(found.place);
         let weights = match near {

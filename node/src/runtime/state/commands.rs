@@ -34,37 +34,39 @@ use crate::{
 };
 
 impl Core {
-    /// All that the node speaks with its peers, to give orders to.
+    /// The libp2p behaviours of the node.
     pub fn behaviour(&mut self) -> &mut Behaviour {
         self.ctx.behaviour()
     }
 
-    /// Takes where a contact may be reached. Returns whether any of it is good for dialling.
+    /// Stores the addresses of a contact. Returns whether any of them can be dialled.
     pub fn learn_hint(&mut self, contact: &Contact) -> bool {
         self.ctx.learn_hint(contact)
     }
 
-    /// Asks Kademlia for peers near a name: to fill the mesh, or to find one peer's address.
+    /// Searches Kademlia for the peers closest to `near`, to fill the mesh or to find a peer's
+    /// address.
+    // RENAME-PUB seek find_peers_near
     pub fn seek(&mut self, near: PeerId) {
-        self.ctx.seek(near);
+        self.ctx.find_peers_near(near);
     }
 
-    /// What [`Core::proven_addresses`] said a few minutes ago, in the last run of this node.
+    /// Restores the [`Core::proven_addresses`] that the previous run had a few minutes ago.
     pub fn restore_reach(&mut self, addresses: Vec<Multiaddr>) {
         self.addresses.restore_reach(&mut self.ctx, addresses);
     }
 
-    /// The accounts, up to date.
+    /// The current traffic accounts.
     pub fn activity(&mut self) -> &Activity {
         self.limits.activity(&self.ctx)
     }
 
-    /// Takes the payload that the month's record lacks.
+    /// Takes the payload counts that the monthly record does not include yet.
     pub fn take_payload(&mut self) -> AppTable<256> {
         self.limits.take_payload(&self.ctx)
     }
 
-    /// Says what a key is, for the whole network.
+    /// Defines a key for the whole network.
     pub fn define_key(&mut self, name: &str, spec: KeySpec) -> KeyReply {
         self.keys.define_key(&mut self.ctx, name, spec)
     }
@@ -79,52 +81,59 @@ impl Core {
         self.keys.unset_key(&mut self.ctx, conn, name)
     }
 
-    /// A program says how many slots an application could use for the requests that come in at this
-    /// node. `false`: too many programs say such things.
+    /// Sets the slots that a program declares an application needs for the requests at this node.
+    /// Returns `false` if there are too many such demands.
+    // RENAME-PUB want_slots set_demand
     pub fn want_slots(&mut self, conn: u64, app: OverlayId, slots: f64) -> bool {
-        self.market.want_slots(&mut self.ctx, conn, app, slots)
+        self.market.set_demand(&mut self.ctx, conn, app, slots)
     }
 
-    /// What an application could buy, as the agent of our cell knows it.
+    /// Requests the offers for an application from the cell's agent.
     pub fn ask_offers(&mut self, app: OverlayId) -> oneshot::Receiver<Option<Box<Offers>>> {
         self.market.ask_offers(&mut self.ctx, app)
     }
 
-    /// From here on what leases cost is written down there.
+    /// Sets the ledger that records the charges for leases.
+    // RENAME-PUB keep_ledger set_ledger
     pub fn keep_ledger(&mut self, ledger: Ledger) {
         self.market.keep_ledger(ledger);
     }
 
-    /// Slots are for what these settings let run, from here on.
+    /// Sets the programs that can run in this node's slots.
+    // RENAME-PUB serve_as set_program_policy
     pub fn serve_as(&mut self, programs: Apps) {
-        self.market.serve_as(&mut self.ctx, programs);
+        self.market.set_program_policy(&mut self.ctx, programs);
     }
 
-    /// A service whose clients ask at this node: from here on the node knows who serves it.
+    /// Subscribes to the replicas of a service for local clients.
     ///
-    /// Errors: an application that is not known, or is no service.
+    /// Errors: the application is unknown, or is not a service.
+    // RENAME-PUB follow subscribe
     pub fn follow(&mut self, app: &AppRef) -> Result<Arc<Followed>, Refusal> {
-        self.routes.follow(&mut self.ctx, app)
+        self.routes.subscribe(&mut self.ctx, app)
     }
 
-    /// The program at an endpoint takes clients. Who was told of others meanwhile goes to those.
+    /// Records that the program at an endpoint accepts connections. Ignored if the root has
+    /// announced replicas in the meantime.
     pub fn on_endpoint_reached(&mut self, service: OverlayId, endpoint: Endpoint) {
         self.routes
             .on_endpoint_reached(&mut self.ctx, service, endpoint);
     }
 
-    /// Sets the addresses of the gateways. No replica counts as being there, whatever a program
-    /// reports, or clients would go in circles.
+    /// Sets the addresses of the gateways. They never count as addresses of a replica, whatever a
+    /// program reports, because that would create a loop.
+    // RENAME-PUB set_fronts set_gateways
     pub fn set_fronts(&mut self, fronts: Vec<SocketAddr>) {
-        self.replicas.set_fronts(fronts);
+        self.replicas.set_gateways(fronts);
     }
 
-    /// Endpoints to be tried; `None` after the first call.
+    /// Takes the receiver of endpoints to try; `None` after the first call.
+    // RENAME-PUB sought take_endpoint_candidates
     pub fn sought(&mut self) -> Option<mpsc::Receiver<Sought>> {
-        self.endpoints.sought()
+        self.endpoints.take_candidates()
     }
 
-    /// Fetches an item, if this node lacks it. `None`: nobody has it.
+    /// Fetches a program, unless this node has it. The result is `None` if no node has it.
     pub fn fetch(&mut self, digest: Digest) -> oneshot::Receiver<Option<Bytes>> {
         self.downloads.fetch(&mut self.ctx, digest)
     }
@@ -144,7 +153,8 @@ impl Core {
         self.attachments.attach(&mut self.ctx, app, role, resume)
     }
 
-    /// Puts `permits` in force. Call it about once a second, and after each change.
+    /// Applies `permits`. Call it about once a second, and after each change.
+    // RENAME-PUB obey apply_limits
     pub fn obey(&mut self, permits: Permits) {
         let lending = self.limits.with_upload(&self.ctx, permits.lending);
         let is_open = lending.carry == Carry::All;
@@ -175,8 +185,9 @@ impl Core {
         self.lend(lending);
     }
 
-    /// Ends the attachments that receive over a connection which the month counts. They can take no
-    /// more frames, and in a complete application they would hold up all other receivers.
+    /// Ends the attachments that receive over a connection that counts towards the monthly limit.
+    /// They cannot take more frames, and in a complete application they would stall all other
+    /// receivers.
     fn end_metered_sinks(&mut self) {
         let meter = self.ctx.guard.traffic().meter();
         let routes = self.ctx.peers.routes();
@@ -224,15 +235,15 @@ impl Core {
         self.ctx.options.lists = options.lists;
     }
 
-    /// Dials an address that the operator wrote.
+    /// Dials an address that the operator has configured.
     pub fn dial(&mut self, peer: PeerId, address: Multiaddr) {
         let now = self.ctx.clock.now();
         self.ctx.book_mut().write(now, peer, address);
         self.ctx.behaviour().links.peers.hurry();
     }
 
-    /// Leaves every overlay, children handed over, and the tree, posts handed over. The loop goes
-    /// on for as long as it is asked.
+    /// Leaves all overlays and the hierarchy, handing over children and agent roles. The loop keeps
+    /// running while it has handles.
     pub fn drain(&mut self) {
         if !std::mem::replace(&mut self.ctx.draining, true) {
             self.ctx
@@ -244,8 +255,9 @@ impl Core {
         }
     }
 
-    /// The system's clock was corrected; it showed `epoch` since 1970 at [`Time::ZERO`]. Grants,
-    /// records, leases, the ledger and link statistics follow it.
+    /// Applies a correction of the system clock. `epoch` is the Unix time at
+    /// [`opus_core::Time::ZERO`]. Grants, records, leases, the ledger and link statistics depend on
+    /// it.
     pub fn set_clock(&mut self, epoch: Duration) {
         self.ctx.epoch = epoch;
         let clock = opus_probe::Command::Clock(epoch);
@@ -266,7 +278,7 @@ impl Core {
     /// Overrides the link prices in all overlays, until the node stops.
     pub fn set_prices(&mut self, prices: LinkPrices) {
         if self.ctx.prices.set(self.ctx.swarm.behaviour_mut(), prices) {
-            let msg = "what links cost was changed, until the node ends: opus-node prices";
+            let msg = "link prices changed until the node stops; see opus-node prices";
             self.ctx.log.tell(Level::Info, "overlay", msg);
         }
     }
@@ -291,7 +303,8 @@ impl Core {
         self.keys.withdraw_all(&mut self.ctx, conn);
     }
 
-    /// Keeps an item, and gives it to nodes that ask.
+    /// Stores a program and serves it to other nodes.
+    // RENAME-PUB hold store_program
     pub fn hold(&mut self, bytes: Bytes) {
         self.ctx
             .behaviour()
@@ -308,28 +321,29 @@ impl Core {
         });
     }
 
-    /// An epoch of the ledger is on disk: the agent of our cell shall sign its end.
+    /// Asks the cell's agent to sign the end of a ledger epoch that is on disk.
     pub fn close_epoch(&mut self, ended: Ended) {
         let Ended { epoch, head } = ended;
         self.ctx
             .trader_command(trader::Command::Close { epoch, head });
     }
 
-    /// A program here is a replica, and listens on these ports; peers may bring clients to the TCP
-    /// ports `inner`. `leased`: in slots of the market.
+    /// Registers a local program as a replica that listens on `ports`. Peers can tunnel clients to
+    /// the TCP ports `tunnel_ports`. `leased`: whether it runs in leased slots.
     pub fn serve(
         &mut self,
         overlay: OverlayId,
         att: u32,
         ports: Vec<Port>,
-        inner: Vec<u16>,
+        tunnel_ports: Vec<u16>,
         leased: bool,
     ) {
-        self.replicas.insert(overlay, att, ports, inner, leased);
+        self.replicas
+            .insert(overlay, att, ports, tunnel_ports, leased);
         self.replicas.announce(&mut self.ctx, self.market.leases());
     }
 
-    /// An attached program says what it did.
+    /// Records an attached program's report of its work.
     pub fn report(&mut self, overlay: OverlayId, att: u32, report: Report) {
         let counts = [report.served, report.in_time];
         self.ctx
@@ -339,13 +353,13 @@ impl Core {
         }
     }
 
-    /// What peers open for their clients; `None` after the first call.
+    /// Takes the receiver of inbound tunnels; `None` after the first call.
     pub fn tunnels(&mut self) -> Option<Inbound> {
         self.ctx.behaviour().opus.tunnels.inbound()
     }
 
-    /// Opens a substream to a node, for clients on their way to its replica of a service. If there
-    /// is no connection, each of the two tries to open one, and the substream waits for that.
+    /// Opens a substream for clients of a node's replica. Without a connection, both nodes try to
+    /// open one, and the substream waits for it.
     pub fn open_tunnels(
         &mut self,
         to: &Contact,

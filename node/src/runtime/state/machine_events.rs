@@ -87,7 +87,7 @@ impl Core {
                 state,
             }),
             SiteEvent::Deployed { id, app, version } => {
-                self.attachments.on_deployed(id, app, version)
+                self.attachments.on_deployed(id, app, version);
             }
             SiteEvent::Attached {
                 att,
@@ -129,7 +129,7 @@ impl Core {
             DicastEvent::Unresponsive(peer) => self.addresses.on_unresponsive(&mut self.ctx, peer),
             DicastEvent::Want(name) => self.directory.look_up(&mut self.ctx, name),
             DicastEvent::Publish { name, contacts } => {
-                self.directory.publish(&mut self.ctx, name, &contacts)
+                self.directory.publish(&mut self.ctx, name, &contacts);
             }
             DicastEvent::MemberUp(contact) => {
                 let peer = opus_swarm::peer_id(&contact.id);
@@ -147,7 +147,7 @@ impl Core {
             DicastEvent::MemberDown(peer) => {
                 let peer = opus_swarm::peer_id(&peer);
                 self.ctx.behaviour().links.addresses.forget(&peer);
-                let msg = format!("{peer} is gone from our cluster");
+                let msg = format!("{peer} left this node's cluster");
                 self.ctx.log.tell(Level::Debug, "dicast", msg);
             }
             DicastEvent::Joined(cluster) => hierarchy::log_joined(&self.ctx, cluster.id),
@@ -197,7 +197,7 @@ impl Core {
                 bytes: bytes as u64,
             }),
             FetchEvent::Dropped(digest) => {
-                tracing::debug!(?digest, "a program made room for others")
+                tracing::debug!(?digest, "evicted a program from the cache");
             }
         }
     }

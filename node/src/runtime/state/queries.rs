@@ -36,123 +36,125 @@ use crate::{
 };
 
 impl Core {
-    /// Since the node was built.
+    /// Time since the node was built.
     pub fn now(&self) -> Time {
         self.ctx.now()
     }
 
-    /// Seconds since 1970, by the system's clock.
+    /// Seconds since the Unix epoch, by the system clock.
     pub fn now_s(&self) -> u64 {
         self.ctx.now_s()
     }
 
-    /// Its libp2p name.
+    /// The libp2p id of this node.
     pub fn peer_id(&self) -> PeerId {
         self.ctx.peer_id()
     }
 
-    /// The machines, to read.
+    /// The site manager.
     pub fn site(&self) -> &Site {
         self.ctx.site()
     }
 
-    /// The overlay machine, to read.
+    /// The overlay machine.
     pub fn overlay(&self) -> &Overlay {
         self.ctx.overlay()
     }
 
-    /// The probe machine, to read.
+    /// The probe.
     pub fn probe(&self) -> &Probe {
         self.ctx.probe()
     }
 
-    /// The dicast machine, to read.
+    /// The dicast machine.
     pub fn dicast(&self) -> &Dicast {
         self.ctx.dicast()
     }
 
-    /// The trader, to read.
+    /// The trader.
     pub fn trader(&self) -> &Trader {
         self.ctx.trader()
     }
 
-    /// The name of an application, or of its overlay if its spec is not known here.
+    /// The name of an application, or its overlay id if the spec is unknown.
     pub fn name_of(&self, app: OverlayId) -> String {
         self.ctx.name_of(app)
     }
 
-    /// `yes`, `no`, `relayed` or `unknown`.
+    /// The reachability: `yes`, `no`, `relayed` or `unknown`.
     pub fn reach(&self) -> &'static str {
         self.addresses.reach(&self.ctx)
     }
 
-    /// Where others may reach this node, each address ending in `/p2p/ID`: first where strangers
-    /// have dialled it, then its listeners.
+    /// The addresses of this node, each ending in `/p2p/ID`: the proven ones, then the listeners.
     pub fn addresses(&self) -> Vec<Multiaddr> {
         self.addresses.addresses(&self.ctx)
     }
 
-    /// Addresses at which strangers can dial this node, for its next start; `None` until that is
-    /// known.
+    /// The addresses proven reachable, to store for the next start; `None` while reachability is
+    /// unknown.
     pub fn proven_addresses(&self) -> Option<Vec<Multiaddr>> {
         self.addresses.proven_addresses(&self.ctx)
     }
 
-    /// Where this node listens, each address ending in `/p2p/ID`.
+    /// The listen addresses, each ending in `/p2p/ID`.
     pub fn listening(&self) -> Vec<Multiaddr> {
         addresses::listening(&self.ctx)
     }
 
     /// Cause and remedy, while neighbours report another process with this node's identity.
+    // RENAME-PUB twin duplicate_identity
     pub fn twin(&self) -> Option<(&'static str, &'static str)> {
         self.health.twin(&self.ctx)
     }
 
-    /// What has been wrong for long enough to be told. A bootstrap address that fails at the start
-    /// is told at once: most likely it is wrong.
+    /// The connectivity problem that has lasted long enough to report. A bootstrap address that
+    /// fails at the start is reported immediately, because it is probably wrong.
+    // RENAME-PUB ailment health_problem
     pub fn ailment(&self) -> Option<Ailment> {
-        self.health.ailment(&self.ctx)
+        self.health.problem(&self.ctx)
     }
 
     /// Cause and remedy of a node without peers.
+    // RENAME-PUB why_alone explain_isolation
     pub fn why_alone(&self) -> (String, String) {
-        self.health.why_alone(&self.ctx)
+        self.health.explain_isolation(&self.ctx)
     }
 
-    /// Whether the month has ended the attachments of `app`. A new one would only make its parent
-    /// send another window.
+    /// Whether the monthly limit has ended the attachments of `app`. A new attachment would only
+    /// make its parent send another window.
     pub fn is_cut_off(&self, app: &AppRef) -> bool {
         self.limits.is_cut_off(&self.ctx, app)
     }
 
-    /// What went through the directory.
+    /// The counters of the directory.
     pub fn directory_counts(&self) -> DirectoryCounts {
         self.directory.directory_counts()
     }
 
-    /// What programs of this node defined, and hold values of.
+    /// The keys that local programs have defined or set.
     pub fn program_keys(&self) -> &Programs {
         self.keys.program_keys()
     }
 
-    /// What an application counts for in this network, and what of its claims does not count.
+    /// The market terms of an application, and the claims of its spec that exceed its grant.
     pub fn terms_of(&self, app: OverlayId, spec: &Spec) -> (AppTerms, Vec<Cut>) {
         self.market.terms_of(&self.ctx, app, spec)
     }
 
-    /// Where the replica of a service at this node may be reached from within it: at its own
-    /// addresses first, since some programs trust whoever comes from loopback.
+    /// The local addresses of this node's replica of a service. Loopback comes last, because some
+    /// programs trust connections from there.
+    // RENAME-PUB places_of_replica replica_addresses
     pub fn places_of_replica(&self, service: OverlayId) -> Vec<SocketAddr> {
-        self.replicas.places_of_replica(&self.ctx, service)
+        self.replicas.addresses(&self.ctx, service)
     }
 
-    /// Member changes of the overlays that this node roots, from here on.
+    /// Subscribes to membership changes in the overlays whose root is this node.
     pub fn watch_members(&self) -> broadcast::Receiver<MemberChange> {
         self.attachments.watch_members()
     }
 
-    /// The availability of a flow at this node, where its counters are `stats`. Nothing is due to
-    /// its source.
+    /// The availability of a flow with the counters `stats`; `None` at its source.
     pub fn availability(&self, flow: FlowId, stats: &FlowStats) -> Option<Shares> {
         self.histories.availability(&self.ctx, flow, stats)
     }
@@ -167,8 +169,8 @@ impl Core {
         &self.ctx.data
     }
 
-    /// What each of the node's own protocols sent, received and refused since the start, by the
-    /// protocol's name: all but frames, which the data plane counts by flow.
+    /// The message counters of each Opus protocol since the start, by protocol name. Frames are not
+    /// included, because the data plane counts them per flow.
     pub fn protocols(&self) -> [(&'static str, Stats); 6] {
         let behaviour = self.ctx.swarm.behaviour();
         [
@@ -181,24 +183,24 @@ impl Core {
         ]
     }
 
-    /// Since the node was built.
+    /// Milliseconds since the node was built.
     pub fn uptime_ms(&self) -> u64 {
         self.ctx.clock.now().as_micros() / 1_000
     }
 
-    /// Whether the node is on its way out.
+    /// Whether the node is shutting down.
     pub fn is_draining(&self) -> bool {
         self.ctx.draining
     }
 
-    /// Whether a drain has come to its end: no overlay and no seat is left to leave, and the peers
-    /// were told.
+    /// Whether draining has finished: the node has left all overlays and its cluster, and has sent
+    /// all messages.
     pub fn has_left(&self) -> bool {
         let behaviour = self.ctx.swarm.behaviour();
         let unsent = behaviour.opus.site.unsent()
             + behaviour.opus.overlay.unsent()
             + behaviour.opus.dicast.unsent();
-        unsent == 0 && self.ctx.overlay().overlays().next().is_none() && !self.ctx.is_seated()
+        unsent == 0 && self.ctx.overlay().overlays().next().is_none() && !self.ctx.is_in_cluster()
     }
 
     /// Whether the operator has configured bootstrap addresses.
@@ -231,8 +233,8 @@ impl Core {
         self.market.leases().subscribe()
     }
 
-    /// Addresses of connected peers, each ending in `/p2p/ID`: worth trying at the next start.
-    /// Public nodes first.
+    /// Addresses of connected peers to try at the next start, public nodes first. Each ends in
+    /// `/p2p/ID`.
     pub fn anchors(&self) -> Vec<Multiaddr> {
         let book = self.ctx.book();
         let known = |peer: &PeerId| book.addresses(peer).into_iter().next();

@@ -24,17 +24,17 @@ use crate::{
     },
 };
 
-/// Most addresses taken from one peer's identify message.
+/// Maximum number of addresses taken from one identify message.
 const IDENTIFY_ADDRESSES_MAX: usize = 8;
-/// Spoken by circuit relays to those who want a reservation.
+/// The protocol that identifies a peer as a circuit relay.
 const RELAY_PROTOCOL: StreamProtocol = relay::HOP_PROTOCOL_NAME;
-/// Most peers that Kademlia's table is fed with.
+/// Maximum number of peers added to Kademlia's routing table.
 const KAD_PEERS_MAX: usize = 256;
 
 impl Core {
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "libp2p's enum is open; what is not named here needs no answer"
+        reason = "libp2p's enum is non-exhaustive, and the other events need no handling"
     )]
     pub(in crate::runtime) fn on_swarm_event(&mut self, event: SwarmEvent<BehaviourEvent>) {
         match event {
@@ -70,10 +70,10 @@ impl Core {
                 );
             }
             SwarmEvent::NewListenAddr { address, .. } => {
-                self.addresses.on_listening(&mut self.ctx, &address, true)
+                self.addresses.on_listening(&mut self.ctx, &address, true);
             }
             SwarmEvent::ExpiredListenAddr { address, .. } => {
-                self.addresses.on_listening(&mut self.ctx, &address, false)
+                self.addresses.on_listening(&mut self.ctx, &address, false);
             }
             SwarmEvent::ExternalAddrConfirmed { address } => {
                 self.log_external_address("reachable at", &address);
@@ -103,7 +103,8 @@ impl Core {
         }
     }
 
-    /// What happens to reservations at relays is told in other words.
+    /// Logs a change of an external address. Circuits use the debug level, because reservations
+    /// have their own messages.
     fn log_external_address(&mut self, what: &str, address: &Multiaddr) {
         let level = if is_relayed(address) {
             Level::Debug
@@ -174,7 +175,8 @@ impl Core {
                 }
             }
             Err(ping::Failure::Unsupported) => {}
-            // Two in a row. Whatever still waits on that connection is told so, and may try anew.
+            // libp2p reports the second failure in a row. Closing the connection lets its users
+            // retry.
             Err(ping::Failure::Timeout | ping::Failure::Other { .. }) => {
                 self.ctx.swarm.close_connection(event.connection);
             }
@@ -195,7 +197,7 @@ impl Core {
                 if let upnp::Event::NewExternalAddr { external_addr, .. } = &event
                     && !self.ctx.options.autonat_client
                 {
-                    // Nobody tests it.
+                    // Without AutoNAT, the address is taken as confirmed.
                     self.ctx.swarm.add_external_address(external_addr.clone());
                 }
                 self.ctx
@@ -220,7 +222,7 @@ impl Core {
             }) => {
                 self.addresses.on_reservation(&self.ctx, &relay_peer_id);
                 if !renewal {
-                    let msg = format!("relay {relay_peer_id} leads others here");
+                    let msg = format!("reachable through relay {relay_peer_id}");
                     self.ctx.log.tell(Level::Info, "reach", msg);
                 }
             }
@@ -254,7 +256,7 @@ impl Core {
             let now = self.ctx.now();
             self.ctx.book_mut().shun(now, &peer_id);
             if self.ctx.swarm.disconnect_peer_id(peer_id).is_err() {
-                tracing::debug!(%peer_id, "gone already");
+                tracing::debug!(%peer_id, "already disconnected");
             }
             return;
         }
@@ -284,7 +286,7 @@ impl Core {
         self.helpers.on_identified(peer_id, &info.protocols);
         let is_supported = supports_dicast(&info.protocols);
         let link = self.ctx.peers.get_mut(&peer_id).filter(|_| is_supported);
-        // Told once: identify repeats itself.
+        // Identify repeats its messages, so report the peer only once.
         if link.is_some_and(|link| !std::mem::replace(&mut link.supports_dicast, true)) {
             self.hierarchy.on_neighbour(&mut self.ctx, &peer_id);
         }

@@ -1,4 +1,4 @@
-//! The check of `doctor` for trees that have no room for all their members.
+//! The `doctor` check for trees that lack the capacity for all their members.
 
 use opus_core::NodeId;
 use opus_ipc::message::Check;
@@ -6,11 +6,11 @@ use opus_site::{Shortage, Uplink};
 
 use crate::{runtime::Core, service::checks::bad};
 
-/// Trees, and nodes of each, that the check names. It counts the other nodes.
+/// Maximum number of trees, and of nodes per tree, that the check names. Further nodes are counted.
 const TREES_MAX: usize = 3;
 const NODES_MAX: usize = 5;
 
-/// Reports members without a parent in the trees that this node roots.
+/// Reports members without a parent in the trees whose root is this node.
 pub(super) fn check(core: &mut Core) -> Option<Check> {
     let shortages = core.site().shortages(core.now());
     if shortages.is_empty() {

@@ -46,9 +46,8 @@ pub(super) async fn all(ctx: &Ctx, disk: &DiskProbe) -> Vec<Check> {
 
 /// Whether the data directory accepts data, and is within its limit.
 async fn disk_check(ctx: &Ctx, disk: &DiskProbe) -> Option<Check> {
-    let dir = ctx.facts.state.clone()?;
+    let dir = ctx.process.state.clone()?;
     let now = ctx.handle.clock().now();
-    // The start of the last probe, and the last result.
     let cache = || disk.0.lock().unwrap_or_else(PoisonError::into_inner);
     let last = {
         let mut cache = cache();
@@ -75,7 +74,7 @@ async fn disk_check(ctx: &Ctx, disk: &DiskProbe) -> Option<Check> {
 
 /// Whether the next start finds this node's key.
 async fn identity_check(ctx: &Ctx, disk: &DiskProbe) -> Option<Check> {
-    let dir = ctx.facts.state.as_ref()?;
+    let dir = ctx.process.state.as_ref()?;
     let hangs = {
         let cache = disk.0.lock().unwrap_or_else(PoisonError::into_inner);
         let now = ctx.handle.clock().now();
@@ -92,13 +91,13 @@ async fn identity_check(ctx: &Ctx, disk: &DiskProbe) -> Option<Check> {
 }
 
 fn specs_check(ctx: &Ctx) -> Option<Check> {
-    let trouble = ctx.facts.specs.as_ref()?.trouble();
+    let trouble = ctx.process.specs.as_ref()?.trouble();
     let check = trouble.map(|trouble| bad("specs", trouble.cause, trouble.fix.to_owned()));
     Some(check.unwrap_or_else(|| good("specs")))
 }
 
 fn ledger_check(ctx: &Ctx) -> Option<Check> {
-    let trouble = ctx.facts.ledger.as_ref()?.trouble();
+    let trouble = ctx.process.ledger.as_ref()?.trouble();
     let check = trouble.map(|why| {
         let cause = format!("{why}: new records of the ledger wait in memory");
         let fix = "free some disk space; the node then writes them".to_owned();
@@ -109,7 +108,7 @@ fn ledger_check(ctx: &Ctx) -> Option<Check> {
 
 /// Whether the sandbox is complete, on a node that may run components.
 fn sandbox_check(ctx: &Ctx) -> Option<Check> {
-    let missing = ctx.facts.runner.as_ref()?.missing()?;
+    let missing = ctx.process.runner.as_ref()?.missing()?;
     if missing.is_empty() {
         return Some(good("sandbox"));
     }
@@ -119,7 +118,7 @@ fn sandbox_check(ctx: &Ctx) -> Option<Check> {
 
 /// Whether systemd allows the service as much memory as its settings do.
 fn service_check(ctx: &Ctx) -> Option<Check> {
-    let config = ctx.facts.settings.as_ref()?.current();
+    let config = ctx.process.settings.as_ref()?.current();
     let ceiling = systemd::memory_ceiling()?;
     let needed = systemd::memory_bytes(&config);
     if ceiling.bytes >= needed {
@@ -201,7 +200,7 @@ fn verify_key_file(file: &Path, me: NodeId) -> Check {
     bad("identity", cause, fix)
 }
 
-/// A path that also holds in the client's working directory.
+/// A path that is also valid in the client's working directory.
 fn absolute(path: &Path) -> String {
     let absolute = std::path::absolute(path);
     absolute.as_deref().unwrap_or(path).display().to_string()

@@ -27,20 +27,20 @@ fn terms(scale: f64) -> Box<AppTerms> {
 }
 
 impl Market {
-    /// `seats`: the least size of a cell; the largest is three times as much, less one.
-    fn start(nodes: u32, seats: usize, default: u64) -> Self {
+    /// `size_min`: the minimum size of a cell; the maximum is `3 * size_min - 1`.
+    fn start(nodes: u32, size_min: usize, default: u64) -> Self {
         let seed = test_seed(default);
         let derived = Seed::new(seed);
         let machine = |index: u32| {
             let id = NodeId::from_index(index);
             let config = Config {
                 slots: SLOTS,
-                // Nobody's clock is right.
+                // Each clock has a different offset.
                 clock_ms: 1_000_000_000 + 777_777 * u64::from(index),
                 ..Config::default()
             };
             let dicast = opus_dicast::Config {
-                size_min: seats,
+                size_min,
                 ..opus_dicast::Config::default()
             };
             let seed = derived.derive("node", index.into());
@@ -68,7 +68,7 @@ impl Market {
         Self { net, seed }
     }
 
-    /// Everybody knows an application of this number, worth `scale`.
+    /// Announces the application `number` with the value `scale` to all nodes.
     fn offer(&mut self, number: u64, scale: f64) {
         self.offer_as(number, &terms(scale));
     }
@@ -99,8 +99,8 @@ impl Market {
         ids.map(|id| self.net.machine(id).trader())
     }
 
-    /// Slots of all nodes that this application has.
-    fn has(&self, number: u64) -> u32 {
+    /// Slots that an application holds on all nodes.
+    fn slots_of(&self, number: u64) -> u32 {
         let tenants = self.traders().flat_map(Trader::tenants);
         let own = tenants.filter(|(Pair { app, .. }, _)| app.0 == number);
         own.map(|(_, slots)| slots).sum()
@@ -111,16 +111,16 @@ impl Market {
         leads.count()
     }
 
-    /// Cells in which this application has slots.
-    fn places(&self, number: u64) -> usize {
+    /// Number of cells in which an application holds slots.
+    fn cells_of(&self, number: u64) -> usize {
         let markets = self.traders().filter_map(Trader::market);
-        let has = |market: &&opus_market::exchange::Market| {
+        let held = |market: &&opus_market::exchange::Market| {
             market.book().any(|(pair, _)| pair.app.0 == number)
         };
-        markets.filter(has).count()
+        markets.filter(held).count()
     }
 
-    /// No node has promised more slots than it has, and what the books say is what nodes do.
+    /// Asserts that no node is oversubscribed, and that the agents' books match the nodes' leases.
     fn check(&self) {
         for trader in self.traders() {
             let (slots, taken) = trader.slots();
@@ -141,13 +141,13 @@ impl Market {
 }
 
 #[test]
-fn an_application_gets_the_slots_that_its_users_need() {
+fn application_gets_the_slots_that_its_users_need() {
     let mut market = Market::start(8, 16, 1);
     market.offer(1, 1.0);
     market.run(20);
     market.want(3, 1, 5.0);
     market.run(5);
-    assert_eq!(market.has(1), 5, "seed {}", market.seed);
+    assert_eq!(market.slots_of(1), 5, "seed {}", market.seed);
     let trader = market.net.machine(NodeId::from_index(5)).trader();
     assert_eq!(trader.price(), Money(1_000), "free slots cost the reserve");
     market.run(20);
@@ -156,22 +156,22 @@ fn an_application_gets_the_slots_that_its_users_need() {
     assert_eq!(verdict.gap(), Some(0.0), "{verdict:?}");
     market.want(3, 1, 0.0);
     market.run(70);
-    assert_eq!(market.has(1), 0, "seed {}", market.seed);
+    assert_eq!(market.slots_of(1), 0, "seed {}", market.seed);
 }
 
 #[test]
-fn slots_go_to_whom_they_are_worth_most_and_who_loses_some_hears_it_ahead() {
+fn highest_value_wins_slots_and_losers_get_notice() {
     let mut market = Market::start(8, 16, 2);
     market.offer(1, 0.5);
     market.offer(2, 1.0);
     market.run(20);
     market.want(3, 1, 40.0);
     market.run(5);
-    assert_eq!(market.has(1), 32, "seed {}", market.seed);
+    assert_eq!(market.slots_of(1), 32, "seed {}", market.seed);
     market.want(4, 2, 20.0);
     market.run(5);
     assert_eq!(
-        (market.has(1), market.has(2)),
+        (market.slots_of(1), market.slots_of(2)),
         (12, 20),
         "seed {}",
         market.seed
@@ -188,7 +188,7 @@ fn slots_go_to_whom_they_are_worth_most_and_who_loses_some_hears_it_ahead() {
 }
 
 #[test]
-fn who_has_a_budget_keeps_as_many_slots_as_it_pays() {
+fn budget_limits_the_slots_held() {
     let mut market = Market::start(8, 16, 4);
     let mut limited = terms(1.0);
     limited.budget = Some(5.2);
@@ -198,16 +198,21 @@ fn who_has_a_budget_keeps_as_many_slots_as_it_pays() {
     market.want(3, 1, 40.0);
     market.want(4, 2, 20.0);
     market.run(30);
-    // The other one would pay half a unit for each.
-    let has = (market.has(1), market.has(2));
-    assert_eq!(has, (22, 10), "seed {}", market.seed);
+    // The other application would pay half a unit per slot.
+    let held = (market.slots_of(1), market.slots_of(2));
+    assert_eq!(held, (22, 10), "seed {}", market.seed);
     market.want(3, 1, 0.0);
     market.run(50);
-    assert_eq!(market.has(2), 20, "seed {}: slots are cheap", market.seed);
+    assert_eq!(
+        market.slots_of(2),
+        20,
+        "seed {}: slots are cheap",
+        market.seed
+    );
 }
 
 #[test]
-fn a_budget_below_the_price_of_a_slot_buys_none_for_good() {
+fn budget_below_the_slot_price_never_buys() {
     let mut market = Market::start(8, 16, 5);
     let mut limited = terms(1.0);
     limited.budget = Some(0.3);
@@ -219,14 +224,14 @@ fn a_budget_below_the_price_of_a_slot_buys_none_for_good() {
     market.run(40);
     for _ in 0..40 {
         market.run(1);
-        let has = (market.has(1), market.has(2));
-        assert_eq!(has, (32, 0), "seed {}", market.seed);
+        let held = (market.slots_of(1), market.slots_of(2));
+        assert_eq!(held, (32, 0), "seed {}", market.seed);
     }
 }
 
 /// Two levels of clusters, users at three sites.
 #[test]
-fn replicas_that_have_to_agree_are_near_each_other_and_stay() {
+fn consistent_replicas_stay_in_one_cell() {
     let mut market = Market::start(24, 4, 6);
     let mut agreeing = terms(1.0);
     agreeing.consistency = Consistency::All;
@@ -240,7 +245,7 @@ fn replicas_that_have_to_agree_are_near_each_other_and_stay() {
     market.run(120);
     let cells = market.cells();
     assert!(cells >= 3, "seed {}: {cells}", market.seed);
-    let placed = (market.places(1), market.places(2));
+    let placed = (market.cells_of(1), market.cells_of(2));
     assert!(
         placed.0 >= 2 && placed.1 == 1,
         "seed {}: {placed:?}",
@@ -248,14 +253,14 @@ fn replicas_that_have_to_agree_are_near_each_other_and_stay() {
     );
     for _ in 0..12 {
         market.run(10);
-        let has = (market.has(2), market.places(2));
-        assert_eq!(has, (6, 1), "seed {}", market.seed);
+        let held = (market.slots_of(2), market.cells_of(2));
+        assert_eq!(held, (6, 1), "seed {}", market.seed);
     }
     market.check();
 }
 
 #[test]
-fn a_new_agent_goes_on_with_what_the_leases_say() {
+fn new_agent_recovers_the_book_from_leases() {
     for (nodes, wanted) in [(3, 7), (8, 20), (14, 40)] {
         let mut market = Market::start(nodes, 16, 3);
         market.offer(1, 1.0);
@@ -267,7 +272,7 @@ fn a_new_agent_goes_on_with_what_the_leases_say() {
         let agent = agent.unwrap();
         let lost = market.net.machine(agent).trader().slots().1;
         let case = format!("seed {}, {nodes} nodes", market.seed);
-        // Its users are not at the one who dies.
+        // Keep the demand on a node that survives.
         if agent == NodeId::from_index(1) {
             market.want(2, 1, wanted.into());
             market.run(1);
@@ -275,28 +280,28 @@ fn a_new_agent_goes_on_with_what_the_leases_say() {
         market.net.crash(agent);
         for _ in 0..30 {
             market.run(1);
-            assert!(market.has(1) >= wanted - lost, "{case}");
+            assert!(market.slots_of(1) >= wanted - lost, "{case}");
         }
-        assert_eq!(market.has(1), wanted, "{case}");
+        assert_eq!(market.slots_of(1), wanted, "{case}");
         assert_eq!(market.cells(), 1, "{case}");
         market.check();
         let noticed = market.net.events.iter().any(|(_, _, event)| {
             let notice = |event: &Event| matches!(event, Event::Notice { .. });
             matches!(event, NodeEvent::Trader(event) if notice(event))
         });
-        assert!(!noticed, "{case}: nobody else loses a slot");
+        assert!(!noticed, "{case}: no other node loses a slot");
     }
 }
 
 #[test]
-fn users_of_a_full_cell_get_slots_of_the_next() {
+fn full_cell_buys_slots_from_other_cells() {
     let mut market = Market::start(40, 3, 4);
     market.offer(1, 1.0);
     market.run(90);
     assert!(market.cells() > 4, "{}", market.cells());
     market.want(3, 1, 100.0);
     market.run(15);
-    assert_eq!(market.has(1), 100, "seed {}", market.seed);
+    assert_eq!(market.slots_of(1), 100, "seed {}", market.seed);
     market.check();
     market.run(30);
     let traders = market.traders().filter_map(Trader::verdict);
@@ -306,7 +311,7 @@ fn users_of_a_full_cell_get_slots_of_the_next() {
 }
 
 #[test]
-fn a_ceiling_holds_over_all_cells_and_is_used() {
+fn ceiling_is_reached_and_holds_across_cells() {
     let mut market = Market::start(40, 3, 5);
     let mut few = terms(1.0);
     few.terms.ceiling = Some(3);
@@ -316,8 +321,8 @@ fn a_ceiling_holds_over_all_cells_and_is_used() {
     for node in 0..40 {
         market.want(node, 1, 1.0);
     }
-    // Each cell takes all of it until it has heard of the others.
+    // Each cell uses the whole ceiling until it learns of the others.
     market.run(60);
-    assert_eq!(market.has(1), 3, "seed {}", market.seed);
+    assert_eq!(market.slots_of(1), 3, "seed {}", market.seed);
     market.check();
 }

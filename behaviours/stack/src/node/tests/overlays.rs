@@ -1,7 +1,7 @@
-//! Whole nodes in virtual time: every control message and every frame goes through its codec.
+//! Overlay nodes in virtual time. Every control message and every frame passes through its codec.
 #![expect(
     clippy::wildcard_enum_match_arm,
-    reason = "a test picks the one event it is about"
+    reason = "each test matches only the events that it checks"
 )]
 
 mod help;
@@ -34,15 +34,15 @@ const OWNER: [u8; 32] = [3; 32];
 /// Bytes of frames in one write.
 const BUDGET: usize = 16 << 10;
 
-/// A peer whose frames travel as messages too, and whose programs take each delivery at once.
+/// A node whose frames also travel as messages, and whose programs take each delivery immediately.
 #[derive(Debug)]
 struct TestNode {
     peer: OverlayNode,
     now: Time,
     filling: Vec<NodeId>,
     taken: Vec<(u32, u64)>,
-    /// Peers to which only circuits lead.
-    apart: BTreeSet<NodeId>,
+    /// Peers that are reachable only through circuits.
+    circuit_peers: BTreeSet<NodeId>,
     /// Result of the last [`TestCommand::Publish`].
     published: Option<Result<Sent, SendError>>,
 }
@@ -143,10 +143,10 @@ impl Machine for TestNode {
                 self.published = Some(self.peer.publish(now, overlay, flow, &frames, last));
                 return;
             }
-            Input::Connected(peer) if self.apart.contains(&peer) => {
+            Input::Connected(peer) if self.circuit_peers.contains(&peer) => {
                 return self.peer.circuit(now, peer, true);
             }
-            Input::Disconnected(peer) if self.apart.contains(&peer) => {
+            Input::Disconnected(peer) if self.circuit_peers.contains(&peer) => {
                 return self.peer.circuit(now, peer, false);
             }
             Input::Connected(peer) => Input::Connected(peer),
@@ -213,7 +213,7 @@ fn test_node(index: u32, boots: u64, seed: &Seed) -> TestNode {
         now: Time::ZERO,
         filling: Vec::new(),
         taken: Vec::new(),
-        apart: BTreeSet::new(),
+        circuit_peers: BTreeSet::new(),
         published: None,
     }
 }
@@ -225,15 +225,15 @@ struct World {
     rng: Rng,
     overlay: OverlayId,
     nodes: u32,
-    /// Of the application that is deployed.
+    /// Reliability target of the deployed application.
     reliability: f64,
     deadline_ms: u32,
     kind: Kind,
-    /// Where the source is.
+    /// Index of the source's node.
     source: u32,
-    /// Which life each node is in.
+    /// Number of starts of each node.
     boots: BTreeMap<u32, u64>,
-    /// First sequence and count of what was sent, by life of the source.
+    /// The first sequence number and the frame count of each publish call.
     sent: Vec<Sent>,
 }
 
@@ -256,7 +256,7 @@ impl World {
         let machine = |index| {
             let mut machine = test_node(index, 1, &seed);
             if index < homes {
-                machine.apart = (0..homes).map(node).collect();
+                machine.circuit_peers = (0..homes).map(node).collect();
             }
             (node(index), machine)
         };
@@ -280,7 +280,7 @@ impl World {
         world
     }
 
-    /// Connects a node to two random others, and with its neighbour.
+    /// Connects a node to its successor and to two random nodes.
     fn bootstrap(&mut self, index: u32) {
         let next = (index + 1) % self.nodes;
         let others = [
@@ -300,7 +300,7 @@ impl World {
         );
     }
 
-    /// Ends a node as `kill -9` does, and starts it again after `secs` with nothing remembered.
+    /// Crashes a node, and restarts it without state after `secs`.
     fn restart(&mut self, at: u32, secs: u64) {
         self.net.crash(node(at));
         self.run(secs);
@@ -350,7 +350,7 @@ impl World {
         );
     }
 
-    /// Source and sinks, and time until all are in the tree.
+    /// A world in which the source and all sinks have joined the tree.
     fn settled(nodes: u32, seed: u64) -> Self {
         let mut world = Self::new(nodes, seed);
         world.start_source();
@@ -386,7 +386,7 @@ impl World {
                 },
             );
             let result = self.net.machine(node(self.source)).published;
-            match result.expect("answered at once") {
+            match result.expect("publish returns immediately") {
                 Ok(sent) => {
                     left -= sent.n;
                     self.sent.push(sent);
@@ -396,10 +396,10 @@ impl World {
             }
             self.net.run_for(Duration::from_millis(20));
         }
-        panic!("the source never got room for {left} of {count} frames");
+        panic!("the source stayed blocked with {left} of {count} frames unsent");
     }
 
-    /// All sequences sent, in order.
+    /// All sequence numbers sent, in order.
     fn sequences(&self) -> Vec<u64> {
         self.sent
             .iter()
@@ -407,7 +407,7 @@ impl World {
             .collect()
     }
 
-    /// What the sink at each node got, in order.
+    /// The sequence numbers that each sink received, in order.
     fn delivered(&self) -> BTreeMap<NodeId, Vec<u64>> {
         let mut delivered: BTreeMap<NodeId, Vec<u64>> = BTreeMap::new();
         for (_, at, event) in &self.net.events {
@@ -436,6 +436,6 @@ impl World {
         (1..self.nodes)
             .max_by_key(children)
             .filter(|at| children(at) > 0)
-            .expect("a tree has depth")
+            .expect("the tree has an inner node")
     }
 }

@@ -5,9 +5,9 @@ use opus_site::{AppState, help};
 use super::*;
 
 impl World {
-    /// The first `homes` nodes reach each other by circuits only; the others are public and help
-    /// with `overlays_max` overlays. `who` knows all helpers.
-    fn with_helpers(homes: u32, helpers: u32, overlays_max: usize, who: &[u32]) -> Self {
+    /// The first `homes` nodes reach each other only through circuits. The others are public and
+    /// help up to `overlays_max` overlays. The nodes in `informed` know all helpers.
+    fn with_helpers(homes: u32, helpers: u32, overlays_max: usize, informed: &[u32]) -> Self {
         let mut world = Self::with_homes(homes + helpers, homes, 1);
         let contacts: Vec<Contact> = (homes..homes + helpers)
             .map(|at| Contact::bare(node(at)))
@@ -19,15 +19,15 @@ impl World {
             };
             world.help(at, help::Command::Reach(reach));
         }
-        for &at in who {
+        for &at in informed {
             world.help(at, help::Command::Helpers(contacts.clone()));
         }
         world
     }
 
     /// The same with a source at node 0, and sinks at the other homes.
-    fn at_home(homes: u32, helpers: u32, overlays_max: usize, who: &[u32]) -> Self {
-        let mut world = Self::with_helpers(homes, helpers, overlays_max, who);
+    fn at_home(homes: u32, helpers: u32, overlays_max: usize, informed: &[u32]) -> Self {
+        let mut world = Self::with_helpers(homes, helpers, overlays_max, informed);
         world.start_source();
         world.run(2);
         for at in 1..homes {
@@ -48,7 +48,7 @@ impl World {
     }
 
     fn assert_all_delivered(&mut self, sinks: usize) {
-        assert_eq!(self.joined().len(), sinks, "helpers are no members");
+        assert_eq!(self.joined().len(), sinks, "helpers are not members");
         self.publish(300);
         self.run(5);
         let (sent, delivered) = (self.sequences(), self.delivered());
@@ -113,9 +113,12 @@ fn many_senders_behind_routers_receive_from_each_other() {
     world.attach(3, Role::Source);
     world.run(30);
     many::send(&mut world, &[0, 3], 50);
-    let heard = many::heard(&world, 0);
-    assert_eq!(heard.len(), 6 * 2, "{heard:?}");
-    assert!(heard.values().all(|&frames| frames == 50), "{heard:?}");
+    let received = many::received(&world, 0);
+    assert_eq!(received.len(), 6 * 2, "{received:?}");
+    assert!(
+        received.values().all(|&frames| frames == 50),
+        "{received:?}"
+    );
 }
 
 #[test]
@@ -141,5 +144,5 @@ fn helper_that_lost_the_root_has_room_for_others() {
         world.run(1);
         world.overlays_at(3) == 0
     });
-    assert!(left, "its children alone kept it");
+    assert!(left, "only its children kept it in the overlay");
 }

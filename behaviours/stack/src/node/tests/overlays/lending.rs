@@ -10,11 +10,11 @@ use super::*;
 /// Payload of a frame, and frames per second.
 const PAYLOAD: usize = 1_000;
 const FRAMES_PER_S: u64 = 50;
-/// Bytes per second of the stream on the wire, about.
+/// Approximate rate of the stream on the wire, in bytes per second.
 const RATE: u64 = 60_000;
 
 /// A world whose nodes report their owners' settings once a second, as the node's driver does.
-struct Lent {
+struct LimitedWorld {
     world: World,
     lendings: BTreeMap<u32, Lending>,
     /// Bytes of frames that each node sent in the current second, and in the last one.
@@ -37,7 +37,7 @@ fn policy(carry: Carry) -> Lending {
     }
 }
 
-impl Lent {
+impl LimitedWorld {
     /// Nodes with these settings; nothing is deployed yet.
     fn new(nodes: u32, seed: u64, lending: impl Fn(u32) -> Lending) -> Self {
         let mut world = World::new(nodes, seed);
@@ -50,15 +50,15 @@ impl Lent {
             }
             LinkFault::Deliver
         });
-        let mut lent = Self {
+        let mut limited = Self {
             world,
             lendings: (0..nodes).map(|at| (at, lending(at))).collect(),
             sending,
             sent: BTreeMap::new(),
             frames: 0,
         };
-        lent.report();
-        lent
+        limited.report();
+        limited
     }
 
     /// Starts the source and the sinks, and returns as soon as the root lists all as joined.
@@ -100,9 +100,9 @@ impl Lent {
         }
     }
 
-    /// Sends the stream. Returns the most bytes that each node sent in one second.
+    /// Sends the stream. Returns each node's peak of bytes sent per second.
     fn stream(&mut self, secs: u64) -> BTreeMap<u32, u64> {
-        let mut most = BTreeMap::new();
+        let mut peak = BTreeMap::new();
         for _ in 0..secs {
             for _ in 0..FRAMES_PER_S {
                 let publish = TestCommand::Publish {
@@ -118,11 +118,11 @@ impl Lent {
             }
             self.report();
             for &at in self.lendings.keys() {
-                let most = most.entry(at).or_default();
-                *most = self.sent_by(at).max(*most);
+                let peak = peak.entry(at).or_default();
+                *peak = self.sent_by(at).max(*peak);
             }
         }
-        most
+        peak
     }
 
     fn sent_by(&self, at: u32) -> u64 {
@@ -160,46 +160,46 @@ fn weak_relays_feed_no_child_from_the_first_frame() {
         (3, 200, None),
         (4, 200, Some(4)),
     ] {
-        let mut lent = Lent::new(21, seed, |at| match at {
+        let mut limited = LimitedWorld::new(21, seed, |at| match at {
             0 => source.map_or_else(Lending::default, |times| limit(times * RATE)),
             1..=16 => limit(RATE / 10),
             _ => limit(8 * RATE),
         });
-        lent.join(1..21, Duration::from_millis(apart_ms));
-        // A move takes a few round trips, and the last member has only just joined.
-        let first = lent.stream(1);
-        let later = lent.stream(12);
-        for (at, lending) in &lent.lendings {
+        limited.join(1..21, Duration::from_millis(apart_ms));
+        // A parent switch takes a few round trips, and the last member has only just joined.
+        let first = limited.stream(1);
+        let later = limited.stream(12);
+        for (at, lending) in &limited.lendings {
             let limit = lending.up_limit.unwrap_or(u64::MAX / 2);
             assert!(first[at] <= limit + RATE / 4, "seed {seed}: {first:?}");
             assert!(later[at] <= limit, "seed {seed}: {later:?}");
         }
-        lent.assert_all_delivered(20);
+        limited.assert_all_delivered(20);
     }
 }
 
 #[test]
 fn children_miss_no_frame_when_limits_are_lowered() {
-    let mut lent = Lent::new(21, 5, |_| Lending::default());
-    lent.join(1..21, Duration::ZERO);
-    lent.stream(8);
-    lent.lendings.insert(0, limit(3 * RATE));
+    let mut limited = LimitedWorld::new(21, 5, |_| Lending::default());
+    limited.join(1..21, Duration::ZERO);
+    limited.stream(8);
+    limited.lendings.insert(0, limit(3 * RATE));
     for at in 1..=16 {
-        lent.lendings.insert(at, limit(RATE / 10));
+        limited.lendings.insert(at, limit(RATE / 10));
     }
-    lent.stream(4);
-    assert_eq!(lent.children(0), 1);
-    assert!((1..=16).all(|at| lent.children(at) == 0));
-    lent.assert_all_delivered(20);
+    limited.stream(4);
+    assert_eq!(limited.children(0), 1);
+    assert!((1..=16).all(|at| limited.children(at) == 0));
+    limited.assert_all_delivered(20);
 }
 
 #[test]
 fn default_limit_leaves_a_light_stream_alone() {
     let tree = |lending: Lending| {
-        let mut lent = Lent::new(16, 6, |_| lending.clone());
-        lent.join(1..16, Duration::from_millis(100));
-        lent.stream(8);
-        lent.parents()
+        let mut limited = LimitedWorld::new(16, 6, |_| lending.clone());
+        limited.join(1..16, Duration::from_millis(100));
+        limited.stream(8);
+        limited.parents()
     };
     let home = Lending {
         up_is_default: true,
@@ -210,35 +210,35 @@ fn default_limit_leaves_a_light_stream_alone() {
 
 #[test]
 fn exempt_peers_do_not_count_against_the_limit() {
-    let mut lent = Lent::new(6, 7, |_| Lending {
+    let mut limited = LimitedWorld::new(6, 7, |_| Lending {
         exempt: (0..6).map(node).collect(),
         ..limit(RATE / 10)
     });
-    lent.join(1..6, Duration::ZERO);
-    lent.stream(12);
-    lent.assert_all_delivered(5);
+    limited.join(1..6, Duration::ZERO);
+    limited.stream(12);
+    limited.assert_all_delivered(5);
 }
 
 #[test]
 fn root_names_the_limits_that_leave_members_without_a_parent() {
-    let mut lent = Lent::new(5, 8, |at| {
+    let mut limited = LimitedWorld::new(5, 8, |at| {
         limit(if at == 0 { RATE * 3 / 2 } else { RATE / 10 })
     });
-    lent.join(1..5, Duration::ZERO);
-    assert_eq!(lent.site(0).shortages(lent.world.net.now()), []);
-    lent.stream(15);
-    let shortages = lent.site(0).shortages(lent.world.net.now());
+    limited.join(1..5, Duration::ZERO);
+    assert_eq!(limited.site(0).shortages(limited.world.net.now()), []);
+    limited.stream(15);
+    let shortages = limited.site(0).shortages(limited.world.net.now());
     assert_eq!((shortages[0].orphans, shortages[0].members), (3, 4));
     assert_eq!(shortages[0].limited.len(), 2, "the root and its child");
-    lent.lendings.insert(4, Lending::default());
-    lent.stream(12);
-    assert_eq!(lent.site(0).shortages(lent.world.net.now()), []);
-    assert_eq!(lent.world.joined().len(), 4);
+    limited.lendings.insert(4, Lending::default());
+    limited.stream(12);
+    assert_eq!(limited.site(0).shortages(limited.world.net.now()), []);
+    assert_eq!(limited.world.joined().len(), 4);
 }
 
 #[test]
 fn limited_root_takes_members_that_cannot_reach_each_other() {
-    let mut lent = Lent::new(4, 9, |at| {
+    let mut limited = LimitedWorld::new(4, 9, |at| {
         if at == 0 {
             limit(8 * RATE)
         } else {
@@ -246,56 +246,56 @@ fn limited_root_takes_members_that_cannot_reach_each_other() {
         }
     });
     for at in 1..4 {
-        let mut machine = test_node(at, 1, &lent.world.seed);
-        machine.apart = (1..4).map(node).collect();
-        lent.world.net.crash(node(at));
-        lent.world.run(1);
-        lent.world.net.insert(node(at), machine);
-        lent.world.net.connect(node(0), node(at));
+        let mut machine = test_node(at, 1, &limited.world.seed);
+        machine.circuit_peers = (1..4).map(node).collect();
+        limited.world.net.crash(node(at));
+        limited.world.run(1);
+        limited.world.net.insert(node(at), machine);
+        limited.world.net.connect(node(0), node(at));
     }
-    lent.join(1..4, Duration::ZERO);
-    lent.stream(10);
-    lent.assert_all_delivered(3);
+    limited.join(1..4, Duration::ZERO);
+    limited.stream(10);
+    limited.assert_all_delivered(3);
 }
 
 #[test]
 fn complete_stream_keeps_all_members_and_comes_to_rest() {
-    let mut lent = Lent::new(9, 10, |at| match at {
+    let mut limited = LimitedWorld::new(9, 10, |at| match at {
         0 => limit(RATE),
         1..=6 => limit(RATE / 10),
         _ => Lending::default(),
     });
-    lent.world.reliability = 1.0;
-    lent.join(1..9, Duration::ZERO);
-    lent.stream(30);
-    let parents = lent.parents();
-    let most = lent.stream(10);
-    assert_eq!(lent.parents(), parents);
-    assert!((1..=6).all(|at| most[&at] < RATE / 10), "{most:?}");
-    lent.assert_all_delivered(8);
+    limited.world.reliability = 1.0;
+    limited.join(1..9, Duration::ZERO);
+    limited.stream(30);
+    let parents = limited.parents();
+    let peak = limited.stream(10);
+    assert_eq!(limited.parents(), parents);
+    assert!((1..=6).all(|at| peak[&at] < RATE / 10), "{peak:?}");
+    limited.assert_all_delivered(8);
 }
 
 #[test]
 fn overloaded_relay_hands_over_one_child_per_heartbeat() {
-    let mut lent = Lent::new(8, 11, |at| match at {
+    let mut limited = LimitedWorld::new(8, 11, |at| match at {
         0 => limit(2 * RATE),
         1 => limit(20 * RATE),
         2 => Lending::default(),
         _ => policy(Carry::Nothing),
     });
-    lent.join([1, 3, 4, 5, 6], Duration::from_millis(500));
-    lent.stream(6);
-    assert_eq!(lent.children(1), 4);
-    lent.world.attach(2, Role::Sink);
-    lent.stream(2);
-    let before = lent.children(1);
-    lent.lendings.get_mut(&1).unwrap().up_used = 19 * RATE;
-    lent.stream(4);
-    assert_eq!(lent.children(1), before - 1);
-    lent.stream(2);
-    assert_eq!(lent.children(1), before - 2);
-    let delivered = lent.world.delivered();
-    assert!((3..7).all(|at| delivered[&node(at)].len() + 10 >= lent.frames));
+    limited.join([1, 3, 4, 5, 6], Duration::from_millis(500));
+    limited.stream(6);
+    assert_eq!(limited.children(1), 4);
+    limited.world.attach(2, Role::Sink);
+    limited.stream(2);
+    let before = limited.children(1);
+    limited.lendings.get_mut(&1).unwrap().up_used = 19 * RATE;
+    limited.stream(4);
+    assert_eq!(limited.children(1), before - 1);
+    limited.stream(2);
+    assert_eq!(limited.children(1), before - 2);
+    let delivered = limited.world.delivered();
+    assert!((3..7).all(|at| delivered[&node(at)].len() + 10 >= limited.frames));
 }
 
 #[test]
@@ -305,45 +305,45 @@ fn stricter_policy_hands_children_over_and_a_change_back_resumes() {
         ..Lending::default()
     };
     for strict in [policy(Carry::Nothing), policy(Carry::Own), shed] {
-        let mut lent = Lent::new(16, 12, |_| Lending::default());
-        lent.join(1..16, Duration::ZERO);
-        lent.idle(20);
-        let inner = lent.world.inner_node();
-        lent.stream(1);
-        lent.lendings.insert(inner, strict.clone());
+        let mut limited = LimitedWorld::new(16, 12, |_| Lending::default());
+        limited.join(1..16, Duration::ZERO);
+        limited.idle(20);
+        let inner = limited.world.inner_node();
+        limited.stream(1);
+        limited.lendings.insert(inner, strict.clone());
         // A source always feeds its tree.
-        lent.lendings.insert(0, strict);
-        lent.stream(2);
-        assert!(lent.stream(2)[&inner] < 1_000);
-        lent.assert_all_delivered(15);
+        limited.lendings.insert(0, strict);
+        limited.stream(2);
+        assert!(limited.stream(2)[&inner] < 1_000);
+        limited.assert_all_delivered(15);
         let own = Lending {
             owners: [owner_of(&OWNER)].into(),
             ..policy(Carry::Own)
         };
-        lent.lendings = (0..16).map(|at| (at, policy(Carry::Nothing))).collect();
-        lent.lendings.insert(inner, own);
-        lent.stream(3);
-        assert!(lent.children(inner) >= 3, "the root has 12 slots");
-        lent.assert_all_delivered(15);
+        limited.lendings = (0..16).map(|at| (at, policy(Carry::Nothing))).collect();
+        limited.lendings.insert(inner, own);
+        limited.stream(3);
+        assert!(limited.children(inner) >= 3, "the root has 12 slots");
+        limited.assert_all_delivered(15);
     }
 }
 
 #[test]
 fn member_that_carries_nothing_has_one_neighbour_in_a_spanner() {
     let strict = |at| at % 2 == 0;
-    let mut lent = Lent::new(10, 13, |at| {
+    let mut limited = LimitedWorld::new(10, 13, |at| {
         policy(if strict(at) {
             Carry::Nothing
         } else {
             Carry::All
         })
     });
-    lent.world.kind = Kind::MultiSender;
-    lent.join(1..10, Duration::ZERO);
-    lent.idle(130);
+    limited.world.kind = Kind::MultiSender;
+    limited.join(1..10, Duration::ZERO);
+    limited.idle(130);
     for at in (0..10).filter(|&at| strict(at)) {
-        let overlay = lent.world.net.machine(node(at)).peer.overlay();
-        let status = overlay.status(lent.world.overlay).unwrap();
+        let overlay = limited.world.net.machine(node(at)).peer.overlay();
+        let status = overlay.status(limited.world.overlay).unwrap();
         let mesh = status.mesh.into_iter().flat_map(|mesh| mesh.edges);
         let below = status
             .children
@@ -353,45 +353,45 @@ fn member_that_carries_nothing_has_one_neighbour_in_a_spanner() {
         let neighbours: BTreeSet<_> = below.chain(status.parent).collect();
         assert_eq!(neighbours.len(), 1, "{at}");
     }
-    let most = lent.stream(3);
-    assert!((1..10).filter(|&at| strict(at)).all(|at| most[&at] < 1_000));
-    lent.assert_all_delivered(9);
+    let peak = limited.stream(3);
+    assert!((1..10).filter(|&at| strict(at)).all(|at| peak[&at] < 1_000));
+    limited.assert_all_delivered(9);
 }
 
 #[test]
 fn plans_avoid_nodes_that_refuse_or_lack_capacity() {
-    let mut lent = Lent::new(7, 14, |at| match at {
+    let mut limited = LimitedWorld::new(7, 14, |at| match at {
         1 => policy(Carry::Nothing),
         2 => limit(RATE / 10),
         5 => policy(Carry::Attached),
         _ => Lending::default(),
     });
-    lent.world.reliability = 0.999;
-    lent.join(1..5, Duration::ZERO);
+    limited.world.reliability = 0.999;
+    limited.join(1..5, Duration::ZERO);
     for mate in [5, 6] {
         let news = CellNews::Up(Contact::bare(node(mate)));
-        lent.world.site(0, Command::Cell(news));
+        limited.world.site(0, Command::Cell(news));
     }
-    let overlay = lent.world.overlay;
-    let senders = |lent: &Lent| {
-        let plan = lent.site(0).plan(overlay).expect("a plan");
+    let overlay = limited.world.overlay;
+    let senders = |limited: &LimitedWorld| {
+        let plan = limited.site(0).plan(overlay).expect("a plan");
         let links = plan.hot.iter().chain(&plan.standby);
         links
             .map(|(from, _)| from.index())
             .collect::<BTreeSet<u32>>()
     };
-    lent.stream(12);
-    assert!(senders(&lent).is_subset(&[0, 3, 4, 6].into()));
-    assert_eq!(lent.site(5).duty(overlay), None);
-    assert_eq!(lent.site(6).duty(overlay), Some(Duty::Plan));
+    limited.stream(12);
+    assert!(senders(&limited).is_subset(&[0, 3, 4, 6].into()));
+    assert_eq!(limited.site(5).duty(overlay), None);
+    assert_eq!(limited.site(6).duty(overlay), Some(Duty::Plan));
     for at in [3, 6] {
-        lent.lendings.insert(at, policy(Carry::Nothing));
+        limited.lendings.insert(at, policy(Carry::Nothing));
     }
-    lent.stream(8);
-    assert_eq!(lent.site(6).duty(overlay), None);
-    assert!(senders(&lent).is_subset(&[0, 4].into()));
-    lent.assert_all_delivered(4);
-    lent.lendings.insert(6, Lending::default());
-    lent.stream(35);
-    assert_eq!(lent.site(6).duty(overlay), Some(Duty::Plan));
+    limited.stream(8);
+    assert_eq!(limited.site(6).duty(overlay), None);
+    assert!(senders(&limited).is_subset(&[0, 4].into()));
+    limited.assert_all_delivered(4);
+    limited.lendings.insert(6, Lending::default());
+    limited.stream(35);
+    assert_eq!(limited.site(6).duty(overlay), Some(Duty::Plan));
 }

@@ -1,4 +1,5 @@
-//! Applications in which many send: everybody hears everybody, also when the first one is gone.
+//! Multi-sender applications: each member receives from all senders, even after the first one is
+//! gone.
 
 use super::*;
 
@@ -30,77 +31,85 @@ pub(super) fn send(world: &mut World, senders: &[u32], count: u32) {
             };
             world.net.command(node(at), publish);
             let result = world.net.machine(node(at)).published;
-            assert!(matches!(result, Some(Ok(_))), "{at} may not send");
+            assert!(matches!(result, Some(Ok(_))), "{at} failed to publish");
         }
         world.net.run_for(Duration::from_millis(20));
     }
     world.run(2);
 }
 
-/// How many frames of each source each node got since `events` were told.
-pub(super) fn heard(world: &World, events: usize) -> BTreeMap<(NodeId, NodeId), usize> {
-    let mut heard = BTreeMap::new();
+/// Number of frames that each node received from each source, after the first `events` events.
+pub(super) fn received(world: &World, events: usize) -> BTreeMap<(NodeId, NodeId), usize> {
+    let mut received = BTreeMap::new();
     for (_, at, event) in &world.net.events[events..] {
         if let NodeEvent::Delivery(delivery) = event {
-            *heard.entry((*at, delivery.flow.source)).or_default() += 1;
+            *received.entry((*at, delivery.flow.source)).or_default() += 1;
         }
     }
-    heard
+    received
 }
 
 #[test]
-fn everybody_hears_everybody() {
+fn all_members_receive_from_all_senders() {
     let senders = [0, 3, 8, 11];
     let mut world = world(12, &senders[1..], 21);
     send(&mut world, &senders, 100);
-    let heard = heard(&world, 0);
-    assert_eq!(heard.len(), 12 * 4);
-    for ((at, from), frames) in heard {
+    let received = received(&world, 0);
+    assert_eq!(received.len(), 12 * 4);
+    for ((at, from), frames) in received {
         assert_eq!(frames, 100, "{at:?} of {from:?}");
     }
 }
 
 #[test]
-fn the_others_go_on_when_the_first_sender_leaves_or_dies() {
+fn senders_continue_after_the_first_leaves_or_crashes() {
     let mut world = world(10, &[4, 7], 22);
     world.site(0, Command::Detach { att: 2 });
     world.run(30);
     let before = world.net.events.len();
     send(&mut world, &[4, 7], 50);
-    assert!(heard(&world, before).values().all(|&frames| frames == 50));
+    assert!(
+        received(&world, before)
+            .values()
+            .all(|&frames| frames == 50)
+    );
     world.net.crash(node(0));
     world.run(60);
     let before = world.net.events.len();
     send(&mut world, &[4, 7], 50);
-    let heard = heard(&world, before);
-    assert_eq!(heard.len(), 9 * 2, "{heard:?}");
-    assert!(heard.values().all(|&frames| frames == 50), "{heard:?}");
+    let received = received(&world, before);
+    assert_eq!(received.len(), 9 * 2, "{received:?}");
+    assert!(
+        received.values().all(|&frames| frames == 50),
+        "{received:?}"
+    );
 }
 
-/// What each of the nine others hears of two senders in the minute after the first sender died.
-fn heard_after_the_root(seed: u64) -> BTreeMap<(NodeId, NodeId), usize> {
+/// The frames that the nine other nodes receive from two senders in the minute after the first
+/// sender crashes.
+fn received_after_root_crash(seed: u64) -> BTreeMap<(NodeId, NodeId), usize> {
     let mut world = world(10, &[4, 7], seed);
     world.net.crash(node(0));
     let before = world.net.events.len();
     send(&mut world, &[4, 7], 60 * 50);
-    heard(&world, before)
+    received(&world, before)
 }
 
 #[test]
-fn the_others_are_heard_while_one_of_them_succeeds_the_dead_root() {
+fn frames_flow_while_a_sender_replaces_the_crashed_root() {
     for seed in 23..33 {
-        let heard = heard_after_the_root(seed);
-        assert_eq!(heard.len(), 9 * 2, "seed {seed}: {heard:?}");
-        // Who had no neighbour but the dead root needs a moment to find one.
-        let least = heard.values().min();
-        assert!(least >= Some(&2_750), "seed {seed}: {heard:?}");
-        let most = heard.values().max();
-        assert!(most <= Some(&3_000), "seed {seed}, twice: {heard:?}");
+        let received = received_after_root_crash(seed);
+        assert_eq!(received.len(), 9 * 2, "seed {seed}: {received:?}");
+        // A node whose only neighbour was the root needs a moment to find another.
+        let minimum = received.values().min();
+        assert!(minimum >= Some(&2_750), "seed {seed}: {received:?}");
+        let most = received.values().max();
+        assert!(most <= Some(&3_000), "seed {seed}, twice: {received:?}");
     }
 }
 
 #[test]
-fn the_root_tells_who_sends_and_who_receives() {
+fn root_reports_senders_and_receivers() {
     let world = world(6, &[3], 24);
     let mut roles = BTreeMap::new();
     for (_, at, event) in &world.net.events {

@@ -1,4 +1,4 @@
-//! Timed flows over links that lose frames: a plan gives sinks what they were promised.
+//! Timed flows over lossy links, where a plan lets sinks reach their reliability target.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use opus_core::testing::LinkFault;
 
 use super::*;
 
-/// All links lose this share of the frames, and of the probes of links.
+/// Makes all links lose this fraction of frames and link probes.
 fn lose(world: &mut World, loss: f64) {
     let mut rng = world.seed.derive("loss", 0).rng();
     world.net.set_fault(move |_, _, _, message| {
@@ -25,7 +25,7 @@ fn lose(world: &mut World, loss: f64) {
     });
 }
 
-/// 200 frames a second.
+/// Sends 200 frames per second.
 fn stream(world: &mut World, secs: u64) {
     for _ in 0..secs * 200 {
         let publish = TestCommand::Publish {
@@ -39,8 +39,8 @@ fn stream(world: &mut World, secs: u64) {
     }
 }
 
-/// What the sink at each node got since `events` were told, as a share of `sent`.
-fn shares(world: &World, events: usize, sent: usize) -> BTreeMap<NodeId, f64> {
+/// The fraction of `sent` that each sink received after the first `events` events.
+fn fractions(world: &World, events: usize, sent: usize) -> BTreeMap<NodeId, f64> {
     let mut got: BTreeMap<NodeId, usize> = BTreeMap::new();
     for (_, at, event) in &world.net.events[events..] {
         if matches!(event, NodeEvent::Delivery(_)) {
@@ -64,18 +64,18 @@ fn timed(nodes: u32, seed: u64, reliability: f64) -> World {
     world
 }
 
-fn least(shares: &BTreeMap<NodeId, f64>) -> f64 {
-    shares.values().copied().fold(1.0, f64::min)
+fn minimum(fractions: &BTreeMap<NodeId, f64>) -> f64 {
+    fractions.values().copied().fold(1.0, f64::min)
 }
 
 #[test]
-fn sinks_get_what_was_promised_over_links_that_lose() {
+fn sinks_reach_the_target_over_lossy_links() {
     let mut world = timed(7, 11, 0.999);
     lose(&mut world, 0.03);
     let before = world.net.events.len();
     stream(&mut world, 3);
-    let by_tree = shares(&world, before, 600);
-    assert!(least(&by_tree) < 0.985, "{by_tree:?}");
+    let by_tree = fractions(&world, before, 600);
+    assert!(minimum(&by_tree) < 0.985, "{by_tree:?}");
     stream(&mut world, 12);
     let root = world.net.machine(node(0)).peer.site();
     let plan = root.plan(world.overlay).expect("a plan");
@@ -83,24 +83,27 @@ fn sinks_get_what_was_promised_over_links_that_lose() {
     let before = world.net.events.len();
     stream(&mut world, 20);
     world.run(1);
-    let by_plan = shares(&world, before, 4_000);
+    let by_plan = fractions(&world, before, 4_000);
     assert_eq!(by_plan.len(), 6);
-    assert!(least(&by_plan) >= 0.997, "{by_plan:?} {plan:?}");
-    let plans = told_plans(&world, before);
-    assert!(plans.len() <= 2, "links are as they were: {plans:?}");
+    assert!(minimum(&by_plan) >= 0.997, "{by_plan:?} {plan:?}");
+    let plans = installed_plans(&world, before);
+    assert!(plans.len() <= 2, "the links are unchanged: {plans:?}");
 }
 
-/// Numbers of the plans of which nodes were told a part since `events`.
-fn told_plans(world: &World, events: usize) -> BTreeSet<u64> {
-    let told = |(_, _, event): &(Time, NodeId, NodeEvent)| match event {
+/// The epochs of the plans that nodes installed after the first `events` events.
+fn installed_plans(world: &World, events: usize) -> BTreeSet<u64> {
+    let installed = |(_, _, event): &(Time, NodeId, NodeEvent)| match event {
         NodeEvent::Relay(opus_relay::Event::Installed { epoch, .. }) => Some(*epoch),
         _ => None,
     };
-    world.net.events[events..].iter().filter_map(told).collect()
+    world.net.events[events..]
+        .iter()
+        .filter_map(installed)
+        .collect()
 }
 
 #[test]
-fn an_overlay_whose_tree_does_is_left_alone_and_a_complaint_is_heard() {
+fn tree_is_kept_until_a_sink_complains() {
     let mut world = timed(6, 12, 0.99);
     stream(&mut world, 10);
     let overlay = world.overlay;
@@ -112,9 +115,9 @@ fn an_overlay_whose_tree_does_is_left_alone_and_a_complaint_is_heard() {
     let before = world.net.events.len();
     stream(&mut world, 10);
     world.run(1);
-    let shares = shares(&world, before, 2_000);
-    assert!(least(&shares) >= 0.985, "{shares:?}");
-    // Without frames nobody is kept.
+    let fractions = fractions(&world, before, 2_000);
+    assert!(minimum(&fractions) >= 0.985, "{fractions:?}");
+    // Relay nodes are released when no frames flow.
     world.run(100);
     assert_eq!(plan(&world), None);
     for at in 0..6 {
@@ -124,7 +127,7 @@ fn an_overlay_whose_tree_does_is_left_alone_and_a_complaint_is_heard() {
 }
 
 #[test]
-fn a_sink_and_a_source_alone_are_helped_by_others() {
+fn single_sink_is_served_through_relay_nodes() {
     let mut world = World::new(7, 13);
     world.reliability = 0.999;
     world.deadline_ms = 300;
@@ -141,16 +144,16 @@ fn a_sink_and_a_source_alone_are_helped_by_others() {
     let before = world.net.events.len();
     stream(&mut world, 20);
     world.run(1);
-    let shares = shares(&world, before, 4_000);
-    assert_eq!(shares.len(), 1, "nobody else gets them");
-    assert!(least(&shares) >= 0.997, "{shares:?}");
+    let fractions = fractions(&world, before, 4_000);
+    assert_eq!(fractions.len(), 1, "no other node receives them");
+    assert!(minimum(&fractions) >= 0.997, "{fractions:?}");
     let root = world.net.machine(node(0)).peer.site();
     let plan = root.plan(world.overlay).expect("a plan");
     assert_eq!(plan.carriers, 7);
 }
 
 #[test]
-fn a_new_version_changes_the_class_of_what_is_carried() {
+fn new_spec_version_changes_the_delivery_class() {
     let mut world = World::new(6, 14);
     (world.reliability, world.deadline_ms) = (0.9, 300);
     world.start_source();
@@ -176,7 +179,10 @@ fn a_new_version_changes_the_class_of_what_is_carried() {
     let before = world.net.events.len();
     world.publish(500);
     world.run(20);
-    let shares = shares(&world, before, 500);
-    assert_eq!(shares.len(), 5);
-    assert!(shares.values().all(|&share| share >= 1.0), "{shares:?}");
+    let fractions = fractions(&world, before, 500);
+    assert_eq!(fractions.len(), 5);
+    assert!(
+        fractions.values().all(|&share| share >= 1.0),
+        "{fractions:?}"
+    );
 }

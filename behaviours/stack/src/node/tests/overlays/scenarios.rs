@@ -1,8 +1,8 @@
-//! What programs see: every frame once and in order, whatever happens to the tree.
+//! Programs receive every frame once and in order, however the tree changes.
 
 use super::*;
 
-fn everybody_gets_everything(nodes: u32) {
+fn assert_all_nodes_receive_all_frames(nodes: u32) {
     let mut world = World::settled(nodes, 1);
     let sinks = nodes as usize - 1;
     assert_eq!(world.joined().len(), sinks);
@@ -18,16 +18,16 @@ fn everybody_gets_everything(nodes: u32) {
 
 #[test]
 fn three_nodes_get_every_frame_once_and_in_order() {
-    everybody_gets_everything(3);
+    assert_all_nodes_receive_all_frames(3);
 }
 
 #[test]
 fn thirty_nodes_get_every_frame_once_and_in_order() {
-    everybody_gets_everything(30);
+    assert_all_nodes_receive_all_frames(30);
 }
 
 #[test]
-fn a_dead_inner_node_costs_the_others_no_frame() {
+fn crash_of_an_inner_node_loses_no_frame() {
     let mut world = World::settled(30, 2);
     world.publish(300);
     let dead = world.inner_node();
@@ -45,7 +45,7 @@ fn a_dead_inner_node_costs_the_others_no_frame() {
 }
 
 #[test]
-fn an_inner_node_that_detaches_hands_its_children_over() {
+fn detaching_inner_node_hands_its_children_over() {
     let mut world = World::settled(30, 3);
     world.publish(300);
     let leaver = world.inner_node();
@@ -62,7 +62,7 @@ fn an_inner_node_that_detaches_hands_its_children_over() {
 }
 
 #[test]
-fn a_late_sink_gets_every_frame_sent_since_it_joined() {
+fn late_sink_gets_every_frame_since_joining() {
     let mut world = World::new(12, 4);
     world.start_source();
     world.run(2);
@@ -85,7 +85,7 @@ fn a_late_sink_gets_every_frame_sent_since_it_joined() {
 }
 
 #[test]
-fn a_source_that_restarts_finds_its_sinks_again() {
+fn restarted_source_finds_its_sinks_again() {
     let mut world = World::settled(12, 5);
     world.publish(100);
     world.run(5);
@@ -104,7 +104,7 @@ fn a_source_that_restarts_finds_its_sinks_again() {
 }
 
 #[test]
-fn a_source_may_move_to_another_node_and_the_sinks_follow() {
+fn sinks_follow_a_source_to_another_node() {
     let mut world = World::settled(12, 6);
     world.publish(50);
     world.site(0, Command::Detach { att: 2 });
@@ -128,7 +128,7 @@ fn a_source_may_move_to_another_node_and_the_sinks_follow() {
 }
 
 #[test]
-fn sinks_outlast_a_source_that_stays_away_for_longer_than_the_drain() {
+fn sinks_survive_source_absence_beyond_the_drain_time() {
     let mut world = World::settled(8, 9);
     world.publish(20);
     world.site(0, Command::Detach { att: 2 });
@@ -151,7 +151,7 @@ fn sinks_outlast_a_source_that_stays_away_for_longer_than_the_drain() {
     let sent = world.sequences();
     assert!(
         sent.windows(2).all(|pair| pair[0] < pair[1]),
-        "no sequence goes back"
+        "sequence numbers never decrease"
     );
     for (at, got) in world.delivered() {
         assert_eq!(got, sent, "{at:?}");
@@ -159,7 +159,7 @@ fn sinks_outlast_a_source_that_stays_away_for_longer_than_the_drain() {
 }
 
 #[test]
-fn a_timed_application_delivers_in_time_and_in_order() {
+fn timed_application_delivers_in_time_and_in_order() {
     let mut world = World::new(12, 10);
     world.reliability = 0.99;
     world.start_source();
@@ -178,7 +178,7 @@ fn a_timed_application_delivers_in_time_and_in_order() {
 }
 
 #[test]
-fn an_inner_node_killed_and_restarted_resumes_without_gap_or_copy() {
+fn restarted_inner_node_resumes_without_gap_or_duplicate() {
     let mut world = World::settled(8, 11);
     world.publish(100);
     let victim = world.inner_node();
@@ -195,7 +195,7 @@ fn an_inner_node_killed_and_restarted_resumes_without_gap_or_copy() {
 }
 
 #[test]
-fn whoever_lives_gets_every_frame_while_others_come_and_go() {
+fn surviving_sinks_get_every_frame_under_churn() {
     let mut world = World::settled(16, 8);
     for round in 0..6 {
         let victim = 10 + round;
@@ -232,11 +232,11 @@ fn child_of_the_root(world: &World) -> u32 {
     let (_, children) = edges(0).expect("the root is in the overlay");
     let inner = children.iter().map(NodeId::index);
     let mut inner = inner.filter(|&at| edges(at).is_some_and(|(_, below)| !below.is_empty()));
-    inner.next().expect("a tree has depth")
+    inner.next().expect("the tree has an inner node")
 }
 
 #[test]
-fn a_silent_node_that_its_cell_misses_is_out_of_tree_and_list_in_five_seconds() {
+fn node_evicted_by_its_cell_is_removed_within_five_seconds() {
     let mut world = World::settled(30, 12);
     let silent = child_of_the_root(&world);
     world
@@ -255,7 +255,7 @@ fn a_silent_node_that_its_cell_misses_is_out_of_tree_and_list_in_five_seconds() 
 }
 
 #[test]
-fn nodes_that_only_left_the_cell_keep_their_places_and_frames() {
+fn changing_cells_keeps_tree_position_and_frames() {
     let mut world = World::settled(30, 13);
     let left = child_of_the_root(&world);
     let edges = |world: &World| {
