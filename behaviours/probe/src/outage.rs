@@ -10,10 +10,10 @@
 //! ```
 //!
 //! Probes always go in pairs, so a loss of either half counts. Frames are sent a second time only
-//! after a loss. [`SendCounts`] combines both kinds. A send counts towards the loss if the other half of
-//! its pair arrived, which rules out an outage. Pairs lost entirely, beyond the square of the loss,
-//! count as outage. This yields the formulas above without subtracting two noisy fractions, so
-//! results stay in 0..=1.
+//! after a loss. [`SendCounts`] combines both kinds. A send counts towards the loss if the other
+//! half of its pair arrived, which rules out an outage. Pairs lost entirely, beyond the square of
+//! the loss, count as outage. This yields the formulas above without subtracting two noisy
+//! fractions, so results stay in 0..=1.
 //!
 //! An outage that begins or ends between the two halves counts as a loss.
 

@@ -7,7 +7,7 @@
 //! the tree, so that all nodes can evict stable frames.
 //!
 //! This file receives, delivers and forwards frames. `repair` exchanges control frames with
-//! neighbours, `holds` handles lost children, and `source` manages the send window.
+//! neighbours, `holds` handles lost children, and `source` applies back-pressure.
 
 mod downstream;
 mod holds;

@@ -87,7 +87,7 @@ fn standby_link_takes_over_within_three_round_trips() {
                     .last()
                     .map_or(0, |last| (last + 1).saturating_sub(1_000));
                 println!(
-                    "{what}, closed: {closed}, {deadline_ms} ms: {} lost, the last after {after} ms",
+                    "{what}, closed: {closed}, {deadline_ms} ms: {} lost, last after {after} ms",
                     lost.len()
                 );
                 assert!(

@@ -511,8 +511,9 @@ jobs_max: 4,
             let reported = log.iter().filter(|line| line.contains(&mark)).count();
             let mark = format!("Refused {{ id: {id},");
             let refused = log.iter().filter(|line| line.contains(&mark)).count();
-            let right = (reported == distinct.len() && refused == 0) || (reported == 0 && refused == 1);
-            prop_assert!(right, "{id}: {reported} of {} reported, {refused} refused", distinct.len());
+            let due = distinct.len();
+            let right = (reported == due && refused == 0) || (reported == 0 && refused == 1);
+            prop_assert!(right, "{id}: {reported} of {due} reported, {refused} refused");
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::peer::PeerIndex;
 
 /// Lifetime of a report. It equals a plan's lease, and the child repeats it with each renewal.
 const LIFETIME: Duration = Duration::from_secs(60);
-/// Maximum plans per child, equal to the number that a node keeps. Overflow: the oldest is forgotten.
+/// Maximum plans per child, as many as a node keeps. Overflow: the oldest is forgotten.
 const EPOCHS_MAX: usize = 3;
 
 /// Plans that serve each child, at most `EPOCHS_MAX` per child.
