@@ -32,6 +32,12 @@
 //! The caller distributes prices ([`Event::Priced`], [`Command::Heard`]), signs leases according to
 //! the book, and computes marginal values from utility curves. See [`crate::cell`].
 //!
+//! # Structure
+//!
+//! [`Market`] dispatches to three parts: `seller` owns the book of the cell, `buyers` the bidders
+//! of the region, and `recovery` tracks new agents and merged or failed cells. All parts receive
+//! the shared `ctx`, which holds the clock, the known prices and the pending requests.
+//!
 //! # Limits
 //!
 //! - A trade displaces at most one bidder and moves one. The last ten-thousandth of the optimum may
@@ -45,36 +51,23 @@
 //!
 //! Source: Opus 2 and 3.2.
 
-mod backoff;
-mod book;
+mod buyers;
 mod calls;
-mod certify;
-mod cheapest;
 mod command;
-mod concede;
 mod config;
-mod deal;
+mod ctx;
 mod explain;
-mod give;
-mod gone;
-mod heir;
-mod holding;
 mod local;
 mod machine;
-mod mismatch;
-mod missing;
-mod redeal;
-mod renew;
-mod round;
-mod sale;
-mod send;
-mod tell;
+mod recovery;
+mod seller;
+mod tasks;
 mod view;
 pub mod wire;
 
 pub use self::{
     command::{Certificate, Command, Event, Lead, Limit, Moved, Refusal},
-    config::Config,
+    config::{BiddingConfig, Config, RequestConfig},
     explain::{Offer, Standing},
     machine::Market,
     wire::Message,

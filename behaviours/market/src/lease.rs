@@ -12,7 +12,7 @@ use opus_core::{
     packed,
 };
 
-use crate::{Money, Pair, exchange::wire::Slots};
+use crate::{Money, Pair, Slots};
 
 /// Lifetime of a lease after its last renewal, in milliseconds.
 pub const LIFE_MS: u64 = 30_000;
@@ -28,7 +28,7 @@ pub struct Lease {
     /// Increases with each new lease of the node. A renewal keeps the number.
     pub id: u64,
     /// The tenant.
-    pub pair: Pair,
+    pub bidder: Pair,
     /// Number of slots.
     pub slots: Slots,
     /// The price per slot and second at the time of signing.
@@ -42,7 +42,7 @@ pub struct Lease {
 packed!(Lease {
     node,
     id,
-    pair,
+    bidder,
     slots,
     price,
     epoch,
@@ -116,7 +116,7 @@ mod tests {
         Lease {
             node,
             id: 3,
-            pair: Pair { region, app },
+            bidder: Pair { region, app },
             slots: Slots(2),
             price: Money(1_000),
             epoch: 9,

@@ -14,8 +14,10 @@ mod id;
 pub mod lease;
 pub mod ledger;
 mod money;
+mod slots;
 
 pub use crate::{
     id::{Cell, Pair, Region},
     money::Money,
+    slots::Slots,
 };

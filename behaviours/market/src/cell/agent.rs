@@ -5,432 +5,337 @@ use std::{
     time::Duration,
 };
 
-use opus_core::{Input, Machine, NodeId, Output, OverlayId, pack::Few};
+use opus_core::{NodeId, OverlayId, pack::Few};
 
 use super::{
-    Event, Name, Trader,
     clock::CLOCK_OFF_MS,
-    member::narrow,
-    placement::{Distances, Placement, keeps_id},
-    position::Standing,
-    wire::{MemberOffer, Message, Tenants},
+    ctx::{Ctx, Timer},
+    handover::Handover,
+    placement::{Distances, Placement, Supply, keeps_id},
+    wire::{MemberOffer, Tenants, narrow},
 };
 use crate::{
     Cell, Money, Pair,
     exchange::{
-        Command, Event as Traded, Lead,
+        self, Lead, Limit, Market,
         wire::{COUNT_MAX, Slots},
     },
-    ledger::{Head, Signer},
+    ledger::{Head, Seal, Signer},
 };
 
 /// Time that a new agent waits for its members to report their leases. A member that reports later
 /// adds its slots then, and its leases continue in the meantime.
 const GATHER: Duration = Duration::from_secs(3);
+
 /// Buffered offers from nodes that are not known as members yet. Overflow: the offer is dropped,
 /// and the node repeats it within an epoch.
 const EARLY_MAX: usize = 64;
-/// Rounds after which marginal values are recomputed even without new input, because a reduced
-/// floor share is only kept for a limited time.
-const LOOK_AGAIN: u32 = 5;
-/// Delay that batches the placement of simultaneous trades.
-const SEAT: Duration = Duration::from_millis(100);
 
-impl Trader {
-    pub(super) fn on_standing(&mut self, standing: Standing) {
-        self.looked = None;
-        let before = std::mem::replace(&mut self.standing, standing);
-        let leads = self.standing.agent == Some(self.me);
-        if self.standing.agent != before.agent {
-            self.questions.clear();
-            self.offer_soon();
-        } else if let Some((_, size)) = &mut self.cell {
-            *size = self.standing.size;
-        }
-        if !leads && self.desk.is_some() {
-            self.leave_legacy(&before);
-            self.resign();
-        } else if leads && self.desk.is_none() {
-            self.desk = Some(Placement::default());
-            self.predecessor = before.agent;
-            self.timers.set(Name::Lead, self.now + GATHER);
-            self.gather();
-        } else if self.standing.mates != before.mates {
-            self.part_with(&before.mates);
-        }
-        let mates = &self.standing.mates;
-        let seated = |id: &NodeId| mates.binary_search(id).is_ok();
-        let early = std::mem::take(&mut self.early);
-        let (early, later) = early.into_iter().partition(|(id, _)| seated(id));
-        self.early = later;
-        let early: BTreeMap<NodeId, MemberOffer> = early;
-        for (from, offer) in early {
-            self.on_offer(from, &offer);
-        }
-        if self.standing.hub != before.hub {
-            self.listed.clear();
-            self.introduced.1.clear();
-            self.asked.1 = None;
-            self.idle = false;
-            self.report_cell();
-        }
-        if self.standing.posts != before.posts {
-            self.take_posts();
+/// The agent role of a cell.
+#[derive(Debug, Default)]
+pub(super) struct AgentRole {
+    /// The members and their tenants. `Some` while this node is the agent.
+    placement: Option<Placement>,
+    /// Whether the exchange runs. A new agent first collects the offers of its members.
+    is_trading: bool,
+    /// Offers from nodes that are not known as members yet.
+    early_offers: BTreeMap<NodeId, MemberOffer>,
+    /// The previous agent, which may have crashed and is not waited for.
+    predecessor: Option<NodeId>,
+    /// Kept after a merge until the successor's ID is known.
+    handover: Option<Handover>,
+    /// The price last sent to all members; zero until they have one.
+    announced_price: Money,
+    /// The supply and the limits last reported to the exchange.
+    supplied: Option<(Supply, BTreeMap<OverlayId, Limit>)>,
+}
+
+/// The effect of a member's offer.
+#[derive(Debug)]
+pub(super) enum OfferResult {
+    /// No further action is needed yet.
+    Deferred,
+    /// All members have reported, so trading can start.
+    Complete,
+    /// A new member of the trading cell brings these tenants.
+    Joined(Vec<(Pair, Slots)>),
+    /// A known member of the trading cell updated its offer.
+    Updated,
+}
+
+/// The slots and demand that left the cell with some members.
+#[derive(Debug, Default)]
+pub(super) struct Departure {
+    pub(super) slots: BTreeMap<Pair, u32>,
+    pub(super) demand: BTreeMap<u64, f64>,
+    /// Whether enough members remain to keep the cell ID.
+    pub(super) keeps_id: bool,
+}
+
+impl AgentRole {
+    /// Takes the role and starts collecting offers.
+    pub(super) fn take_role(&mut self, ctx: &mut Ctx, predecessor: Option<NodeId>) {
+        self.placement = Some(Placement::default());
+        self.predecessor = predecessor;
+        ctx.timers.set(Timer::Lead, ctx.now + GATHER);
+    }
+
+    /// Gives up the role. `handover` is set if the cell merged into another.
+    pub(super) fn resign(&mut self, ctx: &mut Ctx, handover: Option<Handover>) {
+        self.placement = None;
+        self.is_trading = false;
+        self.handover = handover;
+        self.early_offers.clear();
+        for timer in [Timer::Lead, Timer::Place, Timer::Value, Timer::Round] {
+            ctx.timers.clear(timer);
         }
     }
 
-    /// Requests an offer from each member that has not sent one. Most members send it on their own
-    /// when the agent changes, but they see no change if the agent lost its role only briefly.
-    fn gather(&mut self) {
-        let desk = self.desk.as_ref();
-        let mates = self.standing.mates.iter().copied();
-        let silent = mates.filter(|&mate| !desk.is_some_and(|desk| desk.knows(mate)));
-        for mate in silent.collect::<Vec<_>>() {
-            self.say(mate, Message::Gather);
-        }
+    pub(super) const fn take_handover(&mut self) -> Option<Handover> {
+        self.handover.take()
     }
 
-    fn resign(&mut self) {
-        self.desk = None;
-        self.leads = false;
-        self.sold.clear();
-        self.listed.clear();
-        self.vouched.clear();
-        self.introduced.1.clear();
-        self.asked = (None, None);
-        self.early.clear();
-        for name in [Name::Lead, Name::Seat, Name::Value, Name::Round] {
-            self.timers.clear(name);
-        }
-        self.order(Command::Resign);
-    }
-
-    /// Removes departed members together with their slots and their demand.
-    fn part_with(&mut self, before: &[NodeId]) {
-        let gone = before.iter();
-        let gone = gone.filter(|id| self.standing.mates.binary_search(id).is_err());
-        let gone: Vec<_> = gone.copied().collect();
-        // A member that never sent an offer may have crashed before this node became agent.
-        let desk = self.desk.as_ref();
-        let known = |ids: &[NodeId]| {
-            let known = ids
-                .iter()
-                .filter(|&&id| desk.is_some_and(|desk| desk.knows(id)));
-            known.count()
-        };
-        let (all, left) = (known(before), known(&gone));
-        let mut lost: BTreeMap<Pair, u32> = BTreeMap::new();
-        let mut users: BTreeMap<u64, f64> = BTreeMap::new();
-        for id in gone {
-            let of = self.desk.as_mut().map(|desk| desk.remove(id));
-            let (tenants, wanted) = of.unwrap_or_default();
-            for (pair, slots) in tenants {
-                *lost.entry(pair).or_default() += slots;
-            }
-            for (app, slots) in wanted {
-                *users.entry(app).or_default() += slots;
-            }
-        }
-        self.part_with_users(&users);
-        if !self.leads {
-            return;
-        }
-        let count = |mates: usize| u32::try_from(mates).unwrap_or(u32::MAX);
-        if !keeps_id(count(all - left), count(all)) {
-            // The departed members form a cell too, and may keep the old ID.
-            self.cell = None;
-            if let Some(desk) = &mut self.desk {
-                desk.invalidate_id();
-            }
-            return self.lead();
-        }
-        for (pair, slots) in lost {
-            self.order(Command::Lost { pair, slots });
-        }
-        self.supply();
-    }
-
-    pub(super) fn on_offer(&mut self, from: NodeId, offer: &MemberOffer) {
-        if self.standing.mates.binary_search(&from).is_err() {
+    pub(super) fn on_offer(&mut self, ctx: &Ctx, from: NodeId, offer: &MemberOffer) -> OfferResult {
+        if !ctx.is_member(from) {
             // The offer may arrive before the membership update.
-            if self.early.len() < EARLY_MAX || self.early.contains_key(&from) {
-                self.early.insert(from, offer.clone());
+            if self.early_offers.len() < EARLY_MAX || self.early_offers.contains_key(&from) {
+                self.early_offers.insert(from, offer.clone());
             }
-            return;
+            return OfferResult::Deferred;
         }
-        let Some(desk) = &mut self.desk else { return };
-        let new = !desk.knows(from);
-        desk.on_offer(from, offer);
-        if !self.leads {
-            let mut awaited = self.standing.mates.iter();
-            let gone = self.predecessor;
-            if awaited.all(|&mate| desk.knows(mate) || Some(mate) == gone) {
-                self.lead();
-            }
-            return;
+        let Some(placement) = &mut self.placement else {
+            return OfferResult::Deferred;
+        };
+        let is_new = !placement.knows(from);
+        placement.on_offer(from, offer);
+        if !self.is_trading {
+            let is_done =
+                |&member: &NodeId| placement.knows(member) || Some(member) == self.predecessor;
+            return if ctx.position.mates.iter().all(is_done) {
+                OfferResult::Complete
+            } else {
+                OfferResult::Deferred
+            };
         }
-        if let Some((cell, _)) = self.cell.filter(|_| new) {
-            desk.adopt(from, cell);
+        if !is_new {
+            return OfferResult::Updated;
         }
-        let tenants = desk.tenants(from);
-        self.supply();
-        if new {
-            // A member that reports late, or comes from another cell, brings its tenants.
-            for (pair, Slots(slots)) in tenants {
-                self.order(Command::Found { pair, slots });
-            }
+        if let Some(cell) = ctx.cell_id() {
+            placement.adopt(from, cell);
         }
-        // The member may also have missed the cell's ID.
-        let heard = offer.cell.map(|(cell, _)| cell);
-        if new || heard != self.cell.map(|(cell, _)| cell) {
-            self.tell_tenants(from);
-        }
-        // Computing marginal values is expensive, so frequent offers trigger it at most once per
-        // round.
-        let at = (self.now + SEAT).max(self.valued + self.config.market.round);
-        self.timers.set_earliest(Name::Value, at);
+        OfferResult::Joined(placement.tenants(from))
     }
 
-    /// Starts trading from the leases that the members reported.
-    pub(super) fn lead(&mut self) {
-        self.timers.clear(Name::Lead);
-        let (now_ms, own) = (self.clock_ms(), self.cell());
-        let (Some(desk), Some(cluster)) = (&mut self.desk, self.standing.cell) else {
-            return;
+    /// Removes the buffered offers of nodes that have become members.
+    pub(super) fn take_early_offers(&mut self, ctx: &Ctx) -> BTreeMap<NodeId, MemberOffer> {
+        let offers = std::mem::take(&mut self.early_offers).into_iter();
+        let (of_members, others) = offers.partition(|&(node, _)| ctx.is_member(node));
+        self.early_offers = others;
+        of_members
+    }
+
+    /// Removes the nodes in `before` that are no longer members.
+    pub(super) fn remove_departed(&mut self, ctx: &Ctx, before: &[NodeId]) -> Departure {
+        let mut departure = Departure::default();
+        let Some(placement) = &mut self.placement else {
+            return departure;
         };
-        let named = desk.inherited_id(own);
-        let inherits = named.is_some();
-        let cell = named.unwrap_or_else(|| fresh_name(cluster.id, now_ms));
-        let size = desk.adopt_all(cell);
-        let book: Vec<_> = desk.book().into_iter().collect();
-        // No holdings in other cells need recovery if the cell is new or has no neighbours.
-        let knows = !inherits || self.standing.hub.is_none();
-        let ours = book.iter().filter(|(pair, _)| pair.home() == cell);
-        let held = ours.map(|&(pair, slots)| (pair, cell, slots)).collect();
-        desk.settle(None);
-        self.cell = Some((cell, size));
-        self.leads = true;
-        self.looked = None;
-        // The exchange restarts without slots and without marginal values.
+        let departed = before.iter().copied().filter(|&node| !ctx.is_member(node));
+        let departed: Vec<_> = departed.collect();
+        // A member that never sent an offer may have crashed before this node became agent.
+        let known = |nodes: &[NodeId]| {
+            let known = nodes.iter().filter(|&&node| placement.knows(node));
+            u32::try_from(known.count()).unwrap_or(u32::MAX)
+        };
+        departure.keeps_id = keeps_id(known(before) - known(&departed), known(before));
+        for node in departed {
+            let (tenants, demand) = placement.remove(node);
+            for (bidder, slots) in tenants {
+                *departure.slots.entry(bidder).or_default() += slots;
+            }
+            for (app, slots) in demand {
+                *departure.demand.entry(app).or_default() += slots;
+            }
+        }
+        departure
+    }
+
+    /// Gives up the cell ID after a split. The departed members form a cell too, and may keep it.
+    pub(super) fn abandon_id(&mut self, ctx: &mut Ctx) {
+        ctx.cell = None;
+        if let Some(placement) = &mut self.placement {
+            placement.invalidate_id();
+        }
+    }
+
+    /// Chooses the cell ID and returns the exchange's initial state, from the leases that the
+    /// members reported. Returns `None` if this node is not the agent of a cell.
+    pub(super) fn start_trading(&mut self, ctx: &mut Ctx) -> Option<Lead> {
+        ctx.timers.clear(Timer::Lead);
+        let (placement, cluster) = (self.placement.as_mut()?, ctx.position.cell?);
+        let clock_ms = ctx.clock_ms();
+        let inherited = placement.inherited_id(ctx.cell_id());
+        let cell = inherited.unwrap_or_else(|| new_cell_id(cluster.id, clock_ms));
+        ctx.cell = Some((cell, placement.adopt_all(cell)));
+        placement.settle(None);
+        self.is_trading = true;
+        // The exchange restarts without slots.
         self.supplied = None;
-        for sold in self.sold.values_mut() {
-            sold.revalue();
-        }
-        self.order(Command::Lead(Lead {
+
+        let book: Vec<_> = placement.book().into_iter().collect();
+        // No holdings in other cells need recovery if the cell is new or has no neighbours.
+        let knows_holdings = inherited.is_none() || ctx.position.hub.is_none();
+        let local = book.iter().filter(|(bidder, _)| bidder.home() == cell);
+        let held = knows_holdings.then(|| {
+            local
+                .map(|&(bidder, slots)| (bidder, cell, slots))
+                .collect()
+        });
+        Some(Lead {
             cell,
-            clock_ms: self.clock_ms(),
+            clock_ms,
             book,
-            held: knows.then_some(held),
-        }));
-        self.inherit(cell);
-        // The exchange needs supply and demand before it publishes its first price.
-        self.on_round();
-        self.renew(true);
+            held,
+        })
     }
 
-    /// Updates the exchange with the prices of other cells and with local supply and demand.
-    pub(super) fn on_round(&mut self) {
-        if !self.leads {
-            return;
-        }
-        self.timers
-            .set(Name::Round, self.now + self.config.market.round);
-        // A cell counts as alive while the hub lists it.
-        let prices: Vec<_> = self.listed.values().map(|listed| listed.price).collect();
-        for price in prices {
-            self.order(Command::Heard(price));
-        }
-        self.supply();
-        self.remember();
-        let lasts = self.config.market.round * LOOK_AGAIN;
-        let known = self.looked.filter(|&at| self.now.since(at) < lasts);
-        if known.is_none() {
-            self.tell_tables();
-        }
-        self.seat(true);
-        let first = self.told_price == Money::ZERO && self.price > Money::ZERO;
-        if first || self.clock_ms() / 1_000 % 10 == 5 {
-            self.renew(first);
-        }
-    }
-
-    /// Reports changes of the supply to the exchange.
-    pub(super) fn supply(&mut self) {
-        let Some(desk) = self.desk.as_ref().filter(|_| self.leads) else {
-            return;
+    /// Returns the commands that update the exchange's limits and supply, where these changed.
+    pub(super) fn supply_changes(&mut self, ctx: &Ctx) -> [Option<exchange::Command>; 2] {
+        let Some(placement) = self.trading_placement() else {
+            return [None, None];
         };
-        let supply = desk.supply(self.price);
-        let limits = desk.limits(self.apps.keys());
-        let known = self.supplied.replace((supply, limits.clone()));
-        let (known, known_limits) = known.unzip();
-        if known_limits.unwrap_or_default() != limits {
-            self.order(Command::Limits(limits));
-        }
-        if known != Some(supply) {
-            self.order(Command::Slots {
-                slots: supply.slots.min(COUNT_MAX),
-                reserve: supply.reserve,
-            });
-        }
+        let supply = placement.supply(ctx.price);
+        let limits = placement.limits(ctx.apps.keys());
+        let (known, known_limits) = self.supplied.replace((supply, limits.clone())).unzip();
+        let limits_changed = known_limits.unwrap_or_default() != limits;
+        let slots = exchange::Command::Slots {
+            slots: supply.slots.min(COUNT_MAX),
+            reserve: supply.reserve,
+        };
+        [
+            limits_changed.then_some(exchange::Command::Limits(limits)),
+            (known != Some(supply)).then_some(slots),
+        ]
     }
 
-    pub(super) fn seat_soon(&mut self) {
-        if self.leads {
-            self.timers.set_earliest(Name::Seat, self.now + SEAT);
-        }
-    }
-
-    /// Places the tenants on nodes and notifies the affected members. With `follow_demand`, slots
-    /// may also move closer to their users.
-    pub(super) fn seat(&mut self, follow_demand: bool) {
-        let (home, apps) = (self.cell(), &self.apps);
+    /// Places the holders in the exchange's book on nodes. With `follow_demand`, slots may also
+    /// move closer to their users.
+    ///
+    /// Returns the members whose tenants changed, and the slots that fit on no node.
+    pub(super) fn place(
+        &mut self,
+        ctx: &Ctx,
+        exchange: &Market,
+        follow_demand: bool,
+    ) -> (BTreeSet<NodeId>, Vec<(Pair, u32)>) {
+        let (mut changed, mut lost) = (BTreeSet::new(), Vec::new());
+        let Some(placement) = self.placement.as_mut().filter(|_| self.is_trading) else {
+            return (changed, lost);
+        };
         let cost = |app| {
-            apps.get(&OverlayId(app))
+            ctx.apps
+                .get(&OverlayId(app))
                 .map_or(0.0, |terms| narrow(terms.delay_cost))
         };
-        let distances = Distances { home, cost: &cost };
-        let Some(desk) = self.desk.as_mut().filter(|_| self.leads) else {
-            return;
+        let distances = Distances {
+            home: ctx.cell_id(),
+            cost: &cost,
         };
-        let version = self.market.book_changes();
-        let (mut changed, mut lost) = (BTreeSet::new(), Vec::new());
-        if !desk.is_settled(version) {
-            let book = self.market.book().collect();
-            changed = desk.place(&book, distances);
-            lost = desk.unplaced(&book);
-            desk.settle(lost.is_empty().then_some(version));
+        let version = exchange.book_changes();
+        if !placement.is_settled(version) {
+            let book = exchange.book().collect();
+            changed = placement.place(&book, distances);
+            lost = placement.unplaced(&book);
+            placement.settle(lost.is_empty().then_some(version));
         }
         if follow_demand {
-            changed.extend(desk.follow_demand(distances));
+            changed.extend(placement.follow_demand(distances));
         }
-        for node in changed {
-            self.tell_tenants(node);
-        }
-        // A slot that fits on no node is lost. Its region is notified and buys another.
-        for (pair, slots) in lost {
-            self.order(Command::Lost { pair, slots });
-        }
+        (changed, lost)
     }
 
-    /// Seals a member's ledger for an epoch, provided that the epoch has just ended by the agent's
-    /// clock.
-    pub(super) fn on_close(&mut self, from: NodeId, epoch: u64, head: Head) {
-        let seated = self.standing.mates.binary_search(&from).is_ok();
-        // Without this tolerance, a member whose clock is slightly ahead would always be too early.
-        let soon = self.clock_ms().saturating_add(CLOCK_OFF_MS) / self.epoch_ms() + 1;
-        let ended = [self.epoch(), soon].contains(&epoch.saturating_add(1));
-        if let Some(secret) = &self.config.secret
-            && self.leads
-            && seated
-            && ended
-        {
-            let signer = Signer::new(secret, &self.config.network);
-            let seal = signer.seal(&from, epoch, head);
-            self.say(from, Message::Sealed(Box::new(seal)));
-        }
-    }
-
-    /// Renews leases by sending each member its tenants again, once per epoch. Members without
-    /// tenants receive the price once per minute, or now if `all` is set.
-    fn renew(&mut self, all: bool) {
-        self.gather();
-        let all = all || self.epoch().is_multiple_of(6);
+    /// Returns the members that get their assignment again in this epoch, which renews their
+    /// leases. Members without tenants receive the price once per minute, or now if `all` is set.
+    pub(super) fn renewals(&mut self, ctx: &mut Ctx, all: bool) -> Vec<NodeId> {
+        let all = all || ctx.epoch().is_multiple_of(6);
         if all {
-            self.told_price = self.price;
+            self.announced_price = ctx.price;
         }
-        let Some(desk) = &mut self.desk else { return };
-        if let Some((cell, size)) = &mut self.cell {
-            *size = desk.adopt_all(*cell);
+        let Some(placement) = &mut self.placement else {
+            return Vec::new();
+        };
+        if let Some((cell, size)) = &mut ctx.cell {
+            *size = placement.adopt_all(*cell);
         }
-        let nodes = desk.nodes();
-        let nodes: Vec<_> = nodes
-            .filter(|&node| all || !desk.tenants(node).is_empty())
-            .collect();
-        for node in nodes {
-            self.tell_tenants(node);
-        }
+        placement
+            .nodes()
+            .filter(|&node| all || !placement.tenants(node).is_empty())
+            .collect()
     }
 
-    fn tell_tenants(&mut self, node: NodeId) {
-        let (Some(desk), Some((cell, size))) = (&self.desk, self.cell) else {
-            return;
-        };
-        let tenants = Tenants {
+    /// The current assignment of a member's slots.
+    pub(super) fn assignment(&self, ctx: &Ctx, node: NodeId) -> Option<Tenants> {
+        let (placement, (cell, size)) = (self.placement.as_ref()?, ctx.cell?);
+        Some(Tenants {
             cell,
             size,
-            free: Slots(desk.free()),
-            price: self.price,
-            assigned: Few(desk.tenants(node)),
-            verdict: self.verdict,
-            clock_ms: self.clock_ms(),
+            free: Slots(placement.free()),
+            price: ctx.price,
+            assigned: Few(placement.tenants(node)),
+            verdict: ctx.gap,
+            clock_ms: ctx.clock_ms(),
+        })
+    }
+
+    /// Seals a member's ledger for an epoch, provided that it has just ended by the agent's clock.
+    pub(super) fn seal(&self, ctx: &Ctx, member: NodeId, epoch: u64, head: Head) -> Option<Seal> {
+        // Without this tolerance, a member whose clock is slightly ahead would always be too early.
+        let soon = ctx.clock_ms().saturating_add(CLOCK_OFF_MS) / ctx.epoch_ms() + 1;
+        let has_ended = [ctx.epoch(), soon].contains(&epoch.saturating_add(1));
+        let secret = ctx.config.secret.as_ref()?;
+        (self.is_trading && ctx.is_member(member) && has_ended)
+            .then(|| Signer::new(secret, &ctx.config.network).seal(&member, epoch, head))
+    }
+
+    /// The members that have not sent an offer.
+    pub(super) fn silent_members(&self, ctx: &Ctx) -> Vec<NodeId> {
+        let is_known = |node| {
+            self.placement()
+                .is_some_and(|placement| placement.knows(node))
         };
-        self.say(node, Message::Tenants(Box::new(tenants)));
+        ctx.position
+            .mates
+            .iter()
+            .copied()
+            .filter(|&node| !is_known(node))
+            .collect()
     }
 
-    pub(super) fn order(&mut self, command: Command) {
-        self.trade(Input::Command(command));
+    /// Returns whether the cell has a price but the members have not received any yet.
+    pub(super) fn has_first_price(&self, ctx: &Ctx) -> bool {
+        self.announced_price == Money::ZERO && ctx.price > Money::ZERO
     }
 
-    pub(super) fn trade(&mut self, input: Input<Command, crate::exchange::Message>) {
-        let heard = matches!(input, Input::Received { .. });
-        self.market.handle(self.now, input);
-        self.carry();
-        if heard {
-            self.seat_soon();
-        }
+    pub(super) const fn has_role(&self) -> bool {
+        self.placement.is_some()
     }
 
-    /// Forwards the outputs of the exchange.
-    pub(super) fn carry(&mut self) {
-        while let Some(output) = self.market.poll_output() {
-            match output {
-                Output::Event(event) => self.on_traded(&event),
-                Output::Send { to, message, lane } => {
-                    self.introduce(to);
-                    let message = Message::Trade(message);
-                    self.outputs.push_back(Output::Send { to, message, lane });
-                }
-                Output::Dial(peer) => self.outputs.push_back(Output::Dial(peer)),
-                Output::Release(peer) => self.outputs.push_back(Output::Release(peer)),
-                Output::Penalise(peer, offence) => {
-                    self.outputs.push_back(Output::Penalise(peer, offence));
-                }
-            }
-        }
+    pub(super) const fn is_trading(&self) -> bool {
+        self.is_trading
     }
 
-    fn on_traded(&mut self, event: &Traded) {
-        match event {
-            Traded::Priced(price) => {
-                let ask = price.quote.asks.last();
-                if ask <= Money::MOST {
-                    self.price = ask;
-                }
-                self.asked.0 = Some(*price);
-                self.report_cell();
-            }
-            Traded::Moved(_) | Traded::Traded { .. } => self.seat_soon(),
-            Traded::Mended { .. } => {
-                // The slots may be in a cell that has no delay cost yet.
-                self.looked = None;
-                self.seat_soon();
-            }
-            Traded::Certified(certificate) => self.on_certified(certificate),
-            &Traded::Unserved { pair, cell } => self.on_unserved(pair.app, cell),
-            Traded::Silent(cell) => {
-                self.tell(Event::Told(format!("{cell:?} stopped responding")));
-            }
-            Traded::Refused { id, reason } => {
-                self.tell(Event::Told(format!(
-                    "the exchange rejected the command for {id:x}: {reason}"
-                )));
-            }
-        }
+    pub(super) const fn placement(&self) -> Option<&Placement> {
+        self.placement.as_ref()
+    }
+
+    /// The placement, once trading has started.
+    pub(super) fn trading_placement(&self) -> Option<&Placement> {
+        self.placement().filter(|_| self.is_trading)
     }
 }
 
 /// Returns a cell ID that is unique with high probability. The cluster ID alone could repeat.
-fn fresh_name(cluster: u64, now_ms: u64) -> Cell {
+fn new_cell_id(cluster: u64, now_ms: u64) -> Cell {
     let salt = now_ms.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     Cell(cluster ^ salt)
 }

@@ -9,18 +9,75 @@
 //!
 //! Source: Opus 2, on an application's willingness to pay.
 
-use std::collections::BTreeMap;
-
 use opus_core::OverlayId;
 use opus_model::money::value;
 
 use super::{
-    Trader,
-    member::narrow,
+    ctx::Ctx,
+    hub::total_spending,
+    prices::PriceList,
     terms::{SLACK, whole},
-    wire::{DEMANDS_MAX, Spent},
+    wire::{DEMANDS_MAX, Spent, narrow},
 };
-use crate::{Money, exchange::wire::Slots};
+use crate::{
+    Money,
+    exchange::{Market, wire::Slots},
+};
+
+/// The budget of `app` per second, if it has one.
+pub(super) fn budget_of(ctx: &Ctx, app: OverlayId) -> Option<f64> {
+    ctx.apps.get(&app)?.budget
+}
+
+/// Returns the cost of this region's slots for each application with a budget.
+///
+/// A `demanded` application without slots reports the price of one slot. Otherwise a budget below
+/// the price would be forgotten as soon as all slots are released.
+pub(super) fn region_spending(
+    ctx: &Ctx,
+    exchange: &Market,
+    prices: &PriceList,
+    demanded: impl Iterator<Item = OverlayId>,
+) -> Vec<Spent> {
+    let has_budget = |app| budget_of(ctx, app).is_some();
+    let held = exchange
+        .held()
+        .filter(|(bidder, ..)| has_budget(bidder.app));
+    let mut spent = total_spending(held.map(|(bidder, cell, slots)| {
+        let ask = prices
+            .get(cell)
+            .map(|listed| listed.price.quote.asks.last());
+        let price = ask.filter(|&ask| ask <= Money::MOST).unwrap_or(ctx.price);
+        let cost = value(price.0.into()) * f64::from(slots);
+        Spent {
+            app: bidder.app.0,
+            slots: narrow(slots.into()),
+            cost: narrow(cost),
+        }
+    }));
+    for app in demanded.filter(|&app| has_budget(app)) {
+        if spent.len() < DEMANDS_MAX && spent.iter().all(|spent| spent.app != app.0) {
+            spent.push(Spent::of_one(app.0, ctx.price));
+        }
+    }
+    spent
+}
+
+/// Returns the number of slots that each budget pays for at current prices. `before` is the result
+/// of the previous epoch.
+pub(super) fn budget_ceilings(
+    ctx: &Ctx,
+    spent: &[Spent],
+    before: &[(u64, Slots)],
+) -> Vec<(u64, Slots)> {
+    let ceilings = spent.iter().filter_map(|spent| {
+        let budget = budget_of(ctx, OverlayId(spent.app))?;
+        let before = before.iter().find(|(app, _)| *app == spent.app);
+        let slots = affordable_slots(budget, spent, before.map(|(_, slots)| slots.0))?;
+        Some((spent.app, Slots(slots)))
+    });
+    ceilings.collect()
+}
 
 /// Returns the number of slots that `budget` per second pays for at the average price in `spent`.
 ///
@@ -33,79 +90,6 @@ pub(super) fn affordable_slots(budget: f64, spent: &Spent, before: Option<u32>) 
     let slots = u32::try_from(slots).unwrap_or(u32::MAX);
     let rises = before.filter(|&before| before < slots);
     Some(rises.map_or(slots, |before| before + (slots - before).div_ceil(2)))
-}
-
-/// Sums by application, most expensive first, truncated to fit a message.
-pub(super) fn total_spending(all: impl Iterator<Item = Spent>) -> Vec<Spent> {
-    let mut sums: BTreeMap<u64, Spent> = BTreeMap::new();
-    for Spent { app, slots, cost } in all {
-        let sum = sums.entry(app).or_default();
-        *sum = Spent {
-            app,
-            slots: sum.slots + slots,
-            cost: sum.cost + cost,
-        };
-    }
-    let mut sums: Vec<_> = sums.into_values().collect();
-    sums.sort_by(|one, other| other.cost.total_cmp(&one.cost));
-    sums.truncate(DEMANDS_MAX);
-    sums
-}
-
-impl Trader {
-    fn budget_of(&self, app: OverlayId) -> Option<f64> {
-        self.apps.get(&app)?.budget
-    }
-
-    /// Updates the budget ceilings. An application that is not listed keeps its ceiling: it did not
-    /// fit into the message, or has no demand at the moment.
-    pub(super) fn on_fits(&mut self, affordable: &[(u64, Slots)]) {
-        let mut known = std::mem::take(&mut self.affordable);
-        known.retain(|&app, _| self.budget_of(OverlayId(app)).is_some());
-        known.extend(affordable.iter().copied());
-        self.affordable = known;
-    }
-
-    /// Returns the cost of this region's slots for each application with a budget.
-    ///
-    /// An application without slots reports the price of one slot. Otherwise a budget below the
-    /// price would be forgotten as soon as all slots are released.
-    pub(super) fn spent(&self) -> Vec<Spent> {
-        let held = self.market.held();
-        let held = held.filter(|(pair, ..)| self.budget_of(pair.app).is_some());
-        let spent = held.map(|(pair, cell, slots)| {
-            let listed = self.listed.get(&cell);
-            let ask = listed.map(|listed| listed.price.quote.asks.last());
-            let price = ask.filter(|&ask| ask <= Money::MOST).unwrap_or(self.price);
-            let cost = value(price.0.into()) * f64::from(slots);
-            Spent {
-                app: pair.app.0,
-                slots: narrow(slots.into()),
-                cost: narrow(cost),
-            }
-        });
-        let mut spent = total_spending(spent);
-        let wanted = self.sold.iter().filter(|(_, sold)| sold.demand() > 0.0);
-        for (app, _) in wanted {
-            let limited = self.budget_of(*app).is_some();
-            if limited && spent.len() < DEMANDS_MAX && spent.iter().all(|spent| spent.app != app.0)
-            {
-                spent.push(Spent::of_one(app.0, self.price));
-            }
-        }
-        spent
-    }
-
-    /// Returns the number of slots that each budget pays for at current prices.
-    pub(super) fn fitting(&self, spent: &[Spent], before: &[(u64, Slots)]) -> Vec<(u64, Slots)> {
-        let fit = spent.iter().filter_map(|spent| {
-            let budget = self.budget_of(OverlayId(spent.app))?;
-            let before = before.iter().find(|(app, _)| *app == spent.app);
-            let slots = affordable_slots(budget, spent, before.map(|(_, slots)| slots.0))?;
-            Some((spent.app, Slots(slots)))
-        });
-        fit.collect()
-    }
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! The agent at the top of the hierarchy follows its system's clock. All others follow the agent
 //! above them, whatever their own clocks show.
 
-use super::{Name, Trader};
+use opus_core::Time;
 
 /// Tolerance within which two clocks count as equal.
 pub(super) const CLOCK_OFF_MS: u64 = 500;
@@ -12,88 +12,79 @@ pub(super) const CLOCK_OFF_MS: u64 = 500;
 /// battery start in 1970.
 const SET_MS: u64 = 1_767_225_600_000;
 
-impl Trader {
-    /// The shared clock, which defines rounds and epochs.
-    pub(super) fn clock_ms(&self) -> u64 {
-        self.system_ms().saturating_add_signed(self.ahead_ms)
-    }
+/// This node's system clock and its offset from the shared clock.
+#[derive(Debug)]
+pub(super) struct SharedClock {
+    /// The system clock at [`Time::ZERO`], in milliseconds.
+    start_ms: u64,
+    /// The shared clock minus the system clock, in milliseconds.
+    ahead_ms: i64,
+    /// Whether `ahead_ms` was confirmed since the last correction of the system clock.
+    confirmed: bool,
+}
 
-    /// Milliseconds by which the shared clock is ahead of the system's. `None` after a correction
-    /// or suspend, until the agent above reports the time again.
-    pub fn ahead_ms(&self) -> Option<i64> {
-        self.clock_known.map(|_| self.ahead_ms)
-    }
-
-    fn system_ms(&self) -> u64 {
-        let ms = self.now.as_micros() / 1_000;
-        self.config.clock_ms.saturating_add(ms)
-    }
-
-    /// Applies a correction of the system clock. `clock_ms` is its new value at time zero.
-    pub(super) fn on_clock(&mut self, clock_ms: u64) {
-        let shared = self.clock_ms();
-        self.config.clock_ms = clock_ms;
-        self.ahead_ms = difference(shared, self.system_ms());
-        // The agent above corrects the shared clock, if necessary.
-        self.clock_known = None;
-        if !self.is_led() {
-            self.set_clock(self.system_ms());
+impl SharedClock {
+    pub(super) const fn new(start_ms: u64) -> Self {
+        Self {
+            start_ms,
+            ahead_ms: 0,
+            confirmed: false,
         }
-        self.number_leases();
     }
 
-    /// Whether this node receives the time from an agent above it.
-    fn is_led(&self) -> bool {
-        let posts = self.standing.posts.iter().map(|post| post.hub);
-        let above = [self.standing.agent, self.standing.hub];
-        let mut above = above.into_iter().chain(posts).flatten();
-        above.any(|agent| agent != self.me)
+    /// Applies a correction of the system clock, whose value at time zero is now `start_ms`. The
+    /// shared clock keeps its value until the agent above corrects it.
+    pub(super) fn correct_system(&mut self, now: Time, start_ms: u64) {
+        let shared = self.shared_ms(now);
+        self.start_ms = start_ms;
+        self.ahead_ms = difference(shared, self.system_ms(now));
+        self.confirmed = false;
     }
 
-    /// Follows the clock of the agent above, so that all nodes agree. The delay of its message is
-    /// within [`CLOCK_OFF_MS`]. A clock that was never set is ignored, because ledgers accept no
-    /// charges for the past.
-    pub(super) fn set_clock(&mut self, reported_ms: u64) {
-        let ours = self.clock_ms();
-        if reported_ms < SET_MS && ours >= SET_MS {
-            return;
+    /// Follows the clock of the agent above and returns whether the shared clock jumped.
+    ///
+    /// The delay of the agent's message is within [`CLOCK_OFF_MS`]. A clock that was never set is
+    /// ignored, because ledgers accept no charges for the past.
+    pub(super) fn follow(&mut self, now: Time, reported_ms: u64) -> bool {
+        let current_ms = self.shared_ms(now);
+        if reported_ms < SET_MS && current_ms >= SET_MS {
+            return false;
         }
-        self.clock_known = Some(self.now);
-        let off = difference(reported_ms, ours);
+        self.confirmed = true;
+        let off = difference(reported_ms, current_ms);
         if off.unsigned_abs() <= CLOCK_OFF_MS {
-            return;
+            return false;
         }
         self.ahead_ms = self.ahead_ms.saturating_add(off);
-        self.number_leases();
-        if self.leads {
-            // Rounds that were counted by the wrong clock mean nothing: we begin with the leases.
-            self.lead();
-        }
-        if self.timers.get(Name::Bill).is_some() {
-            self.bill_next();
-        }
+        true
     }
 
-    /// Keeps lease numbers increasing across restarts by deriving them from the time.
-    fn number_leases(&mut self) {
-        let system = self.system_ms();
-        let now = if system < SET_MS {
-            self.clock_ms()
+    #[cfg(test)]
+    pub(super) const fn set_ahead(&mut self, ahead_ms: i64) {
+        self.ahead_ms = ahead_ms;
+    }
+
+    /// The shared clock minus the system clock, if it is confirmed.
+    pub(super) fn ahead_ms(&self) -> Option<i64> {
+        self.confirmed.then_some(self.ahead_ms)
+    }
+
+    pub(super) fn shared_ms(&self, now: Time) -> u64 {
+        self.system_ms(now).saturating_add_signed(self.ahead_ms)
+    }
+
+    pub(super) fn system_ms(&self, now: Time) -> u64 {
+        self.start_ms.saturating_add(now.as_micros() / 1_000)
+    }
+
+    /// The system clock, or the shared clock if the system clock was never set.
+    pub(super) fn best_known_ms(&self, now: Time) -> u64 {
+        let system = self.system_ms(now);
+        if system < SET_MS {
+            self.shared_ms(now)
         } else {
             system
-        };
-        self.host.number_above(now);
-    }
-
-    pub(super) fn epoch_ms(&self) -> u64 {
-        let rounds = u32::try_from(self.config.market.epoch_rounds).unwrap_or(u32::MAX);
-        let epoch = self.config.market.round.saturating_mul(rounds);
-        u64::try_from(epoch.as_millis()).unwrap_or(u64::MAX).max(1)
-    }
-
-    /// The number of the current epoch, counted from 1 as in the exchange.
-    pub(super) fn epoch(&self) -> u64 {
-        self.clock_ms() / self.epoch_ms() + 1
+        }
     }
 }
 

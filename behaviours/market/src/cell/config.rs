@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::Money;
+use crate::{Money, exchange::RequestConfig};
 
 /// Settings and limits of a [`Trader`](super::Trader).
 #[derive(Clone, Debug)]
@@ -44,10 +44,13 @@ impl Default for Config {
                 silent_rounds: 15,
                 // By then the silent cell has written off its remote slots too.
                 lapse_rounds: 15,
-                // Connections are reliable, so retransmission only serves agents that do not know
-                // this cell yet. With a shorter interval, distant agents would receive each request
-                // twice.
-                resend: Duration::from_millis(400),
+                requests: RequestConfig {
+                    // Connections are reliable, so retransmission only serves agents that do not
+                    // know this cell yet. With a shorter interval, distant agents would receive
+                    // each request twice.
+                    resend: Duration::from_millis(400),
+                    ..RequestConfig::default()
+                },
                 ..crate::exchange::Config::default()
             },
             apps_max: 1_024,

@@ -11,7 +11,6 @@ use opus_core::{NodeId, pack::Few};
 use opus_model::Place;
 
 use super::{
-    budget::total_spending,
     replicas::{Candidate, Outages},
     sample::{Recipient, choose},
     wire::{
@@ -28,9 +27,9 @@ mod tests;
 /// traded with.
 const LISTED_MAX: usize = 128;
 /// Remote cells sent to the agent of a cell.
-const FAR_MAX: usize = 24;
+const REMOTE_MAX: usize = 24;
 /// Remote cells sent to a child hub, which draws a different sample for each of its own children.
-const FAR_OF_HUB_MAX: usize = 64;
+const REMOTE_OF_HUB_MAX: usize = 64;
 
 /// The state of one cluster above level 1 that this node is the agent of.
 #[derive(Debug, Default)]
@@ -376,14 +375,14 @@ impl Hub {
         let knows = |cell| child.sent.contains_key(&cell);
         let recipient = Recipient { id, place };
         let mut selected = Vec::new();
-        let far = if self.level == 2 {
+        let remote = if self.level == 2 {
             selected.extend(others.map(|listed| Selected { listed, near: true }));
-            choose(self.remote.values(), recipient, knows, FAR_MAX)
+            choose(self.remote.values(), recipient, knows, REMOTE_MAX)
         } else {
             let all = others.chain(self.remote.values());
-            choose(all, recipient, knows, FAR_OF_HUB_MAX)
+            choose(all, recipient, knows, REMOTE_OF_HUB_MAX)
         };
-        selected.extend(far.into_iter().map(|listed| Selected {
+        selected.extend(remote.into_iter().map(|listed| Selected {
             listed,
             near: false,
         }));
@@ -399,7 +398,8 @@ struct Selected<'a> {
 }
 
 impl Child {
-    /// Returns the new or changed cells in `selected` and the removed cells, and marks both as sent.
+    /// Returns the new or changed cells in `selected` and the removed cells, and marks both as
+    /// sent.
     fn diff(&mut self, selected: &[Selected<'_>]) -> (Vec<Listed>, Vec<Cell>) {
         if !self.synced {
             self.sent.clear();
@@ -452,11 +452,11 @@ fn cheapest<'a>(cells: impl Iterator<Item = &'a Listed>, max: usize) -> Vec<List
     cells.sort_by_key(|listed| (listed.price.quote.asks.last(), listed.price.cell));
     cells.dedup_by_key(|listed| listed.price.cell);
     let cheapest = cells.into_iter().take(max);
-    let far = cheapest.map(|listed| Listed {
+    let remote = cheapest.map(|listed| Listed {
         near: false,
         ..listed.clone()
     });
-    far.collect()
+    remote.collect()
 }
 
 /// Returns the demand ranges of a cluster that covers the whole network.
@@ -480,6 +480,23 @@ pub(super) fn total_demand(all: impl Iterator<Item = Demand>) -> Vec<Demand> {
         .map(|(app, slots)| Demand { app, slots })
         .collect();
     sums.sort_by(|one, other| other.slots.total_cmp(&one.slots));
+    sums.truncate(DEMANDS_MAX);
+    sums
+}
+
+/// Sums by application, most expensive first, truncated to fit a message.
+pub(super) fn total_spending(all: impl Iterator<Item = Spent>) -> Vec<Spent> {
+    let mut sums: BTreeMap<u64, Spent> = BTreeMap::new();
+    for Spent { app, slots, cost } in all {
+        let sum = sums.entry(app).or_default();
+        *sum = Spent {
+            app,
+            slots: sum.slots + slots,
+            cost: sum.cost + cost,
+        };
+    }
+    let mut sums: Vec<_> = sums.into_values().collect();
+    sums.sort_by(|one, other| other.cost.total_cmp(&one.cost));
     sums.truncate(DEMANDS_MAX);
     sums
 }

@@ -69,7 +69,7 @@ struct Tenant {
 /// A change to a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LeaseChange {
-    pub(super) pair: Pair,
+    pub(super) bidder: Pair,
     pub(super) lease: u64,
     pub(super) slots: u32,
     pub(super) price: Money,
@@ -95,7 +95,7 @@ impl Tenant {
 
     /// Adds slots to the lease, which is then signed again. `last` is the latest lease number of
     /// the node.
-    fn gain(&mut self, now: Time, pair: Pair, slots: u32, last: &mut u64) -> LeaseChange {
+    fn gain(&mut self, now: Time, bidder: Pair, slots: u32, last: &mut u64) -> LeaseChange {
         self.signed = now;
         self.count(now);
         if self.lease == 0 {
@@ -105,7 +105,7 @@ impl Tenant {
         }
         self.slots += slots;
         self.slots_peak = self.slots_peak.max(self.slots);
-        self.change(pair, self.slots, ChangeKind::Holds)
+        self.change(bidder, self.slots, ChangeKind::Holds)
     }
 
     fn count(&mut self, now: Time) {
@@ -150,13 +150,13 @@ impl LeaseTable {
     /// The tenants and their slots, excluding slots under notice.
     pub(super) fn tenants(&self) -> impl Iterator<Item = (Pair, Slots)> {
         let tenants = self.tenants.iter().filter(|(_, tenant)| tenant.slots > 0);
-        tenants.map(|(&pair, tenant)| (pair, Slots(tenant.slots)))
+        tenants.map(|(&bidder, tenant)| (bidder, Slots(tenant.slots)))
     }
 
     /// The tenants and their slots, including slots under notice.
     pub(super) fn running(&self) -> impl Iterator<Item = (Pair, u32)> {
         let tenants = self.tenants.iter();
-        tenants.map(|(&pair, tenant)| (pair, tenant.slots + tenant.leaving()))
+        tenants.map(|(&bidder, tenant)| (bidder, tenant.slots + tenant.leaving()))
     }
 
     /// Applies the agent's assignment. Tenants that are not listed lose their slots.
@@ -164,8 +164,8 @@ impl LeaseTable {
         for tenant in self.tenants.values_mut() {
             tenant.wanted = 0;
         }
-        for &(pair, Slots(slots)) in tenants.iter().take(TENANTS_MAX) {
-            let tenant = self.tenants.entry(pair).or_default();
+        for &(bidder, Slots(slots)) in tenants.iter().take(TENANTS_MAX) {
+            let tenant = self.tenants.entry(bidder).or_default();
             tenant.wanted = slots;
             tenant.price = price;
             tenant.renewed = now;
@@ -181,8 +181,8 @@ impl LeaseTable {
 
     /// Unassigns the slots of barred applications, overriding the agent.
     pub(super) fn dismiss(&mut self, is_barred: impl Fn(OverlayId) -> bool) {
-        for (pair, tenant) in &mut self.tenants {
-            if is_barred(pair.app) {
+        for (bidder, tenant) in &mut self.tenants {
+            if is_barred(bidder.app) {
                 tenant.wanted = 0;
             }
         }
@@ -195,7 +195,7 @@ impl LeaseTable {
         notice: impl Fn(OverlayId) -> Duration,
     ) -> Vec<LeaseChange> {
         let mut changes = self.transfer_between_regions(now);
-        for (&pair, tenant) in &mut self.tenants {
+        for (&bidder, tenant) in &mut self.tenants {
             tenant.notices.retain(|(_, end)| *end > now);
             let lapsed = now.since(tenant.renewed) >= Duration::from_millis(LIFE_MS);
             if lapsed {
@@ -204,7 +204,7 @@ impl LeaseTable {
             if tenant.slots > tenant.wanted {
                 tenant.count(now);
                 let lost = tenant.slots - tenant.wanted;
-                let notice = notice(pair.app);
+                let notice = notice(bidder.app);
                 tenant.slots = tenant.wanted;
                 if !notice.is_zero() {
                     tenant.give_notice(lost, now + notice);
@@ -214,11 +214,11 @@ impl LeaseTable {
                 } else {
                     ChangeKind::Notice(notice)
                 };
-                changes.push(tenant.change(pair, lost, change));
+                changes.push(tenant.change(bidder, lost, change));
             }
         }
         let mut free = self.slots.saturating_sub(self.taken());
-        for (&pair, tenant) in &mut self.tenants {
+        for (&bidder, tenant) in &mut self.tenants {
             let more = tenant.wanted.saturating_sub(tenant.slots);
             // Withdraw notices first, so that the tenant's programs keep running.
             let kept = tenant.withdraw_notices(more);
@@ -230,14 +230,14 @@ impl LeaseTable {
             if kept + new == 0 && !again {
                 continue;
             }
-            changes.push(tenant.gain(now, pair, kept + new, &mut self.last));
+            changes.push(tenant.gain(now, bidder, kept + new, &mut self.last));
         }
         let over = self.tenants.iter().filter(|(_, tenant)| tenant.is_over());
-        for pair in over.map(|(pair, _)| *pair).collect::<Vec<_>>() {
-            if let Some(mut tenant) = self.tenants.remove(&pair).filter(|it| it.lease > 0) {
-                changes.push(tenant.change(pair, 0, ChangeKind::Ended));
+        for bidder in over.map(|(bidder, _)| *bidder).collect::<Vec<_>>() {
+            if let Some(mut tenant) = self.tenants.remove(&bidder).filter(|it| it.lease > 0) {
+                changes.push(tenant.change(bidder, 0, ChangeKind::Ended));
                 let used = tenant
-                    .bill(now, pair)
+                    .bill(now, bidder)
                     .filter(|_| self.ended.len() < ENDED_MAX);
                 self.ended.extend(used);
             }
@@ -250,7 +250,7 @@ impl LeaseTable {
     fn transfer_between_regions(&mut self, now: Time) -> Vec<LeaseChange> {
         let mut changes = Vec::new();
         let givers = self.tenants.iter().filter(|(_, it)| it.slots > it.wanted);
-        for from in givers.map(|(&pair, _)| pair).collect::<Vec<_>>() {
+        for from in givers.map(|(&bidder, _)| bidder).collect::<Vec<_>>() {
             let Some(mut giver) = self.tenants.remove(&from) else {
                 continue;
             };
@@ -296,9 +296,9 @@ impl LeaseTable {
         let mut bills = std::mem::take(&mut self.ended);
         let is_due = |billed: u64| billed < epoch || billed - epoch > SET_BACK;
         bills.retain(|bill| is_due(bill.epoch));
-        for (&pair, tenant) in &mut self.tenants {
+        for (&bidder, tenant) in &mut self.tenants {
             if is_due(tenant.billed) {
-                bills.extend(tenant.bill(now, pair));
+                bills.extend(tenant.bill(now, bidder));
                 tenant.billed = epoch;
             }
         }
@@ -318,7 +318,7 @@ impl LeaseTable {
 
     /// Records requests that an application's programs answered.
     pub(super) fn served(&mut self, app: OverlayId, [served, in_time]: [u64; 2]) {
-        if self.tenants.keys().any(|pair| pair.app == app) {
+        if self.tenants.keys().any(|bidder| bidder.app == app) {
             let (all, good) = self.served.entry(app).or_default();
             *all = all.saturating_add(served);
             *good = good.saturating_add(in_time.min(served));
@@ -329,10 +329,10 @@ impl LeaseTable {
 /// Splits an application's request counts over its leases in proportion to their slot time. The
 /// slots of all regions serve requests together.
 fn attribute(bills: &mut [Used], app: OverlayId, (served, in_time): (u64, u64)) {
-    let ours = |bill: &&mut Used| bill.pair.app == app;
+    let of_app = |bill: &&mut Used| bill.bidder.app == app;
     let all: u128 = bills
         .iter()
-        .filter(|bill| bill.pair.app == app)
+        .filter(|bill| bill.bidder.app == app)
         .map(|bill| u128::from(bill.slot_ms))
         .sum();
     let cut = |count: u64, at: u128| {
@@ -340,7 +340,7 @@ fn attribute(bills: &mut [Used], app: OverlayId, (served, in_time): (u64, u64)) 
         u64::try_from(part).unwrap_or(count)
     };
     let mut at = 0;
-    for bill in bills.iter_mut().filter(ours) {
+    for bill in bills.iter_mut().filter(of_app) {
         let end = at + u128::from(bill.slot_ms);
         bill.served = cut(served, end) - cut(served, at);
         bill.in_time = (cut(in_time, end) - cut(in_time, at)).min(bill.served);
@@ -351,7 +351,7 @@ fn attribute(bills: &mut [Used], app: OverlayId, (served, in_time): (u64, u64)) 
 impl Tenant {
     /// Returns the usage since the last bill. Its `epoch` is the last billed one; the caller
     /// replaces it.
-    fn bill(&mut self, now: Time, pair: Pair) -> Option<Used> {
+    fn bill(&mut self, now: Time, bidder: Pair) -> Option<Used> {
         self.count(now);
         let slot_ms = self.used_us / 1_000;
         self.used_us %= 1_000;
@@ -359,7 +359,7 @@ impl Tenant {
         let most = std::mem::replace(&mut self.slots_peak, self.slots);
         (slot_ms > 0).then_some(Used {
             lease: self.lease,
-            pair,
+            bidder,
             epoch: self.billed,
             ended: self.is_over(),
             slots: Slots(most),
@@ -402,9 +402,9 @@ impl Tenant {
         self.wanted == 0 && self.slots == 0 && self.notices.is_empty()
     }
 
-    fn change(&self, pair: Pair, slots: u32, kind: ChangeKind) -> LeaseChange {
+    fn change(&self, bidder: Pair, slots: u32, kind: ChangeKind) -> LeaseChange {
         LeaseChange {
-            pair,
+            bidder,
             lease: self.lease,
             slots,
             price: self.price,
@@ -420,133 +420,138 @@ mod tests {
 
     const NOTICE: Duration = Duration::from_secs(2);
 
-    fn pair(app: u64) -> Pair {
+    fn bidder(app: u64) -> Pair {
         Pair {
             region: Region::default(),
             app: OverlayId(app),
         }
     }
 
-    fn host(slots: u32) -> LeaseTable {
-        let mut host = LeaseTable::default();
-        host.resize(slots, Money(1));
-        host
+    fn table(slots: u32) -> LeaseTable {
+        let mut table = LeaseTable::default();
+        table.resize(slots, Money(1));
+        table
     }
 
     /// Applies an assignment and returns the resulting changes.
-    fn order(host: &mut LeaseTable, at_s: u64, tenants: &[(u64, u32)]) -> Vec<LeaseChange> {
+    fn assign(table: &mut LeaseTable, at_s: u64, tenants: &[(u64, u32)]) -> Vec<LeaseChange> {
         let now = Time::from_secs(at_s);
         let tenants = tenants.iter();
-        let tenants: Vec<_> = tenants.map(|&(app, n)| (pair(app), Slots(n))).collect();
-        host.on_tenants(now, Money(1_000_000), &tenants);
-        host.settle(now, |_| NOTICE)
+        let tenants: Vec<_> = tenants.map(|&(app, n)| (bidder(app), Slots(n))).collect();
+        table.on_tenants(now, Money(1_000_000), &tenants);
+        table.settle(now, |_| NOTICE)
     }
 
-    fn held(host: &LeaseTable) -> Vec<(u64, u32)> {
-        let held = host.tenants();
-        held.map(|(pair, slots)| (pair.app.0, slots.0)).collect()
+    fn held(table: &LeaseTable) -> Vec<(u64, u32)> {
+        let held = table.tenants();
+        held.map(|(bidder, slots)| (bidder.app.0, slots.0))
+            .collect()
     }
 
     #[test]
     fn next_tenant_waits_for_notice_period() {
-        let mut host = host(3);
-        order(&mut host, 0, &[(1, 3)]);
-        let changes = order(&mut host, 5, &[(1, 1), (2, 2)]);
+        let mut table = table(3);
+        assign(&mut table, 0, &[(1, 3)]);
+        let changes = assign(&mut table, 5, &[(1, 1), (2, 2)]);
         assert_eq!(changes[0].kind, ChangeKind::Notice(NOTICE));
-        assert_eq!((held(&host), host.taken()), (vec![(1, 1)], 3));
-        assert_eq!(host.due(), Some(Time::from_secs(7)));
-        host.settle(Time::from_secs(7), |_| NOTICE);
-        assert_eq!((held(&host), host.taken()), (vec![(1, 1), (2, 2)], 3));
+        assert_eq!((held(&table), table.taken()), (vec![(1, 1)], 3));
+        assert_eq!(table.due(), Some(Time::from_secs(7)));
+        table.settle(Time::from_secs(7), |_| NOTICE);
+        assert_eq!((held(&table), table.taken()), (vec![(1, 1), (2, 2)], 3));
     }
 
     #[test]
     fn reassigning_slots_withdraws_notice() {
-        let mut host = host(3);
-        order(&mut host, 0, &[(1, 3)]);
-        order(&mut host, 5, &[(1, 1)]);
-        let changes = order(&mut host, 6, &[(1, 3)]);
+        let mut table = table(3);
+        assign(&mut table, 0, &[(1, 3)]);
+        assign(&mut table, 5, &[(1, 1)]);
+        let changes = assign(&mut table, 6, &[(1, 3)]);
         assert_eq!((changes.len(), changes[0].kind), (1, ChangeKind::Holds));
         assert_eq!((changes[0].lease, changes[0].slots), (1, 3));
-        host.settle(Time::from_secs(20), |_| NOTICE);
-        assert_eq!(held(&host), [(1, 3)]);
+        table.settle(Time::from_secs(20), |_| NOTICE);
+        assert_eq!(held(&table), [(1, 3)]);
     }
 
     #[test]
     fn transfer_between_regions_needs_no_notice() {
-        let mut host = host(4);
+        let mut table = table(4);
         let now = Time::from_secs(1);
-        order(&mut host, 0, &[(1, 3), (2, 1)]);
-        let elsewhere = pair(1).moved(Cell(7));
+        assign(&mut table, 0, &[(1, 3), (2, 1)]);
+        let elsewhere = bidder(1).moved(Cell(7));
         let tenants = [
-            (pair(1), Slots(1)),
-            (pair(2), Slots(1)),
+            (bidder(1), Slots(1)),
+            (bidder(2), Slots(1)),
             (elsewhere, Slots(2)),
         ];
-        host.on_tenants(now, Money(1), &tenants);
-        let changes = host.settle(now, |_| NOTICE);
+        table.on_tenants(now, Money(1), &tenants);
+        let changes = table.settle(now, |_| NOTICE);
         let kinds: Vec<_> = changes
             .iter()
-            .map(|it| (it.pair, it.slots, it.kind))
+            .map(|it| (it.bidder, it.slots, it.kind))
             .collect();
         let holds = ChangeKind::Holds;
-        assert_eq!(kinds, [(elsewhere, 2, holds), (pair(1), 1, holds)]);
-        assert_eq!(host.taken(), 4);
-        host.on_tenants(now, Money(1), &[(pair(2), Slots(1)), (elsewhere, Slots(3))]);
-        let kinds = host.settle(now, |_| NOTICE).into_iter().map(|it| it.kind);
+        assert_eq!(kinds, [(elsewhere, 2, holds), (bidder(1), 1, holds)]);
+        assert_eq!(table.taken(), 4);
+        table.on_tenants(
+            now,
+            Money(1),
+            &[(bidder(2), Slots(1)), (elsewhere, Slots(3))],
+        );
+        let kinds = table.settle(now, |_| NOTICE).into_iter().map(|it| it.kind);
         assert_eq!(kinds.collect::<Vec<_>>(), [holds, ChangeKind::Ended]);
     }
 
     #[test]
     fn never_leases_more_slots_than_exist() {
-        let mut host = host(3);
-        order(&mut host, 0, &[(1, 2), (2, 9)]);
-        assert_eq!(held(&host), [(1, 2), (2, 1)]);
+        let mut table = table(3);
+        assign(&mut table, 0, &[(1, 2), (2, 9)]);
+        assert_eq!(held(&table), [(1, 2), (2, 1)]);
     }
 
     #[test]
     fn lease_is_signed_again_on_renewal_and_expires_otherwise() {
-        let mut host = host(3);
-        order(&mut host, 0, &[(1, 2)]);
-        assert_eq!(order(&mut host, 5, &[(1, 2)]), []);
-        let again = order(&mut host, 12, &[(1, 2)]);
+        let mut table = table(3);
+        assign(&mut table, 0, &[(1, 2)]);
+        assert_eq!(assign(&mut table, 5, &[(1, 2)]), []);
+        let again = assign(&mut table, 12, &[(1, 2)]);
         assert_eq!((again.len(), again[0].kind), (1, ChangeKind::Holds));
         let lapses = Time::from_secs(12) + Duration::from_millis(LIFE_MS);
-        assert_eq!(host.due(), Some(lapses));
-        assert_eq!(host.settle(lapses, |_| NOTICE).len(), 1);
-        let over = host.settle(lapses + NOTICE, |_| NOTICE);
-        assert_eq!((over[0].kind, host.taken()), (ChangeKind::Ended, 0));
+        assert_eq!(table.due(), Some(lapses));
+        assert_eq!(table.settle(lapses, |_| NOTICE).len(), 1);
+        let over = table.settle(lapses + NOTICE, |_| NOTICE);
+        assert_eq!((over[0].kind, table.taken()), (ChangeKind::Ended, 0));
     }
 
     #[test]
     fn late_epoch_end_bills_no_more_than_capacity() {
-        let mut host = host(4);
-        order(&mut host, 0, &[(1, 4)]);
-        host.bill(Time::from_secs(10), 1);
-        let receiver = [(pair(1).moved(Cell(7)), Slots(4))];
-        host.on_tenants(Time::from_secs(15), Money(1), &receiver);
-        host.settle(Time::from_secs(15), |_| NOTICE);
-        let bills = host.bill(Time::from_millis(20_050), 2);
+        let mut table = table(4);
+        assign(&mut table, 0, &[(1, 4)]);
+        table.bill(Time::from_secs(10), 1);
+        let receiver = [(bidder(1).moved(Cell(7)), Slots(4))];
+        table.on_tenants(Time::from_secs(15), Money(1), &receiver);
+        table.settle(Time::from_secs(15), |_| NOTICE);
+        let bills = table.bill(Time::from_millis(20_050), 2);
         let billed: Vec<_> = bills.iter().map(|bill| bill.slot_ms).collect();
         assert_eq!(billed, [20_000, 20_000]);
     }
 
     #[test]
     fn billing_resumes_after_large_clock_correction() {
-        let mut host = host(4);
-        order(&mut host, 0, &[(1, 4)]);
-        assert_eq!(host.bill(Time::from_secs(10), 1_000).len(), 1);
-        assert_eq!(host.bill(Time::from_secs(20), 1_000 - SET_BACK), []);
-        let bills = host.bill(Time::from_secs(30), 200);
+        let mut table = table(4);
+        assign(&mut table, 0, &[(1, 4)]);
+        assert_eq!(table.bill(Time::from_secs(10), 1_000).len(), 1);
+        assert_eq!(table.bill(Time::from_secs(20), 1_000 - SET_BACK), []);
+        let bills = table.bill(Time::from_secs(30), 200);
         assert_eq!((bills[0].epoch, bills.len()), (200, 1));
-        assert_eq!(host.bill(Time::from_secs(40), 200), []);
+        assert_eq!(table.bill(Time::from_secs(40), 200), []);
     }
 
     #[test]
     fn bill_excludes_time_under_notice() {
-        let mut host = host(4);
-        order(&mut host, 0, &[(1, 4)]);
-        order(&mut host, 3, &[(1, 1)]);
-        let bills = host.bill(Time::from_secs(10), 1);
+        let mut table = table(4);
+        assign(&mut table, 0, &[(1, 4)]);
+        assign(&mut table, 3, &[(1, 1)]);
+        let bills = table.bill(Time::from_secs(10), 1);
         assert_eq!(bills.len(), 1);
         let Used {
             lease,
@@ -561,13 +566,13 @@ mod tests {
             (1, Slots(4), 19_000, Money(1_000_000))
         );
         assert!(crate::ledger::Entry::new(bills[0]).is_ok());
-        order(&mut host, 12, &[]);
-        host.settle(Time::from_secs(15), |_| NOTICE);
-        let last = host.bill(Time::from_secs(20), 2);
+        assign(&mut table, 12, &[]);
+        table.settle(Time::from_secs(15), |_| NOTICE);
+        let last = table.bill(Time::from_secs(20), 2);
         assert_eq!(
             (last.len(), last[0].slot_ms, last[0].ended),
             (1, 2_000, true)
         );
-        assert_eq!(host.bill(Time::from_secs(30), 3), []);
+        assert_eq!(table.bill(Time::from_secs(30), 3), []);
     }
 }

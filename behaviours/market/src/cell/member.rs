@@ -1,46 +1,94 @@
 //! A node as a member of its cell: its offer, its demand and its leases.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use opus_core::{NodeId, OverlayId, pack::Few};
 
 use super::{
-    Event, Name, Trader,
-    lease_table::{ChangeKind, LeaseChange},
-    terms::AppTerms,
-    wire::{DEMAND_MAX, Demand, MemberOffer, Message, TENANTS_MAX, Tenants},
+    command::Event,
+    config::Config,
+    ctx::{Ctx, Timer},
+    hub::total_demand,
+    lease_table::{ChangeKind, LeaseChange, LeaseTable},
+    wire::{Choice, DEMAND_MAX, Demand, MemberOffer, TENANTS_MAX, Tenants, narrow},
 };
 use crate::{
-    Money, Pair,
-    exchange::wire::Slots,
+    Money,
+    exchange::wire::{COUNT_MAX, Slots},
     lease::{LIFE_MS, Lease, SignedLease},
 };
 
-/// Delay that batches simultaneous changes into one offer.
-const SOON: std::time::Duration = std::time::Duration::from_millis(100);
 /// Interval at which an unchanged offer is repeated.
-const AGAIN: std::time::Duration = std::time::Duration::from_secs(60);
+const OFFER_INTERVAL: Duration = Duration::from_secs(60);
 /// Repeat interval until the agent has sent the cell ID, in case the offer or the reply was lost.
-const UNTOLD: std::time::Duration = std::time::Duration::from_secs(2);
+const OFFER_RETRY: Duration = Duration::from_secs(2);
 /// Notice period for an application whose terms are unknown.
-const NOTICE: std::time::Duration = std::time::Duration::from_secs(10);
+const DEFAULT_NOTICE: Duration = Duration::from_secs(10);
+/// Pending price queries of this node. Overflow: the oldest is dropped.
+const QUERIES_MAX: usize = 64;
 
-impl Trader {
-    pub(super) fn on_app(&mut self, app: OverlayId, terms: Option<Box<AppTerms>>) {
-        let known = match terms {
-            // See `Config::apps_max` for the overflow policy.
-            Some(terms) => self.apps.insert(app, *terms).is_ok(),
-            None => self.apps.remove(&app).is_some(),
-        };
-        if known && self.desk.is_some() {
-            // The exchange needs the application's limit before its first bid.
-            self.supply();
-            self.value_again(app);
+/// The member role, which every node has.
+#[derive(Debug)]
+pub(super) struct MemberRole {
+    leases: LeaseTable,
+    /// The applications that may lease slots.
+    filter: Choice,
+    /// The demand of local users, in slots; at most `Config::apps_max` entries.
+    demand: BTreeMap<OverlayId, f64>,
+    /// The demand in the last offer.
+    offered: BTreeMap<OverlayId, f64>,
+    /// The agent that sent the last assignment.
+    assigned_by: Option<NodeId>,
+    /// Free slots in the cell, according to the last assignment.
+    cell_free: u32,
+    draining: bool,
+    /// The IDs of unanswered price queries.
+    queries: BTreeSet<u64>,
+}
+
+impl MemberRole {
+    pub(super) fn new(config: &Config) -> Self {
+        // Leases of an earlier run have lower numbers, which the ledger treats as ended.
+        let mut leases = LeaseTable::new(config.clock_ms);
+        leases.resize(config.slots, config.reserve);
+        Self {
+            leases,
+            filter: Choice::default(),
+            demand: BTreeMap::new(),
+            offered: BTreeMap::new(),
+            assigned_by: None,
+            cell_free: 0,
+            draining: false,
+            queries: BTreeSet::new(),
         }
     }
 
-    pub(super) fn on_demand(&mut self, app: OverlayId, slots: f64) {
-        let full = self.demand.len() >= self.config.apps_max && !self.demand.contains_key(&app);
+    pub(super) fn set_supply(&mut self, ctx: &mut Ctx, slots: u32, reserve: Money) {
+        self.leases
+            .resize(slots.min(COUNT_MAX), reserve.clamped().max(Money::ZERO));
+        self.settle_leases(ctx);
+        ctx.schedule_offer();
+    }
+
+    pub(super) fn set_filter(&mut self, ctx: &mut Ctx, filter: Choice) {
+        self.leases.dismiss(|app| !filter.allows(app));
+        self.filter = filter;
+        self.settle_leases(ctx);
+        ctx.schedule_offer();
+    }
+
+    pub(super) fn drain(&mut self, ctx: &mut Ctx) {
+        self.draining = true;
+        self.leases.clear();
+        self.settle_leases(ctx);
+        ctx.schedule_offer();
+    }
+
+    pub(super) fn set_demand(&mut self, ctx: &mut Ctx, app: OverlayId, slots: f64) {
+        let full = self.demand.len() >= ctx.config.apps_max && !self.demand.contains_key(&app);
         if slots.is_nan() || slots <= 0.0 {
             self.demand.remove(&app);
         } else if !full {
@@ -48,146 +96,157 @@ impl Trader {
         }
         // A change of less than a tenth waits for the next regular offer.
         let of = |demand: &BTreeMap<_, _>| demand.get(&app).copied().unwrap_or(0.0);
-        let (said, now): (f64, f64) = (of(&self.offered), of(&self.demand));
-        if (now - said).abs() > 0.1 * said.max(0.1) {
-            self.offer_soon();
+        let (offered, current): (f64, f64) = (of(&self.offered), of(&self.demand));
+        if (current - offered).abs() > 0.1 * offered.max(0.1) {
+            ctx.schedule_offer();
         }
     }
 
-    pub(super) fn offer_soon(&mut self) {
-        if self.standing.agent.is_some() {
-            self.timers.set_earliest(Name::Offer, self.now + SOON);
-        }
+    pub(super) fn record_served(&mut self, app: OverlayId, counts: [u64; 2]) {
+        self.leases.served(app, counts);
     }
 
-    /// Sends supply and demand to the agent, and schedules a repeat in case of loss.
-    pub(super) fn offer(&mut self) {
-        let Some(agent) = self.standing.agent else {
-            return;
+    /// Returns the offer for `agent`, and schedules a repeat in case of loss.
+    pub(super) fn offer(&mut self, ctx: &mut Ctx, agent: NodeId) -> MemberOffer {
+        let is_answered = self.assigned_by == Some(agent);
+        let interval = if is_answered {
+            OFFER_INTERVAL
+        } else {
+            OFFER_RETRY
         };
-        let told = self.told == Some(agent);
-        let again = if told { AGAIN } else { UNTOLD };
-        self.timers.set(Name::Offer, self.now + again);
+        ctx.timers.set(Timer::Offer, ctx.now + interval);
         self.offered.clone_from(&self.demand);
         let demand = self.demand.iter().map(|(app, &slots)| Demand {
             app: app.0,
             slots: narrow(slots),
         });
-        let tenants = self.host.tenants().take(TENANTS_MAX);
-        let is_closed = self.draining || self.choice.is_none();
-        let slots = if is_closed { 0 } else { self.host.slots() };
-        let offer = MemberOffer {
-            cell: self.cell,
+        let is_closed = self.draining || self.filter.is_none();
+        let slots = if is_closed { 0 } else { self.leases.slots() };
+        MemberOffer {
+            cell: ctx.cell,
             slots: Slots(slots),
-            place: self.standing.place,
-            reserve: self.host.reserve,
-            choice: self.choice.clone(),
-            demand: Few(super::hub::total_demand(demand)),
-            tenants: Few(tenants.collect()),
-        };
-        self.say(agent, Message::Offer(Box::new(offer)));
+            place: ctx.position.place,
+            reserve: self.leases.reserve,
+            choice: self.filter.clone(),
+            demand: Few(total_demand(demand)),
+            tenants: Few(self.leases.tenants().take(TENANTS_MAX).collect()),
+        }
     }
 
-    /// Applies the agent's assignment of this node's slots.
-    pub(super) fn on_tenants(&mut self, from: NodeId, tenants: &Tenants) {
-        if self.standing.agent != Some(from) || self.draining {
-            return;
-        }
-        if from != self.me {
-            self.set_clock(tenants.clock_ms);
-        }
-        self.told = Some(from);
-        self.cell = Some((tenants.cell, tenants.size));
-        self.hand_down(from, tenants.cell);
-        self.price = tenants.price;
-        self.free = tenants.free.0;
-        self.verdict = tenants.verdict.or(self.verdict);
-        self.host
-            .on_tenants(self.now, tenants.price, &tenants.assigned.0);
-        // The agent may not have received our latest choice yet.
-        self.host.dismiss(|app| !self.choice.allows(app));
-        self.settle_leases();
-        if !tenants.assigned.0.is_empty() && self.timers.get(Name::Bill).is_none() {
-            self.bill_next();
+    /// Applies the assignment of this node's slots that `agent` sent.
+    pub(super) fn assign(&mut self, ctx: &mut Ctx, agent: NodeId, tenants: &Tenants) {
+        self.assigned_by = Some(agent);
+        self.cell_free = tenants.free.0;
+        ctx.price = tenants.price;
+        ctx.gap = tenants.verdict.or(ctx.gap);
+        self.leases
+            .on_tenants(ctx.now, tenants.price, &tenants.assigned.0);
+        // The agent may not have received the latest filter yet.
+        self.leases.dismiss(|app| !self.filter.allows(app));
+        self.settle_leases(ctx);
+        if !tenants.assigned.0.is_empty() && ctx.timers.get(Timer::Bill).is_none() {
+            schedule_bill(ctx);
         }
     }
 
     /// Grants leases, gives notice and ends leases as they become due.
-    pub(super) fn settle_leases(&mut self) {
-        let apps = &self.apps;
-        let notice = |app| apps.get(&app).map_or(NOTICE, |terms| terms.notice);
-        let changes = self.host.settle(self.now, notice);
-        for change in changes {
-            self.on_change(&change);
-        }
-        match self.host.due() {
-            Some(due) => self.timers.set(Name::Leases, due),
-            None => self.timers.clear(Name::Leases),
-        }
-    }
-
-    fn on_change(&mut self, change: &LeaseChange) {
-        let &LeaseChange {
-            pair,
-            lease,
-            slots,
-            price,
-            kind,
-        } = change;
-        let event = match kind {
-            ChangeKind::Holds => Event::Leased(Box::new(self.sign(lease, pair, slots, price))),
-            ChangeKind::Notice(after) | ChangeKind::Lapsed(after) => Event::Notice {
-                lease,
-                pair,
-                slots,
-                after,
-                lapsed: matches!(kind, ChangeKind::Lapsed(_)),
-            },
-            ChangeKind::Ended => Event::Ended { lease, pair },
+    pub(super) fn settle_leases(&mut self, ctx: &mut Ctx) {
+        let notice = |app| {
+            ctx.apps
+                .get(&app)
+                .map_or(DEFAULT_NOTICE, |terms| terms.notice)
         };
-        self.tell(event);
-    }
-
-    fn sign(&self, id: u64, pair: Pair, slots: u32, price: Money) -> SignedLease {
-        let lease = Lease {
-            node: self.me,
-            id,
-            pair,
-            slots: Slots(slots),
-            price,
-            epoch: self.epoch(),
-            until_ms: self.clock_ms().saturating_add(LIFE_MS),
-        };
-        match &self.config.secret {
-            Some(secret) => SignedLease::sign(lease, &self.config.network, secret),
-            None => SignedLease::unsigned(lease),
+        for change in self.leases.settle(ctx.now, notice) {
+            ctx.event(lease_event(ctx, &change));
+        }
+        match self.leases.due() {
+            Some(due) => ctx.timers.set(Timer::Leases, due),
+            None => ctx.timers.clear(Timer::Leases),
         }
     }
 
     /// Bills the epoch that just ended.
-    pub(super) fn bill(&mut self) {
-        let ended = self.epoch().saturating_sub(1);
-        let used = self.host.bill(self.now, ended);
+    pub(super) fn bill(&mut self, ctx: &mut Ctx) {
+        let used = self.leases.bill(ctx.now, ctx.epoch().saturating_sub(1));
         if !used.is_empty() {
-            self.tell(Event::Billed(used));
+            ctx.event(Event::Billed(used));
         }
-        if self.host.taken() > 0 {
-            self.bill_next();
+        if self.leases.taken() > 0 {
+            schedule_bill(ctx);
         }
     }
 
-    pub(super) fn bill_next(&mut self) {
-        let epoch = self.epoch_ms();
-        let left = epoch - self.clock_ms() % epoch;
-        let end = self.now + std::time::Duration::from_millis(left);
-        self.timers.set(Name::Bill, end);
+    /// Keeps lease numbers increasing across restarts by deriving them from the time.
+    pub(super) fn renumber_leases(&mut self, ctx: &Ctx) {
+        self.leases.number_above(ctx.clock.best_known_ms(ctx.now));
+    }
+
+    pub(super) fn start_query(&mut self, id: u64) {
+        if self.queries.len() >= QUERIES_MAX {
+            self.queries.pop_first();
+        }
+        self.queries.insert(id);
+    }
+
+    /// Removes a price query and returns whether it was pending.
+    pub(super) fn finish_query(&mut self, id: u64) -> bool {
+        self.queries.remove(&id)
+    }
+
+    /// Drops the queries to the previous agent and schedules an offer to the new one.
+    pub(super) fn on_agent_changed(&mut self, ctx: &mut Ctx) {
+        self.queries.clear();
+        ctx.schedule_offer();
+    }
+
+    pub(super) const fn leases(&self) -> &LeaseTable {
+        &self.leases
+    }
+
+    pub(super) const fn cell_free(&self) -> u32 {
+        self.cell_free
+    }
+
+    pub(super) const fn is_draining(&self) -> bool {
+        self.draining
     }
 }
 
-#[expect(
-    clippy::cast_possible_truncation,
-    reason = "the precision of f32 is enough for demand"
-)]
-pub(super) const fn narrow(slots: f64) -> f32 {
-    slots as f32
+/// Schedules billing for the end of the current epoch.
+pub(super) fn schedule_bill(ctx: &mut Ctx) {
+    let epoch = ctx.epoch_ms();
+    let left = epoch - ctx.clock_ms() % epoch;
+    ctx.timers
+        .set(Timer::Bill, ctx.now + Duration::from_millis(left));
+}
+
+fn lease_event(ctx: &Ctx, change: &LeaseChange) -> Event {
+    let (lease, bidder, slots) = (change.lease, change.bidder, change.slots);
+    match change.kind {
+        ChangeKind::Holds => Event::Leased(Box::new(sign(ctx, change))),
+        ChangeKind::Notice(after) | ChangeKind::Lapsed(after) => Event::Notice {
+            lease,
+            bidder,
+            slots,
+            after,
+            lapsed: matches!(change.kind, ChangeKind::Lapsed(_)),
+        },
+        ChangeKind::Ended => Event::Ended { lease, bidder },
+    }
+}
+
+fn sign(ctx: &Ctx, change: &LeaseChange) -> SignedLease {
+    let lease = Lease {
+        node: ctx.me,
+        id: change.lease,
+        bidder: change.bidder,
+        slots: Slots(change.slots),
+        price: change.price,
+        epoch: ctx.epoch(),
+        until_ms: ctx.clock_ms().saturating_add(LIFE_MS),
+    };
+    match &ctx.config.secret {
+        Some(secret) => SignedLease::sign(lease, &ctx.config.network, secret),
+        None => SignedLease::unsigned(lease),
+    }
 }

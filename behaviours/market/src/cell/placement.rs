@@ -69,15 +69,15 @@ impl MemberNode {
         self.slots.saturating_sub(self.used())
     }
 
-    fn has(&self, pair: Pair) -> u32 {
-        self.tenants.get(&pair).copied().unwrap_or(0)
+    fn has(&self, bidder: Pair) -> u32 {
+        self.tenants.get(&bidder).copied().unwrap_or(0)
     }
 
-    /// Returns whether the node can take another slot of `pair`.
-    fn has_room_for(&self, pair: Pair) -> bool {
+    /// Returns whether the node can take another slot of `bidder`.
+    fn has_room_for(&self, bidder: Pair) -> bool {
         self.free() > 0
-            && self.choice.allows(pair.app)
-            && (self.tenants.len() < TENANTS_MAX || self.tenants.contains_key(&pair))
+            && self.choice.allows(bidder.app)
+            && (self.tenants.len() < TENANTS_MAX || self.tenants.contains_key(&bidder))
     }
 }
 
@@ -133,11 +133,11 @@ impl Placement {
         member.reserve = offer.reserve;
         if !known {
             let mut free = member.slots;
-            for &(pair, Slots(slots)) in &offer.tenants.0 {
+            for &(bidder, Slots(slots)) in &offer.tenants.0 {
                 let slots = slots.min(free);
                 free -= slots;
                 if slots > 0 {
-                    member.tenants.insert(pair, slots);
+                    member.tenants.insert(bidder, slots);
                 }
             }
         }
@@ -163,9 +163,9 @@ impl Placement {
     pub(super) fn inherited_id(&self, own: Option<Cell>) -> Option<Cell> {
         let mut votes: BTreeMap<Cell, (u32, u32)> = BTreeMap::new();
         for &(cell, size) in self.cell_ids.values() {
-            let (count, most) = votes.entry(cell).or_default();
+            let (count, best) = votes.entry(cell).or_default();
             *count += 1;
-            *most = size.max(*most);
+            *best = size.max(*best);
         }
         let votes = votes.into_iter();
         let named = votes.filter(|(_, (count, size))| keeps_id(*count, *size));
@@ -192,10 +192,10 @@ impl Placement {
             return;
         };
         self.settled = None;
-        for (pair, slots) in std::mem::take(&mut member.tenants) {
-            let ours = pair.home() == former;
-            let pair = if ours { pair.moved(cell) } else { pair };
-            *member.tenants.entry(pair).or_default() += slots;
+        for (bidder, slots) in std::mem::take(&mut member.tenants) {
+            let of_app = bidder.home() == former;
+            let bidder = if of_app { bidder.moved(cell) } else { bidder };
+            *member.tenants.entry(bidder).or_default() += slots;
         }
     }
 
@@ -246,8 +246,8 @@ impl Placement {
     pub(super) fn book(&self) -> BTreeMap<Pair, u32> {
         let mut book = BTreeMap::new();
         for node in self.nodes.values() {
-            for (&pair, slots) in &node.tenants {
-                *book.entry(pair).or_default() += slots;
+            for (&bidder, slots) in &node.tenants {
+                *book.entry(bidder).or_default() += slots;
             }
         }
         book
@@ -258,7 +258,7 @@ impl Placement {
         let tenants = self.nodes.get(&node).map(|node| node.tenants.iter());
         let tenants = tenants.into_iter().flatten();
         tenants
-            .map(|(&pair, &slots)| (pair, Slots(slots)))
+            .map(|(&bidder, &slots)| (bidder, Slots(slots)))
             .collect()
     }
 
@@ -283,12 +283,12 @@ impl Placement {
         self.evict_rejected(&mut changed);
         let placed = self.book();
         let map = if placed == *book { None } else { self.map() };
-        for (&pair, &slots) in &placed {
-            let stays = book.get(&pair).copied().unwrap_or(0);
+        for (&bidder, &slots) in &placed {
+            let stays = book.get(&bidder).copied().unwrap_or(0);
             let mut left = slots.saturating_sub(stays);
             while left > 0 {
-                let user_delays = self.user_delays(map.as_deref(), distances, pair, stays);
-                left -= self.remove_slots(pair, left, user_delays.as_ref(), &mut changed);
+                let user_delays = self.user_delays(map.as_deref(), distances, bidder, stays);
+                left -= self.remove_slots(bidder, left, user_delays.as_ref(), &mut changed);
             }
         }
         self.evict_excess(&mut changed);
@@ -297,12 +297,12 @@ impl Placement {
         } else {
             self.book()
         };
-        for (&pair, &slots) in book {
-            let mut left = slots.saturating_sub(placed.get(&pair).copied().unwrap_or(0));
+        for (&bidder, &slots) in book {
+            let mut left = slots.saturating_sub(placed.get(&bidder).copied().unwrap_or(0));
             while left > 0 {
-                let user_delays = self.user_delays(map.as_deref(), distances, pair, slots);
-                let some = self.add_slots(pair, left, user_delays.as_ref(), &mut changed);
-                if some == 0 && !self.make_room(pair, &mut changed) {
+                let user_delays = self.user_delays(map.as_deref(), distances, bidder, slots);
+                let some = self.add_slots(bidder, left, user_delays.as_ref(), &mut changed);
+                if some == 0 && !self.make_room(bidder, &mut changed) {
                     break;
                 }
                 left -= some;
@@ -317,9 +317,9 @@ impl Placement {
     /// Returns the slots in `book` that are not placed on any node.
     pub(super) fn unplaced(&self, book: &BTreeMap<Pair, u32>) -> Vec<(Pair, u32)> {
         let placed = self.book();
-        let lacks = book.iter().map(|(&pair, &slots)| {
-            let assigned = placed.get(&pair).copied().unwrap_or(0);
-            (pair, slots.saturating_sub(assigned))
+        let lacks = book.iter().map(|(&bidder, &slots)| {
+            let assigned = placed.get(&bidder).copied().unwrap_or(0);
+            (bidder, slots.saturating_sub(assigned))
         });
         lacks.filter(|&(_, slots)| slots > 0).collect()
     }
@@ -335,16 +335,16 @@ impl Placement {
         self.map.1.clone()
     }
 
-    /// Returns the delays between the users of `pair` and each node, if distance matters.
+    /// Returns the delays between the users of `bidder` and each node, if distance matters.
     fn user_delays(
         &self,
         map: Option<&DelayMatrix>,
         distances: Distances<'_>,
-        pair: Pair,
+        bidder: Pair,
         slots: u32,
     ) -> Option<UserDelays> {
         let map = map?;
-        if distances.home != Some(pair.home()) || (distances.cost)(pair.app.0) <= 0.0 {
+        if distances.home != Some(bidder.home()) || (distances.cost)(bidder.app.0) <= 0.0 {
             return None;
         }
         let nodes = self.nodes.values();
@@ -352,40 +352,41 @@ impl Placement {
             clippy::cast_possible_truncation,
             reason = "the demand was received as f32"
         )]
-        let wanted = |node: &MemberNode| node.demand.get(&pair.app.0).map_or(0.0, |&it| it as f32);
+        let wanted =
+            |node: &MemberNode| node.demand.get(&bidder.app.0).map_or(0.0, |&it| it as f32);
         let wanted: Vec<f32> = nodes.clone().map(wanted).collect();
-        let assigned: Vec<u32> = nodes.map(|node| node.has(pair)).collect();
+        let assigned: Vec<u32> = nodes.map(|node| node.has(bidder)).collect();
         map.assign_users(&wanted, &assigned, slots)
     }
 
-    /// Removes up to `slots` slots of `pair` from the node where it has the most, or that is
-    /// farthest from its users. Returns the number removed. `pair` must have at least `slots`
+    /// Removes up to `slots` slots of `bidder` from the node where it has the most, or that is
+    /// farthest from its users. Returns the number removed. `bidder` must have at least `slots`
     /// slots.
     fn remove_slots(
         &mut self,
-        pair: Pair,
+        bidder: Pair,
         slots: u32,
         user_delays: Option<&UserDelays>,
         changed: &mut BTreeSet<NodeId>,
     ) -> u32 {
         // Slots that serve no users go first.
-        let far =
+        let delay_ms =
             |at: usize| match user_delays.map(|user_delays| user_delays.served_ms[at].as_ref()) {
                 Some(Some(delays)) => delays[at],
                 Some(None) => f32::MAX,
                 None => 0.0,
             };
         let with = self.nodes.iter_mut().enumerate();
-        let with = with.filter(|(_, (_, node))| node.has(pair) > 0);
-        let most = with
-            .map(|(at, (id, node))| (far(at) + crowd_ms(node.has(pair)), id, node))
+        let with = with.filter(|(_, (_, node))| node.has(bidder) > 0);
+        let best = with
+            .map(|(at, (id, node))| (delay_ms(at) + crowd_ms(node.has(bidder)), id, node))
             .max_by(|(one, ..), (other, ..)| one.total_cmp(other));
-        let Some((_, &id, node)) = most else {
+        let Some((_, &id, node)) = best else {
             return slots;
         };
         changed.insert(id);
-        let some = (slots / STEP_DIVISOR).max(1).min(node.has(pair));
-        node.drop_some(pair, some);
+        let some = (slots / STEP_DIVISOR).max(1).min(node.has(bidder));
+        node.drop_some(bidder, some);
         some
     }
 
@@ -395,32 +396,32 @@ impl Placement {
             while node.used() > node.slots {
                 let over = node.used() - node.slots;
                 let last = node.tenants.last_key_value();
-                let Some((&pair, &slots)) = last else { break };
-                node.drop_some(pair, slots.min(over));
+                let Some((&bidder, &slots)) = last else { break };
+                node.drop_some(bidder, slots.min(over));
                 changed.insert(id);
             }
         }
     }
 
-    /// Adds up to `slots` slots of `pair` to the node where it has the fewest, or that is closest
+    /// Adds up to `slots` slots of `bidder` to the node where it has the fewest, or that is closest
     /// to its users. Ties go to the node with the most free slots. Returns the number added; 0 if
     /// no node has room.
     fn add_slots(
         &mut self,
-        pair: Pair,
+        bidder: Pair,
         slots: u32,
         user_delays: Option<&UserDelays>,
         changed: &mut BTreeSet<NodeId>,
     ) -> u32 {
-        let far = |at: usize| {
+        let delay_ms = |at: usize| {
             user_delays
                 .and_then(|user_delays| user_delays.left_ms.get(at))
                 .unwrap_or(&0.0)
         };
         let free = self.nodes.iter_mut().enumerate();
-        let free = free.filter(|(_, (_, node))| node.has_room_for(pair));
+        let free = free.filter(|(_, (_, node))| node.has_room_for(bidder));
         let best = free
-            .map(|(at, (id, node))| (far(at) + crowd_ms(node.has(pair)), id, node))
+            .map(|(at, (id, node))| (delay_ms(at) + crowd_ms(node.has(bidder)), id, node))
             .min_by(|(one, _, a), (other, _, b)| {
                 one.total_cmp(other).then(b.free().cmp(&a.free()))
             });
@@ -428,7 +429,7 @@ impl Placement {
             return 0;
         };
         let some = (slots / STEP_DIVISOR).max(1).min(node.free());
-        *node.tenants.entry(pair).or_default() += some;
+        *node.tenants.entry(bidder).or_default() += some;
         changed.insert(id);
         some
     }
@@ -445,11 +446,11 @@ fn crowd_ms(has: u32) -> f32 {
 }
 
 impl MemberNode {
-    fn drop_some(&mut self, pair: Pair, some: u32) {
-        if let Some(slots) = self.tenants.get_mut(&pair) {
+    fn drop_some(&mut self, bidder: Pair, some: u32) {
+        if let Some(slots) = self.tenants.get_mut(&bidder) {
             *slots = slots.saturating_sub(some);
             if *slots == 0 {
-                self.tenants.remove(&pair);
+                self.tenants.remove(&bidder);
             }
         }
     }
@@ -462,7 +463,7 @@ mod tests {
     use super::{super::wire::Demand, *};
     use crate::Region;
 
-    pub(super) fn pair(app: u64) -> Pair {
+    pub(super) fn bidder(app: u64) -> Pair {
         Pair {
             region: Region::default(),
             app: OverlayId(app),
@@ -500,14 +501,14 @@ mod tests {
     #[test]
     fn spreads_tenant_and_keeps_its_nodes() {
         let mut placement = placement(&[4, 4, 4], 3);
-        placement.place(&BTreeMap::from([(pair(1), 6)]), HERE);
+        placement.place(&BTreeMap::from([(bidder(1), 6)]), HERE);
         assert_eq!(placed(&placement), [2, 2, 2]);
-        let changed = placement.place(&BTreeMap::from([(pair(1), 6), (pair(2), 1)]), HERE);
+        let changed = placement.place(&BTreeMap::from([(bidder(1), 6), (bidder(2), 1)]), HERE);
         assert_eq!(changed.len(), 1);
-        placement.place(&BTreeMap::from([(pair(1), 3), (pair(2), 1)]), HERE);
+        placement.place(&BTreeMap::from([(bidder(1), 3), (bidder(2), 1)]), HERE);
         assert_eq!(
             placement.book(),
-            BTreeMap::from([(pair(1), 3), (pair(2), 1)])
+            BTreeMap::from([(bidder(1), 3), (bidder(2), 1)])
         );
         let lost: u32 = placement.remove(NodeId::from_index(0)).0.values().sum();
         assert_eq!(placement.book().values().sum::<u32>(), 4 - lost);
@@ -516,7 +517,7 @@ mod tests {
     #[test]
     fn reduced_supply_moves_tenants() {
         let mut placement = placement(&[4, 4], 2);
-        let book = BTreeMap::from([(pair(1), 6)]);
+        let book = BTreeMap::from([(bidder(1), 6)]);
         placement.place(&book, HERE);
         let less = MemberOffer {
             slots: Slots(2),
@@ -537,39 +538,39 @@ mod tests {
     #[test]
     fn reports_slots_that_do_not_fit() {
         let mut placement = placement(&[2, 2], 2);
-        let book = BTreeMap::from([(pair(1), 3), (pair(2), 3)]);
+        let book = BTreeMap::from([(bidder(1), 3), (bidder(2), 3)]);
         placement.place(&book, HERE);
-        assert_eq!(placement.unplaced(&book), [(pair(2), 2)]);
+        assert_eq!(placement.unplaced(&book), [(bidder(2), 2)]);
     }
 
     #[test]
     fn moving_node_transfers_local_slots_to_new_region() {
         let mut placement = placement(&[1, 1], 2);
-        let elsewhere = pair(2).moved(Cell(9));
+        let elsewhere = bidder(2).moved(Cell(9));
         let offer = MemberOffer {
             cell: Some((Cell(5), 20)),
             slots: Slots(4),
             tenants: Few(vec![
-                (pair(1).moved(Cell(5)), Slots(2)),
-                (pair(1).moved(Cell(7)), Slots(1)),
+                (bidder(1).moved(Cell(5)), Slots(2)),
+                (bidder(1).moved(Cell(7)), Slots(1)),
                 (elsewhere, Slots(1)),
             ]),
             ..MemberOffer::default()
         };
         placement.on_offer(NodeId::from_index(2), &offer);
         placement.adopt(NodeId::from_index(2), Cell(7));
-        let ours = pair(1).moved(Cell(7));
+        let of_app = bidder(1).moved(Cell(7));
         assert_eq!(
             placement.book(),
-            BTreeMap::from([(ours, 3), (elsewhere, 1)])
+            BTreeMap::from([(of_app, 3), (elsewhere, 1)])
         );
         placement.invalidate_id();
         assert_eq!(placement.inherited_id(None), None);
         placement.adopt_all(Cell(8));
-        let ours = pair(1).moved(Cell(8));
+        let of_app = bidder(1).moved(Cell(8));
         assert_eq!(
             placement.book(),
-            BTreeMap::from([(ours, 3), (elsewhere, 1)])
+            BTreeMap::from([(of_app, 3), (elsewhere, 1)])
         );
     }
 

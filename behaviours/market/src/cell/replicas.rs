@@ -25,9 +25,9 @@ use opus_model::{
 };
 
 use super::{
-    Trader,
+    ctx::Ctx,
     terms::AppTerms,
-    wire::{Listed, REPLICAS_MAX, Replicas, SETS_MAX},
+    wire::{Demand, Listed, REPLICAS_MAX, Replicas, SETS_MAX},
 };
 use crate::{Cell, Money};
 
@@ -60,6 +60,84 @@ const FORGET_EPOCHS: u32 = 360;
 /// Cells with an outage history. Overflow: further cells count as new.
 const CELLS_MAX: usize = 256;
 
+/// The known replica set of each application, and the epoch in which it was received.
+#[derive(Debug, Default)]
+pub(super) struct ReplicaSets(BTreeMap<u64, (u64, Vec<Cell>)>);
+
+impl ReplicaSets {
+    /// Stores the sets of a board and removes expired ones.
+    pub(super) fn update(&mut self, ctx: &Ctx, sets: &[Replicas]) {
+        for (app, cells) in sets {
+            if consistent_terms(ctx, *app).is_some() && !cells.0.is_empty() {
+                self.0.insert(*app, (ctx.epoch(), cells.0.clone()));
+            }
+        }
+        self.expire(ctx, LIFE_EPOCHS);
+    }
+
+    /// Expires sets sooner while this cell has no hub, since they refer to other cells.
+    pub(super) fn expire_isolated(&mut self, ctx: &Ctx) {
+        self.expire(ctx, INTERVAL_EPOCHS);
+    }
+
+    fn expire(&mut self, ctx: &Ctx, epochs: u64) {
+        let epoch = ctx.epoch();
+        self.0.retain(|&app, (received, _)| {
+            epoch.saturating_sub(*received) < epochs && consistent_terms(ctx, app).is_some()
+        });
+    }
+
+    /// Replaces a merged cell with its successor in all sets.
+    pub(super) fn replace_cell(&mut self, cell: Cell, successor: Cell) {
+        for (_, cells) in self.0.values_mut() {
+            if let Some(merged) = cells.iter_mut().find(|known| **known == cell) {
+                *merged = successor;
+            }
+        }
+    }
+
+    /// At the root hub, selects new sets for the applications in `demand` that are due.
+    pub(super) fn select<'a>(
+        &self,
+        ctx: &Ctx,
+        demand: Vec<Demand>,
+        candidates: impl Fn(u64) -> Vec<Candidate<'a>>,
+    ) -> Vec<Replicas> {
+        let epoch = ctx.epoch();
+        let demanded = demand.into_iter().filter(|demand| demand.slots > 0.0);
+        let mut due: Vec<_> = demanded
+            .map(|demand| {
+                (
+                    self.0.get(&demand.app).map(|&(received, _)| received),
+                    demand.app,
+                )
+            })
+            .filter(|&(received, app)| {
+                let is_recent =
+                    received.is_some_and(|at| epoch.saturating_sub(at) < INTERVAL_EPOCHS);
+                !is_recent && consistent_terms(ctx, app).is_some()
+            })
+            .collect();
+        due.sort_unstable();
+        due.truncate(SELECTIONS_MAX);
+        let sets = due.into_iter().filter_map(|(_, app)| {
+            let before = self.0.get(&app).map_or(&[][..], |(_, cells)| cells);
+            let cells = select_cells(consistent_terms(ctx, app)?, &candidates(app), before);
+            (!cells.is_empty()).then_some((app, Few(cells)))
+        });
+        sets.take(SETS_MAX).collect()
+    }
+
+    /// Returns whether the replica set of `app` excludes `cell`.
+    pub(super) fn is_barred(&self, ctx: &Ctx, app: OverlayId, cell: Cell) -> bool {
+        let set = self
+            .0
+            .get(&app.0)
+            .filter(|_| consistent_terms(ctx, app.0).is_some());
+        set.is_some_and(|(_, cells)| !cells.contains(&cell))
+    }
+}
+
 /// A cell that could hold replicas, and its demand in slots.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Candidate<'a> {
@@ -84,18 +162,18 @@ struct ReportCounts {
 
 impl Outages {
     /// Records the cells that reported in `epoch`. Each epoch is counted only once.
-    pub(super) fn record(&mut self, epoch: u64, heard: &BTreeSet<Cell>) {
+    pub(super) fn record(&mut self, epoch: u64, reporting: &BTreeSet<Cell>) {
         if epoch <= self.epoch {
             return;
         }
         self.epoch = epoch;
-        for &cell in heard {
+        for &cell in reporting {
             if self.cells.len() < CELLS_MAX {
                 self.cells.entry(cell).or_default();
             }
         }
         for (cell, counts) in &mut self.cells {
-            if heard.contains(cell) {
+            if reporting.contains(cell) {
                 counts.reported += 1;
                 counts.since = 0;
             } else {
@@ -114,11 +192,9 @@ impl Outages {
     /// covers new cells and keeps a single silent epoch from moving replicas.
     pub(super) fn permille(&self, cell: Cell) -> u16 {
         let ReportCounts {
-            reported: told,
-            silent,
-            ..
+            reported, silent, ..
         } = self.cells.get(&cell).copied().unwrap_or_default();
-        let share = (1_000 * silent + 5_000) / (told + silent + 1_000);
+        let share = (1_000 * silent + 5_000) / (reported + silent + 1_000);
         u16::try_from(share).unwrap_or(1_000)
     }
 }
@@ -192,73 +268,10 @@ fn sites(terms: &AppTerms, cells: &[Candidate<'_>]) -> Sites {
     })
 }
 
-impl Trader {
-    /// At the root hub, selects replica sets for the applications that are due.
-    pub(super) fn place_replicas(&self, level: u8) -> Vec<Replicas> {
-        let (Some(hub), epoch) = (self.hubs.get(&level), self.epoch()) else {
-            return Vec::new();
-        };
-        let told = |app: u64| self.replicas.get(&app);
-        let wanted = hub
-            .demand_below()
-            .into_iter()
-            .filter(|demand| demand.slots > 0.0);
-        let mut due: Vec<_> = wanted
-            .map(|demand| (told(demand.app).map(|(heard, _)| *heard), demand.app))
-            .filter(|&(heard, app)| {
-                let rests =
-                    heard.is_some_and(|heard| epoch.saturating_sub(heard) < INTERVAL_EPOCHS);
-                !rests && self.agreeing(app).is_some()
-            })
-            .collect();
-        due.sort_unstable();
-        due.truncate(SELECTIONS_MAX);
-        let chosen = due.into_iter().filter_map(|(_, app)| {
-            let before = told(app).map_or(&[][..], |(_, cells)| cells);
-            let cells = select_cells(self.agreeing(app)?, &hub.candidates(app), before);
-            (!cells.is_empty()).then_some((app, Few(cells)))
-        });
-        chosen.take(SETS_MAX).collect()
-    }
-
-    /// Returns the terms of `app` if its replicas must agree.
-    fn agreeing(&self, app: u64) -> Option<&AppTerms> {
-        let terms = self.apps.get(&OverlayId(app))?;
-        (terms.consistency != Consistency::None).then_some(terms)
-    }
-
-    pub(super) fn on_replicas(&mut self, replicas: &[Replicas]) {
-        let epoch = self.epoch();
-        for (app, cells) in replicas {
-            if self.agreeing(*app).is_some() && !cells.0.is_empty() {
-                self.replicas.insert(*app, (epoch, cells.0.clone()));
-            }
-        }
-        self.keep_replicas(LIFE_EPOCHS);
-    }
-
-    /// Expires replica sets sooner while this cell has no hub, since they refer to other cells.
-    pub(super) fn forget_replicas(&mut self) {
-        self.keep_replicas(INTERVAL_EPOCHS);
-    }
-
-    fn keep_replicas(&mut self, epochs: u64) {
-        let epoch = self.epoch();
-        let mut known = std::mem::take(&mut self.replicas);
-        known.retain(|&app, (heard, _)| {
-            epoch.saturating_sub(*heard) < epochs && self.agreeing(app).is_some()
-        });
-        self.replicas = known;
-    }
-
-    /// Returns whether the replica set of `app` excludes `cell`.
-    pub(super) fn is_barred(&self, app: OverlayId, cell: Cell) -> bool {
-        let chosen = self
-            .replicas
-            .get(&app.0)
-            .filter(|_| self.agreeing(app.0).is_some());
-        chosen.is_some_and(|(_, cells)| !cells.contains(&cell))
-    }
+/// Returns the terms of `app` if its replicas must agree.
+fn consistent_terms(ctx: &Ctx, app: u64) -> Option<&AppTerms> {
+    let terms = ctx.apps.get(&OverlayId(app))?;
+    (terms.consistency != Consistency::None).then_some(terms)
 }
 
 #[cfg(test)]
@@ -267,21 +280,21 @@ mod tests {
 
     #[test]
     fn outage_rate_follows_history_from_a_low_prior() {
-        let mut silence = Outages::default();
+        let mut outages = Outages::default();
         let both = BTreeSet::from([Cell(1), Cell(2)]);
         let one = BTreeSet::from([Cell(1)]);
         for epoch in 1..=1_000 {
-            let heard = if epoch % 10 == 0 { &one } else { &both };
-            silence.record(epoch, heard);
+            let reporting = if epoch % 10 == 0 { &one } else { &both };
+            outages.record(epoch, reporting);
             // A late report is ignored.
-            silence.record(epoch, &BTreeSet::new());
+            outages.record(epoch, &BTreeSet::new());
         }
-        assert_eq!(silence.permille(Cell(1)), 2);
-        assert_eq!(silence.permille(Cell(2)), 52);
-        assert_eq!(silence.permille(Cell(3)), 5);
+        assert_eq!(outages.permille(Cell(1)), 2);
+        assert_eq!(outages.permille(Cell(2)), 52);
+        assert_eq!(outages.permille(Cell(3)), 5);
         for epoch in 1_001..=1_400 {
-            silence.record(epoch, &one);
+            outages.record(epoch, &one);
         }
-        assert_eq!(silence.permille(Cell(2)), 5, "the history has expired");
+        assert_eq!(outages.permille(Cell(2)), 5, "the history has expired");
     }
 }

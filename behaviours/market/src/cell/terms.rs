@@ -71,8 +71,8 @@ impl AppTerms {
     /// Returns a region's share of the floor and ceiling. The shares are whole slots and add up to
     /// the application's terms.
     ///
-    /// `demand` is the region's current demand, `demand_range` its range of the global demand, and `affordable`
-    /// the number of slots that the budget pays for.
+    /// `demand` is the region's current demand, `demand_range` its range of the global demand, and
+    /// `affordable` the number of slots that the budget pays for.
     pub fn part(
         &self,
         demand: f64,

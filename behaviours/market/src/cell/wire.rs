@@ -224,7 +224,7 @@ impl Spent {
         Self {
             app,
             slots: 1.0,
-            cost: super::member::narrow(opus_model::money::value(price.0.into())),
+            cost: narrow(opus_model::money::value(price.0.into())),
         }
     }
 }
@@ -299,6 +299,13 @@ packed!(Listed {
     slots,
     silent
 });
+
+impl Listed {
+    /// The estimated round-trip time from `place`, if both coordinates are known.
+    pub(super) fn delay_us(&self, place: Place) -> Option<u32> {
+        (place.is_known() && self.place.is_known()).then(|| place.estimate_us(self.place))
+    }
+}
 
 /// An application and its replica set.
 pub(super) type Replicas = (u64, Few<Cell, REPLICAS_MAX>);
@@ -436,6 +443,15 @@ impl Message {
             | Self::AskReply { .. } => true,
         }
     }
+}
+
+/// Converts an amount to the precision that messages carry.
+#[expect(
+    clippy::cast_possible_truncation,
+    reason = "the precision of f32 is enough for demand"
+)]
+pub(super) const fn narrow(slots: f64) -> f32 {
+    slots as f32
 }
 
 macro_rules! messages {

@@ -12,15 +12,11 @@ use std::{
 
 use opus_core::{NodeId, Time};
 
-use crate::{
-    Cell, Pair,
-    exchange::{
-        Config,
-        concede::Concession,
-        sale::Sale,
-        wire::{Body, Message, Trade},
-    },
+use super::{
+    config::Config,
+    wire::{Body, Message, Trade},
 };
+use crate::Cell;
 
 /// Identifies an incoming request by its sender and number.
 pub(crate) type Key = (NodeId, u64);
@@ -30,7 +26,7 @@ pub(crate) type Key = (NodeId, u64);
 pub(crate) struct Calls {
     /// The number of the next request.
     next: u64,
-    /// At most `Config::calls_max`. Overflow: the request is not made.
+    /// At most `RequestConfig::calls_max`. Overflow: the request is not made.
     open: BTreeMap<u64, Call>,
 }
 
@@ -94,9 +90,9 @@ impl Calls {
     /// one leaves a book wrong until the next reconciliation.
     pub(crate) fn has_room(&self, config: &Config, caller: Caller) -> bool {
         let max = match caller {
-            Caller::Notification => 2 * config.calls_max,
+            Caller::Notification => 2 * config.requests.calls_max,
             Caller::Purchase | Caller::Sale(..) | Caller::Concession(_) | Caller::Hint => {
-                config.calls_max
+                config.requests.calls_max
             }
         };
         self.open.len() < max
@@ -150,111 +146,6 @@ impl Calls {
 
     pub(crate) fn all(&self) -> Vec<u64> {
         self.open.keys().copied().collect()
-    }
-}
-
-/// Incoming requests that are in progress or may be repeated.
-#[derive(Debug, Default)]
-pub(crate) struct Tasks {
-    /// At most `Config::tasks_max` in total and `Config::tasks_of_peer_max` per peer.
-    by: BTreeMap<Key, Task>,
-    /// The floor of each known agent.
-    floors: BTreeMap<NodeId, u64>,
-}
-
-/// The state of an incoming request.
-#[derive(Debug)]
-pub(crate) enum Task {
-    /// This cell sells slots.
-    Sale(Box<Sale>),
-    /// A local bidder is asked to release slots.
-    Concession(Box<Concession>),
-    /// The request is finished; duplicates get this reply.
-    Finished(Body),
-}
-
-impl Tasks {
-    /// Returns `false` for a late duplicate of a request below the sender's floor.
-    pub(crate) fn is_new(&self, key: Key) -> bool {
-        self.floors.get(&key.0).is_none_or(|&floor| key.1 >= floor)
-    }
-
-    /// Raises the floor of `peer`. Returns the requests below it that are still in progress.
-    pub(crate) fn raise(&mut self, peer: NodeId, floor: u64) -> Vec<Key> {
-        let known = self.floors.entry(peer).or_default();
-        if floor <= *known {
-            return Vec::new();
-        }
-        *known = floor;
-        let below = self.by.range((peer, 0)..(peer, floor));
-        let keys: Vec<_> = below.map(|(&key, _)| key).collect();
-        let mut left = Vec::new();
-        for key in keys {
-            if matches!(self.by.get(&key), Some(Task::Finished(_))) {
-                self.by.remove(&key);
-            } else {
-                left.push(key);
-            }
-        }
-        left
-    }
-
-    /// Returns whether another request of `peer` fits.
-    pub(crate) fn has_room(&self, config: &Config, peer: NodeId) -> bool {
-        self.by.len() < config.tasks_max
-            && self.by.range((peer, 0)..=(peer, u64::MAX)).count() < config.tasks_of_peer_max
-    }
-
-    pub(crate) fn get(&self, key: Key) -> Option<&Task> {
-        self.by.get(&key)
-    }
-
-    pub(crate) fn insert(&mut self, key: Key, task: Task) {
-        self.by.insert(key, task);
-    }
-
-    pub(crate) fn remove(&mut self, key: Key) -> Option<Task> {
-        self.by.remove(&key)
-    }
-
-    pub(crate) fn sale(&mut self, key: Key) -> Option<&mut Sale> {
-        match self.by.get_mut(&key)? {
-            Task::Sale(sale) => Some(sale),
-            Task::Concession(_) | Task::Finished(_) => None,
-        }
-    }
-
-    pub(crate) fn concession(&mut self, key: Key) -> Option<&mut Concession> {
-        match self.by.get_mut(&key)? {
-            Task::Concession(concession) => Some(concession),
-            Task::Sale(_) | Task::Finished(_) => None,
-        }
-    }
-
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (Key, &Task)> {
-        self.by.iter().map(|(&key, task)| (key, task))
-    }
-
-    /// Removes the floors and finished requests of peers that are no longer agents.
-    pub(crate) fn forget(&mut self, known: impl Fn(NodeId) -> bool) {
-        self.floors.retain(|&peer, _| known(peer));
-        self.by
-            .retain(|&(peer, _), task| known(peer) || !matches!(task, Task::Finished(_)));
-    }
-
-    /// Drops all requests but keeps the floors.
-    pub(crate) fn clear(&mut self) {
-        self.by.clear();
-    }
-}
-
-impl Task {
-    /// The number of slots that this request may make `pair` give up.
-    pub(crate) fn drops(&self, pair: Pair) -> Option<u32> {
-        match self {
-            Self::Concession(of) => of.drops(pair),
-            Self::Sale(_) | Self::Finished(_) => None,
-        }
     }
 }
 

@@ -33,7 +33,7 @@ pub enum Command {
         /// Chosen by the caller.
         id: u64,
         /// The bidder. Its region must belong to this cell.
-        pair: Pair,
+        bidder: Pair,
         /// The value of each further slot in millionths per second, in descending order. At most
         /// 65,536 entries.
         marginals: Arc<[i64]>,
@@ -49,22 +49,22 @@ pub enum Command {
         /// Chosen by the caller.
         id: u64,
         /// The bidder.
-        pair: Pair,
+        bidder: Pair,
         /// Extra gain that a trade needs for each running slot that it moves: the cost of a move,
         /// spread over its expected lifetime.
-        toll: Money,
+        move_cost: Money,
     },
     /// Removes slots that left this cell together with their node.
     Lost {
         /// The holder of the slots.
-        pair: Pair,
+        bidder: Pair,
         /// Number of slots, capped at the holder's slots in this cell.
         slots: u32,
     },
     /// Adds slots that a joining node has already leased.
     Found {
         /// The holder of the slots.
-        pair: Pair,
+        bidder: Pair,
         /// Number of slots, capped at the free slots.
         slots: u32,
     },
@@ -79,12 +79,12 @@ pub enum Command {
         /// The cell that merged.
         cell: Cell,
         /// The successor, which has its nodes and users.
-        heir: Cell,
+        successor: Cell,
     },
     /// Assigns remote slots of a merged cell's bidder to a local bidder.
     Inherited {
         /// The new holder.
-        pair: Pair,
+        bidder: Pair,
         /// The cell that has the slots.
         cell: Cell,
         /// Number of slots.
@@ -143,7 +143,7 @@ pub enum Event {
     // RENAME-PUB Mended Corrected
     Mended {
         /// The bidder.
-        pair: Pair,
+        bidder: Pair,
         /// The cell that has the slots.
         cell: Cell,
         /// The previous count.
@@ -154,7 +154,7 @@ pub enum Event {
     /// A bid failed because no node of the cell serves the application.
     Unserved {
         /// The bidder.
-        pair: Pair,
+        bidder: Pair,
         /// The cell that refused.
         cell: Cell,
     },
@@ -191,7 +191,7 @@ pub struct Moved {
     /// The ID of the trade.
     pub trade: Trade,
     /// The holder of the slots.
-    pub pair: Pair,
+    pub bidder: Pair,
     /// The source cell; `None` for a purchase.
     pub from: Option<Cell>,
     /// The target cell; `None` if the slots were given up.

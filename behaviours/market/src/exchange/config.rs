@@ -18,24 +18,8 @@ pub struct Config {
     /// Minimum gain per slot for a trade. The default of 0.001 loses 0.04% of the optimum; 0.03
     /// saves half of the moves under drifting demand.
     pub gain_min: Money,
-    /// Slots per bid. A bidder with a large demand requests up to
-    /// [`crate::exchange::wire::SLOTS_MAX`].
-    pub batch: usize,
-    /// Concurrent bids per bidder, each to a different cell.
-    pub bids_open_max: usize,
-    /// Bids per bidder and round.
-    pub bids_max: u32,
     /// Holders that a cell asks for one bid.
     pub candidates_max: usize,
-    /// Rounds before a refused bid is retried, unless the price moves by 2%. Doubles after repeated
-    /// refusals.
-    pub rest_rounds: u64,
-    /// Upper limit of that backoff, in rounds.
-    pub rest_rounds_max: u64,
-    /// Retransmission interval. It should exceed the round-trip time on reliable connections: at
-    /// 100 ms instead of 400 ms, a flash crowd among 3,000 nodes takes 3.4 million events instead
-    /// of 2.6.
-    pub resend: Duration,
     /// Rounds without a message from a cell after which the slots held there count as lost.
     pub silent_rounds: u32,
     /// Rounds without a message from a region after which its slots are freed. A live cell has a
@@ -44,14 +28,12 @@ pub struct Config {
     /// Maximum number of known cells. Overflow: further cells are not traded with.
     pub cells_max: usize,
     /// Maximum number of local bidders. Overflow: `Table` is refused.
+    // RENAME-PUB pairs_max bidders_max
     pub pairs_max: usize,
-    /// Pending outgoing requests. Overflow: the request is not made in this round.
-    pub calls_max: usize,
-    /// Incoming requests in progress or remembered. Overflow: the request is ignored, and its
-    /// sender repeats it.
-    pub tasks_max: usize,
-    /// The same limit per peer.
-    pub tasks_of_peer_max: usize,
+    /// Limits and backoff of the bids of one bidder.
+    pub bidding: BiddingConfig,
+    /// Retransmission and limits of requests between agents.
+    pub requests: RequestConfig,
 }
 
 impl Default for Config {
@@ -62,20 +44,82 @@ impl Default for Config {
             window: Duration::from_millis(700),
             epoch_rounds: 10,
             gain_min: Money(1_000),
-            batch: 4,
-            bids_open_max: 4,
-            bids_max: 48,
             candidates_max: 7,
-            rest_rounds: 4,
-            rest_rounds_max: 64,
-            resend: Duration::from_millis(100),
             silent_rounds: 3,
             lapse_rounds: 30,
             cells_max: 4_096,
             pairs_max: 4_096,
+            bidding: BiddingConfig::default(),
+            requests: RequestConfig::default(),
+        }
+    }
+}
+
+/// Limits and backoff of the bids of one bidder.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BiddingConfig {
+    /// Slots per bid. A bidder with a large demand requests up to
+    /// [`crate::exchange::wire::SLOTS_MAX`].
+    pub batch: usize,
+    /// Concurrent bids per bidder, each to a different cell.
+    pub bids_open_max: usize,
+    /// Bids per bidder and round.
+    pub bids_max: u32,
+    /// Rounds before a refused bid is retried, unless the price moves by 2%. Doubles after repeated
+    /// refusals.
+    pub rest_rounds: u64,
+    /// Upper limit of that backoff, in rounds.
+    pub rest_rounds_max: u64,
+}
+
+impl Default for BiddingConfig {
+    fn default() -> Self {
+        Self {
+            batch: 4,
+            bids_open_max: 4,
+            bids_max: 48,
+            rest_rounds: 4,
+            rest_rounds_max: 64,
+        }
+    }
+}
+
+/// Retransmission and limits of requests between agents.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RequestConfig {
+    /// Retransmission interval. It should exceed the round-trip time on reliable connections: at
+    /// 100 ms instead of 400 ms, a flash crowd among 3,000 nodes takes 3.4 million events instead
+    /// of 2.6.
+    pub resend: Duration,
+    /// Pending outgoing requests. Overflow: the request is not made in this round.
+    pub calls_max: usize,
+    /// Incoming requests in progress or remembered. Overflow: the request is ignored, and its
+    /// sender repeats it.
+    pub tasks_max: usize,
+    /// The same limit per peer.
+    pub tasks_of_peer_max: usize,
+}
+
+impl Default for RequestConfig {
+    fn default() -> Self {
+        Self {
+            resend: Duration::from_millis(100),
             calls_max: 16_384,
             tasks_max: 16_384,
             tasks_of_peer_max: 4_096,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ledger::EPOCH_MS;
+
+    #[test]
+    fn epoch_length_matches_the_exchange() {
+        let config = Config::default();
+        let epoch = config.round.as_millis() * u128::from(config.epoch_rounds);
+        assert_eq!(epoch, u128::from(EPOCH_MS));
     }
 }

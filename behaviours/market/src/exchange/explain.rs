@@ -1,6 +1,6 @@
 //! Explains a bidder's allocation and the price of one more slot.
 
-use crate::{Cell, Money, Pair, exchange::Market};
+use crate::{Cell, Money, Pair};
 
 /// A bidder's position in all cells that it can use.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,27 +33,4 @@ pub struct Offer {
     pub displaced: Option<Pair>,
     /// Whether the cell has been silent for [`crate::exchange::Config::silent_rounds`].
     pub silent: bool,
-}
-
-impl Market {
-    /// Explains the allocation of `pair`. Returns `None` if it is not a local bidder.
-    pub fn explain(&self, pair: Pair) -> Option<Standing> {
-        let holding = &self.buyers.get(&pair)?.holding;
-        let next = holding.marginal(holding.slots().saturating_add(1));
-        let offers = self.views.along(holding.costs());
-        let offers = offers.map(|(cell, delay, view)| Offer {
-            cell,
-            held: holding.held_in(cell),
-            delay,
-            ask: view.quote.asks.last(),
-            value: next - delay,
-            displaced: view.quote.leaves,
-            silent: cell != self.local.cell && self.is_silent(cell),
-        });
-        Some(Standing {
-            slots: holding.slots(),
-            next,
-            offers: offers.collect(),
-        })
-    }
 }

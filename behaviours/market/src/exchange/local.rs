@@ -9,7 +9,10 @@ use opus_core::{Lane, NodeId, Output, Rng, Time, Timers};
 
 use crate::{
     Cell,
-    exchange::{Config, Event, wire::Message},
+    exchange::{
+        Config, Event,
+        wire::{Message, RATES},
+    },
 };
 
 /// Rounds for which a dialled connection is kept after the last message.
@@ -17,6 +20,10 @@ const IDLE_ROUNDS: u32 = 30;
 
 /// The year 2109. The clock comes from peers, and the numbers derived from it must not overflow.
 const CLOCK_MAX_MS: u64 = 1 << 42;
+
+/// The rounds of an epoch in which a cell fixes its certificate prices. The first price arrives in
+/// time even with long delays. With short delays, the last one reflects the final allotment.
+pub(crate) const FIXING_ROUNDS: [u64; RATES] = [0, 4, 7];
 
 /// Timers of the exchange. The order of the variants breaks ties.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,7 +68,7 @@ struct PeerState {
 
 impl Local {
     pub(crate) fn new(id: NodeId, config: Config, rng: Rng) -> Self {
-        let timers = Timers::new(2 + 2 * config.calls_max);
+        let timers = Timers::new(2 + 2 * config.requests.calls_max);
         Self {
             config,
             rng,

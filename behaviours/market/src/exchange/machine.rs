@@ -1,139 +1,101 @@
 //! The state machine of the exchange, which dispatches inputs to its parts.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use opus_core::{Deadline, Input, Machine, NodeId, Offence, Output, Rng, Time};
 
-use crate::{
-    Cell, Pair,
-    exchange::{
-        Command, Config, Event, Message,
-        book::Book,
-        calls::{CallStage, Caller, Calls, Key, Task, Tasks},
-        certify::EpochPrices,
-        deal::Buyer,
-        give::PendingTransfer,
-        holding::MarginalValues,
-        local::{Local, Timer},
-        mismatch::Mismatches,
-        renew::Learning,
-        view::Views,
-        wire::{Body, Vote, Why},
-    },
+use super::{
+    buyers::{Buyers, MarginalValues},
+    calls::Key,
+    command::{Command, Event, Refusal},
+    config::Config,
+    ctx::Ctx,
+    explain::Standing,
+    local::Timer,
+    recovery::Recovery,
+    seller::Seller,
+    tasks::Task,
+    wire::{Body, Message, Quote},
 };
+use crate::{Cell, Pair};
+
+mod corrections;
+mod replies;
+mod round;
 
 /// The exchange at the agent of one cell. See the [module documentation](super) for the protocol
 /// and [`Machine`] for the calling convention.
 #[derive(Debug)]
 pub struct Market {
-    pub(crate) local: Local,
-    pub(crate) calls: Calls,
-    pub(crate) tasks: Tasks,
-    pub(crate) views: Views,
-    /// The slots of this cell.
-    pub(crate) book: Book,
-    /// What our cell tells for the certificate.
-    pub(crate) rate: EpochPrices,
-    /// Orders that wait for their slots.
-    pub(crate) gives: Vec<PendingTransfer>,
-    /// Of the last quote of this cell.
-    pub(crate) version: u64,
-    /// The pairs of this cell; at most `Config::pairs_max`. Overflow: `Table` is refused.
-    pub(crate) buyers: BTreeMap<Pair, Buyer>,
-    /// As a new agent: what it still has to hear.
-    pub(crate) learning: Option<Learning>,
-    /// Cells that have become part of others, these, and since which round.
-    pub(crate) heirs: BTreeMap<Cell, (Cell, u64)>,
-    /// Regions whose slots went or came with a node, and in which round they hear it; at most one a
-    /// holder and one a cell that we know.
-    pub(crate) carried: BTreeMap<Cell, u64>,
-    /// Receivers of orders that ended in this round who have heard it.
-    pub(crate) ended: u32,
-    /// Regions that may count otherwise than our book; at most one a cell that we know.
-    pub(crate) doubts: BTreeSet<Cell>,
-    /// Where regions and cells count otherwise.
-    pub(crate) apart: Mismatches,
-    /// Cells that are said to be no more, and since when; at most as many as are known.
-    pub(crate) missing: BTreeMap<Cell, Time>,
-    /// Regions with slots here of which we never heard, and since when. At most one a slot.
-    pub(crate) unheard: BTreeMap<Cell, Time>,
-    /// Whether no trade is begun.
-    pub(crate) paused: bool,
-    /// Whose bid a request is.
-    pub(crate) traders: BTreeMap<u64, Pair>,
+    ctx: Ctx,
+    seller: Seller,
+    buyers: Buyers,
+    recovery: Recovery,
+    /// Whether [`Command::Pause`] has stopped new trades.
+    paused: bool,
 }
 
 impl Market {
     /// Creates the machine of node `id`, which is not an agent yet.
     pub fn new(id: NodeId, config: Config, rng: Rng) -> Self {
         Self {
-            calls: Calls::default(),
-            tasks: Tasks::default(),
-            views: Views::new(config.cells_max),
-            book: Book::default(),
-            rate: EpochPrices::default(),
-            gives: Vec::new(),
-            version: 0,
-            buyers: BTreeMap::new(),
-            learning: None,
-            heirs: BTreeMap::new(),
-            carried: BTreeMap::new(),
-            ended: 0,
-            doubts: BTreeSet::new(),
-            apart: Mismatches::default(),
-            missing: BTreeMap::new(),
-            unheard: BTreeMap::new(),
+            ctx: Ctx::new(id, config, rng),
+            seller: Seller::default(),
+            buyers: Buyers::default(),
+            recovery: Recovery::default(),
             paused: false,
-            traders: BTreeMap::new(),
-            local: Local::new(id, config, rng),
         }
+    }
+
+    /// Returns the cell's current prices under a new version number.
+    pub fn quote(&mut self) -> Quote {
+        self.seller.quote(&mut self.ctx, &self.buyers)
     }
 
     /// The slots of the local bidders by cell, excluding purchases that are not handed over yet.
     pub fn held(&self) -> impl Iterator<Item = (Pair, Cell, u32)> {
-        let buyers = self.buyers.iter();
-        buyers.flat_map(|(&pair, buyer)| {
-            let held = buyer.holding.held();
-            held.map(move |(cell, slots)| (pair, cell, slots))
-        })
+        self.buyers.held()
     }
 
     /// The cells in which pending trades may give slots to local bidders.
     ///
-    /// The delay costs of [`Command::MarginalValues`] must include these cells. Otherwise the slots are
-    /// worthless on arrival and would be sold at any price.
+    /// The delay costs of [`Command::MarginalValues`] must include these cells. Otherwise the slots
+    /// are worthless on arrival and would be sold at any price.
     pub fn coming(&self) -> impl Iterator<Item = (Pair, Cell)> {
-        let buyers = self.buyers.iter();
-        let bought = buyers.flat_map(|(&pair, buyer)| {
-            let cells = buyer.coming();
-            cells.map(move |cell| (pair, cell))
-        });
-        let moved = self.tasks.iter().filter_map(|(_, task)| match task {
+        let moved = self.ctx.tasks.iter().filter_map(|(_, task)| match task {
             Task::Concession(concession) => concession.leads_to(),
             Task::Sale(_) | Task::Finished(_) => None,
         });
-        bought.chain(moved)
+        self.buyers.arriving().chain(moved)
     }
 
     /// The holders of this cell's slots.
     pub fn book(&self) -> impl Iterator<Item = (Pair, u32)> {
-        self.book.holders()
+        self.seller.book().holders()
     }
 
     /// A counter that changes whenever [`Self::book`] does.
     pub const fn book_changes(&self) -> u64 {
-        self.book.changes()
+        self.seller.book().changes()
+    }
+
+    /// Explains the allocation of `bidder`. Returns `None` if it is not a local bidder.
+    pub fn explain(&self, bidder: Pair) -> Option<Standing> {
+        self.buyers.explain(&self.ctx, bidder)
     }
 
     fn on_command(&mut self, command: Command) {
         match command {
             Command::Lead(lead) => self.lead(lead),
             Command::Resign => self.resign(),
-            Command::Slots { slots, reserve } => self.on_slots(slots, reserve),
-            Command::Limits(limits) => self.book.limits = limits,
+            Command::Slots { slots, reserve } => {
+                self.seller.set_supply(slots, reserve);
+                if self.ctx.local.leads {
+                    self.seller.price(&mut self.ctx, &self.buyers);
+                }
+            }
+            Command::Limits(limits) => self.seller.set_limits(limits),
             Command::Table {
                 id,
-                pair,
+                bidder,
                 marginals,
                 floor,
                 raise,
@@ -144,32 +106,53 @@ impl Market {
                     floor,
                     raise,
                 };
-                let taken = self.on_table(pair, table, costs);
+                let round = self.seller.book().round;
+                let taken = self
+                    .buyers
+                    .set_values(&self.ctx, bidder, table, costs, round);
                 self.refuse(id, taken);
             }
-            Command::Terms { id, pair, toll } => {
-                let taken = self.on_terms(pair, toll);
+            Command::Terms {
+                id,
+                bidder,
+                move_cost,
+            } => {
+                let taken = self.buyers.set_move_cost(bidder, move_cost);
                 self.refuse(id, taken);
             }
-            Command::Lost { pair, slots } => self.on_lost(pair, slots),
-            Command::Found { pair, slots } => self.on_found(pair, slots),
+            Command::Lost { bidder, slots } => {
+                if let Some(gone) = self.seller.remove_lost(&self.ctx, bidder, slots) {
+                    self.notify_loss(gone);
+                }
+            }
+            Command::Found { bidder, slots } => {
+                let (cell, gained) = (
+                    self.ctx.local.cell,
+                    self.seller.add_found(&self.ctx, bidder, slots),
+                );
+                self.buyers.gain(&mut self.ctx, bidder, cell, gained);
+            }
             Command::Missing { cell } => self.on_missing(cell),
-            Command::Heir { cell, heir } => self.on_heir(cell, heir),
-            Command::Inherited { pair, cell, slots } => self.on_inherited(pair, cell, slots),
+            Command::Heir { cell, successor } => self.on_merged(cell, successor),
+            Command::Inherited {
+                bidder,
+                cell,
+                slots,
+            } => self.on_inherited(bidder, cell, slots),
             Command::Pause(paused) => self.paused = paused,
             Command::Heard(price) => {
-                let own = self.local.leads && price.cell == self.local.cell;
-                let old = (!own).then(|| self.views.on_price(self.local.now, &price));
-                if let Some(old) = old.flatten().filter(|_| self.local.leads) {
-                    self.on_successor(price.cell, old);
+                let own = self.ctx.local.leads && price.cell == self.ctx.local.cell;
+                let old = (!own).then(|| self.ctx.views.on_price(self.ctx.local.now, &price));
+                if let Some(old) = old.flatten().filter(|_| self.ctx.local.leads) {
+                    self.on_agent_changed(price.cell, old);
                 }
             }
         }
     }
 
-    fn refuse(&mut self, id: u64, result: Result<(), crate::exchange::Refusal>) {
+    fn refuse(&mut self, id: u64, result: Result<(), Refusal>) {
         if let Err(reason) = result {
-            self.local.event(Event::Refused { id, reason });
+            self.ctx.local.event(Event::Refused { id, reason });
         }
     }
 
@@ -181,15 +164,15 @@ impl Market {
             body,
         } = message;
         // Ignore a sender until a price identifies it as the agent of its cell.
-        if !self.local.leads || self.views.agent(cell) != Some(from) {
+        if !self.ctx.local.leads || self.ctx.views.agent(cell) != Some(from) {
             return;
         }
-        self.views.on_heard(self.local.now, cell);
-        for key in self.tasks.raise(from, floor) {
+        self.ctx.views.mark_seen(self.ctx.local.now, cell);
+        for key in self.ctx.tasks.raise(from, floor) {
             self.abort_task(key);
         }
         let answers = matches!(body, Body::Vote(_) | Body::Done(_));
-        let asked = self.calls.get(serial).map(|call| call.to);
+        let asked = self.ctx.calls.get(serial).map(|call| call.to);
         if let Some(asked) = asked.filter(|&asked| answers && asked != cell) {
             return self.on_other_answer(serial, asked, from);
         }
@@ -197,15 +180,17 @@ impl Market {
         match body {
             Body::Vote(vote) => self.on_vote(cell, serial, &vote),
             Body::Done(swapped) => self.on_done(serial, &swapped.0),
-            Body::Outcome => self.on_outcome(from, serial),
-            Body::Commit(commit) => match self.tasks.get(key) {
-                Some(Task::Sale(_)) => self.on_sale_commit(key, commit),
-                Some(Task::Concession(_)) => self.on_concession_commit(key, commit),
+            Body::Outcome => self.ctx.on_outcome(from, serial),
+            Body::Commit(commit) => match self.ctx.tasks.get(key) {
+                Some(Task::Sale(_)) => self.seller.on_sale_commit(&mut self.ctx, key, commit),
+                Some(Task::Concession(_)) => {
+                    self.buyers.on_concession_commit(&mut self.ctx, key, commit);
+                }
                 Some(Task::Finished(done)) => {
                     let done = done.clone();
-                    self.answer(key, done);
+                    self.ctx.reply(key, done);
                 }
-                None => self.disown(key),
+                None => self.ctx.reject_commit(key),
             },
             Body::Abort => self.abort_task(key),
             request @ (Body::Exits(_)
@@ -219,99 +204,51 @@ impl Market {
 
     /// Executes a request at most once. A duplicate gets the same reply.
     fn on_request(&mut self, key: Key, cell: Cell, request: Body) {
-        if !self.tasks.is_new(key) {
+        if !self.ctx.tasks.is_new(key) {
             return;
         }
-        if let Some(task) = self.tasks.get(key) {
+        if let Some(task) = self.ctx.tasks.get(key) {
             if let Task::Finished(done) = task {
                 let done = done.clone();
-                self.answer(key, done);
+                self.ctx.reply(key, done);
             }
             return;
         }
-        if !self.tasks.has_room(&self.local.config, key.0) {
+        if !self.ctx.tasks.has_room(&self.ctx.local.config, key.0) {
             return;
         }
         match request {
-            Body::Bid(bid) if bid.pair.home() == cell => self.on_bid(key, *bid),
-            Body::Prepare(prepare) if prepare.holder.home() == self.local.cell => {
-                self.on_prepare(key, cell, *prepare);
+            Body::Bid(bid) if bid.bidder.home() == cell => {
+                self.seller.on_bid(&mut self.ctx, &self.buyers, key, *bid);
             }
-            Body::Give(give) if give.pair.home() == cell => self.on_give(key, give),
-            Body::Gone(gone) if gone.pair.home() == self.local.cell => {
-                self.on_gone(key, cell, gone);
+            Body::Prepare(prepare) if prepare.holder.home() == self.ctx.local.cell => {
+                self.buyers.on_prepare(&mut self.ctx, key, cell, *prepare);
             }
-            Body::Exits(report) => self.on_exits(key, cell, &report),
+            Body::Give(give) if give.bidder.home() == cell => {
+                if self.seller.queue_transfer(&self.ctx, key, give) {
+                    self.settle_transfers();
+                }
+            }
+            Body::Gone(gone) if gone.bidder.home() == self.ctx.local.cell => {
+                self.buyers.remove_lost(&mut self.ctx, cell, gone);
+                self.ctx.confirm(key);
+            }
+            Body::Exits(report) => self
+                .seller
+                .on_release_report(&mut self.ctx, key, cell, &report),
             Body::Renew(counts) => self.on_renew(key, cell, &counts),
             Body::Bid(_) | Body::Prepare(_) | Body::Give(_) | Body::Gone(_) => {
                 let penalty = Output::Penalise(key.0, Offence::Protocol);
-                self.local.outputs.push_back(penalty);
+                self.ctx.local.outputs.push_back(penalty);
             }
             Body::Vote(_) | Body::Commit(_) | Body::Abort | Body::Done(_) | Body::Outcome => {}
         }
     }
 
-    fn on_vote(&mut self, of: Cell, serial: u64, vote: &Vote) {
-        if let Some(quote) = vote.quote {
-            self.views.on_quote(of, quote);
-        }
-        let Some(call) = self.calls.get_mut(serial) else {
-            return self.abort_late(of, serial, vote);
-        };
-        if call.stage == CallStage::Committed && vote.why == Why::Epoch {
-            return self.lose_call(serial);
-        }
-        if call.stage != CallStage::Asked {
-            return;
-        }
-        self.views.bid_for(call.to, -call.bids_for());
-        call.stage = CallStage::Voted;
-        let caller = call.caller;
-        self.local.timers.clear(Timer::Call(serial));
-        if vote.costs.0.is_empty() {
-            self.close_call(serial);
-        }
-        self.tell(caller, serial, Some(vote));
-    }
-
-    /// Passes a vote to the local caller. `None` means that no vote will arrive.
-    pub(crate) fn tell(&mut self, caller: Caller, serial: u64, vote: Option<&Vote>) {
-        match caller {
-            Caller::Purchase => self.on_deal_vote(serial, vote),
-            Caller::Sale(key, at) => self.on_share_vote(key, at, vote),
-            Caller::Concession(key) => self.on_move_vote(key, vote),
-            Caller::Notification | Caller::Hint => {}
-        }
-    }
-
-    fn on_done(&mut self, serial: u64, swapped: &[(Pair, crate::exchange::wire::Slots)]) {
-        let Some(call) = self.calls.get(serial) else {
-            return;
-        };
-        let caller = call.caller;
-        if call.stage != CallStage::Committed
-            && !matches!(caller, Caller::Notification | Caller::Hint)
-        {
-            return;
-        }
-        let call = self.close_call(serial);
-        match caller {
-            Caller::Purchase => self.on_deal_done(serial, swapped),
-            Caller::Sale(key, at) => self.on_share_done(key, at, swapped),
-            Caller::Concession(key) => self.leave(key, true),
-            Caller::Notification => {}
-            Caller::Hint => {
-                if let Some(call) = call {
-                    self.on_renewed(&call, !swapped.is_empty());
-                }
-            }
-        }
-    }
-
-    pub(crate) fn abort_task(&mut self, key: Key) {
-        match self.tasks.get(key) {
-            Some(Task::Sale(_)) => self.abort_sale(key),
-            Some(Task::Concession(_)) => self.abort_concession(key),
+    fn abort_task(&mut self, key: Key) {
+        match self.ctx.tasks.get(key) {
+            Some(Task::Sale(_)) => self.seller.abort_sale(&mut self.ctx, key),
+            Some(Task::Concession(_)) => self.buyers.abort_concession(&mut self.ctx, key),
             Some(Task::Finished(_)) | None => {}
         }
     }
@@ -319,14 +256,18 @@ impl Market {
     /// Finishes an input: delivers messages to this node itself and applies unblocked transfers.
     fn settle(&mut self) {
         loop {
-            while let Some(message) = self.local.own.pop_front() {
-                self.on_message(self.local.id, message);
+            while let Some(message) = self.ctx.local.own.pop_front() {
+                self.on_message(self.ctx.local.id, message);
             }
-            if !self.book.take_unblocked() || self.gives.is_empty() {
+            if !self.seller.take_unblocked_transfers() {
                 return;
             }
-            self.carry_out();
+            self.settle_transfers();
         }
+    }
+
+    fn may_buy(&self) -> bool {
+        self.ctx.local.leads && !self.paused && !self.recovery.is_learning()
     }
 }
 
@@ -337,14 +278,16 @@ impl Machine for Market {
     type Event = Event;
 
     fn handle(&mut self, now: Time, input: Input<Command, Message>) {
-        self.local.now = now;
+        self.ctx.local.now = now;
         match input {
             Input::Command(command) => self.on_command(command),
             Input::Connected(peer) => {
-                self.local.on_connected(peer);
-                self.send_again(peer);
+                self.ctx.local.on_connected(peer);
+                self.ctx.send_again(peer);
             }
-            Input::Disconnected(peer) | Input::DialFailed(peer) => self.local.on_disconnected(peer),
+            Input::Disconnected(peer) | Input::DialFailed(peer) => {
+                self.ctx.local.on_disconnected(peer);
+            }
             Input::Received { from, message } => self.on_message(from, message),
         }
         self.settle();
@@ -354,8 +297,8 @@ impl Machine for Market {
         if self.poll_timeout().is_none_or(|deadline| deadline.at > now) {
             return;
         }
-        self.local.now = now;
-        while let Some(timer) = self.local.timers.pop_due(now) {
+        self.ctx.local.now = now;
+        while let Some(timer) = self.ctx.local.timers.pop_due(now) {
             match timer {
                 Timer::Epoch => self.on_epoch(),
                 Timer::Round => self.on_round(),
@@ -366,7 +309,7 @@ impl Machine for Market {
     }
 
     fn poll_timeout(&self) -> Option<Deadline> {
-        self.local.timers.next(|timer| match timer {
+        self.ctx.local.timers.next(|timer| match timer {
             Timer::Epoch => "epoch",
             Timer::Round => "round",
             Timer::Call(_) => "call",
@@ -374,6 +317,6 @@ impl Machine for Market {
     }
 
     fn poll_output(&mut self) -> Option<Output<Message, Event>> {
-        self.local.outputs.pop_front()
+        self.ctx.local.outputs.pop_front()
     }
 }

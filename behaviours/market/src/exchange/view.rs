@@ -40,7 +40,7 @@ pub(crate) struct View {
     /// The certificate prices of `epoch`.
     pub(crate) fixed: Rates,
     /// Time of the last message or price from the cell.
-    pub(crate) heard: Time,
+    pub(crate) last_seen: Time,
     /// The ask without further moves at the start of this round and of the previous round.
     before: [Money; 2],
     /// Slots requested by this agent's unanswered bids.
@@ -73,17 +73,17 @@ impl View {
     /// The certificate price with index `at` of `epoch`, or the reserve if it is unknown. The last
     /// price of one epoch is the first of the next.
     pub(crate) fn rate(&self, epoch: u64, at: usize) -> Money {
-        let heard = if self.epoch == epoch {
+        let last_seen = if self.epoch == epoch {
             self.fixed[at]
         } else if self.epoch.checked_add(1) == Some(epoch) && at == 0 {
             self.fixed[RATES - 1]
         } else {
             Money::NEVER
         };
-        if heard > Money::MOST {
+        if last_seen > Money::MOST {
             self.quote.reserve
         } else {
-            heard
+            last_seen
         }
     }
 }
@@ -163,30 +163,30 @@ impl Views {
             quote: clamped(price.quote),
             ..*price
         };
-        let heard = View {
+        let last_seen = View {
             agent: price.agent,
             quote: price.quote,
             epoch: price.epoch,
             fixed: price.fixed,
-            heard: now,
+            last_seen: now,
             before: [price.quote.asks.0[0]; 2],
             bid_for: 0,
         };
         let Some(view) = self.cells.get_mut(&price.cell) else {
             if self.cells.len() < self.max {
-                self.cells.insert(price.cell, heard);
+                self.cells.insert(price.cell, last_seen);
                 self.change(price.cell);
             }
             return None;
         };
-        view.heard = now;
+        view.last_seen = now;
         if price.epoch > view.epoch {
             view.epoch = price.epoch;
             view.fixed = price.fixed;
         } else if price.epoch == view.epoch {
             // Each certificate price is fixed once, so a known one stays.
-            for (known, heard) in view.fixed.iter_mut().zip(price.fixed) {
-                *known = heard.min(*known);
+            for (known, last_seen) in view.fixed.iter_mut().zip(price.fixed) {
+                *known = last_seen.min(*known);
             }
         }
         if price.quote.version <= view.quote.version {
@@ -208,9 +208,9 @@ impl Views {
         })
     }
 
-    pub(crate) fn on_heard(&mut self, now: Time, cell: Cell) {
+    pub(crate) fn mark_seen(&mut self, now: Time, cell: Cell) {
         if let Some(view) = self.cells.get_mut(&cell) {
-            view.heard = now;
+            view.last_seen = now;
         }
     }
 
@@ -218,7 +218,7 @@ impl Views {
     pub(crate) fn forget(&mut self, now: Time, lasts: Duration, needed: impl Fn(Cell) -> bool) {
         let before = self.cells.len();
         self.cells
-            .retain(|&cell, view| now - view.heard <= lasts || needed(cell));
+            .retain(|&cell, view| now - view.last_seen <= lasts || needed(cell));
         if self.cells.len() != before {
             self.changes += 1;
             self.changed.clear();

@@ -11,6 +11,7 @@ use opus_core::{
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub use self::savings::{SAVINGS_MAX, Savings};
+pub use crate::slots::{COUNT_MAX, Slots};
 use crate::{Cell, Money, Pair};
 
 mod savings;
@@ -37,8 +38,6 @@ pub const EXITS_MAX: usize = 20;
 pub const PAIRS_MAX: usize = 64;
 /// Preferred cells that one bidder may list.
 pub const LIKED_MAX: usize = 16;
-/// Maximum slot count that a peer may report.
-pub const COUNT_MAX: u32 = 1 << 24;
 
 /// One message between the agents of two cells.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,20 +79,6 @@ pub enum Body {
     Outcome,
     /// Cell to region: slots of a bidder are lost.
     Gone(Gone),
-}
-
-/// A number of slots. Clamped to [`COUNT_MAX`] when decoded.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Slots(pub u32);
-
-impl Pack for Slots {
-    fn pack(&self, to: &mut Writer) {
-        self.0.pack(to);
-    }
-
-    fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
-        u32::unpack(from).map(|count| Self(count.min(COUNT_MAX)))
-    }
 }
 
 /// A price for each number of hops.
@@ -150,7 +135,7 @@ packed!(Exits {
 // RENAME-PUB Exit ReleaseOffer
 pub struct Exit {
     /// The holder.
-    pub pair: Pair,
+    pub bidder: Pair,
     /// Release prices for one slot.
     pub release_prices: Prices,
     /// Cells with a lower delay cost and the saving per slot, largest saving first.
@@ -158,7 +143,7 @@ pub struct Exit {
 }
 
 packed!(Exit {
-    pair,
+    bidder,
     release_prices,
     liked
 });
@@ -174,7 +159,8 @@ pub struct Quote {
     pub asks: Prices,
     /// Number of free slots. With 0, a holder must make room.
     pub free: Slots,
-    /// The holder that would make room at this price. `None` if a slot is free or the cell is closed.
+    /// The holder that would make room at this price. `None` if a slot is free or the cell is
+    /// closed.
     pub leaves: Option<Pair>,
     /// The cells that holders would prefer.
     pub liked: Savings,
@@ -265,7 +251,7 @@ pub struct Bid {
     /// The trade that the bid belongs to.
     pub trade: Trade,
     /// The buyer.
-    pub pair: Pair,
+    pub bidder: Pair,
     /// The value of each further slot in this cell, in descending order.
     pub values: Few<Money, SLOTS_MAX>,
     /// The price above which another cell is better.
@@ -280,7 +266,7 @@ pub struct Bid {
 
 packed!(Bid {
     trade,
-    pair,
+    bidder,
     values,
     stop,
     hops,
@@ -391,27 +377,31 @@ packed!(Commit {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Give {
     /// The current holder.
-    pub pair: Pair,
+    pub bidder: Pair,
     /// The new holder; `None` frees the slots.
     pub to: Option<Pair>,
     /// Number of slots.
     pub slots: Slots,
 }
 
-packed!(Give { pair, to, slots });
+packed!(Give { bidder, to, slots });
 
 /// Reports lost slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gone {
     /// The former holder.
-    pub pair: Pair,
+    pub bidder: Pair,
     /// Number of slots.
     pub slots: Slots,
     /// For a failed transfer: the region that promised the slots but does not have them.
     pub given: Option<Cell>,
 }
 
-packed!(Gone { pair, slots, given });
+packed!(Gone {
+    bidder,
+    slots,
+    given
+});
 
 macro_rules! bodies {
     ($($kind:literal $name:ident),* ; $($bare:literal $word:ident),*) => {
@@ -506,6 +496,19 @@ impl Bid {
             && self.path.0.len() + added <= PATH_MAX
             && self.values.0.iter().rev().is_sorted()
     }
+}
+
+/// Counts the leading `values` that exceed their `costs` by more than `gain`. Values descend and
+/// costs ascend.
+pub(crate) fn worthwhile(
+    values: &[Money],
+    costs: impl IntoIterator<Item = Money>,
+    gain: Money,
+) -> usize {
+    let pairs = values.iter().zip(costs);
+    pairs
+        .take_while(|&(&value, cost)| value - cost > gain)
+        .count()
 }
 
 #[cfg(test)]

@@ -70,7 +70,7 @@ impl Account {
     /// The application, if it is known.
     pub const fn app(&self) -> Option<OverlayId> {
         match self {
-            Self::Pair(pair) => Some(pair.app),
+            Self::Pair(bidder) => Some(bidder.app),
             Self::App(app) => Some(*app),
             Self::Others => None,
         }
@@ -79,7 +79,7 @@ impl Account {
     /// The account that this one is merged into on overflow.
     const fn wider(&self) -> Self {
         match self {
-            Self::Pair(pair) => Self::App(pair.app),
+            Self::Pair(bidder) => Self::App(bidder.app),
             Self::App(_) | Self::Others => Self::Others,
         }
     }
@@ -170,9 +170,9 @@ impl Accounts {
 impl Pack for Account {
     fn pack(&self, to: &mut Writer) {
         match self {
-            Self::Pair(pair) => {
+            Self::Pair(bidder) => {
                 to.raw(&[0]);
-                pair.pack(to);
+                bidder.pack(to);
             }
             Self::App(app) => {
                 to.raw(&[1]);

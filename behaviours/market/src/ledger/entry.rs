@@ -2,10 +2,10 @@
 
 use opus_core::packed;
 
-use crate::{Money, Pair, exchange::wire::Slots};
+use crate::{Money, Pair, Slots};
 
 /// Length of an epoch in milliseconds: ten rounds of one second, as in the default
-/// [`crate::exchange::Config`]. Changing it requires a new ledger version.
+/// configuration of the exchange. Changing it requires a new ledger version.
 pub const EPOCH_MS: u64 = 10_000;
 /// Shortfall against the promised service at which a refund starts, in thousandths.
 const SHORT_MIN: u128 = 100;
@@ -19,7 +19,7 @@ pub struct Used {
     /// The number of the lease. Unique per node and mostly increasing.
     pub lease: u64,
     /// The payer.
-    pub pair: Pair,
+    pub bidder: Pair,
     /// The epoch. Each lease has one entry per epoch.
     pub epoch: u64,
     /// Whether the lease ended in this epoch, so that no later entry follows.
@@ -42,7 +42,7 @@ pub struct Used {
 
 packed!(Used {
     lease,
-    pair,
+    bidder,
     epoch,
     ended,
     slots,

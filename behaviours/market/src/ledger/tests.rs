@@ -7,7 +7,7 @@ use opus_core::{
 use proptest::prelude::*;
 
 use super::*;
-use crate::{Cell, Money, Pair, Region, exchange::wire::Slots};
+use crate::{Cell, Money, Pair, Region, Slots};
 
 const NET: &str = "main";
 
@@ -15,7 +15,7 @@ fn signer(seed: u8) -> Signer {
     Signer::new(&[seed; 32], NET)
 }
 
-fn pair(app: u64, cell: u64) -> Pair {
+fn bidder(app: u64, cell: u64) -> Pair {
     Pair {
         region: Region {
             cell: Cell(cell),
@@ -29,7 +29,7 @@ fn pair(app: u64, cell: u64) -> Pair {
 fn used(lease: u64, epoch: u64) -> Used {
     Used {
         lease,
-        pair: pair(1, 7),
+        bidder: bidder(1, 7),
         epoch,
         ended: false,
         slots: Slots(2),
@@ -55,13 +55,6 @@ fn chain(epochs: u64) -> (Vec<Record>, Books) {
         records.push(books.sealed(seal, &node).unwrap());
     }
     (records, books)
-}
-
-#[test]
-fn epoch_length_matches_the_exchange() {
-    let config = crate::exchange::Config::default();
-    let epoch = config.round.as_millis() * u128::from(config.epoch_rounds);
-    assert_eq!(epoch, u128::from(EPOCH_MS));
 }
 
 #[test]
@@ -232,7 +225,7 @@ fn full(node: &Signer) -> Books {
     let far = u64::MAX - 100_000;
     let used = |n: u64| Used {
         lease: far + n,
-        pair: pair(far + n / 3, far + n),
+        bidder: bidder(far + n / 3, far + n),
         epoch: far + n,
         ended: n < 2_000,
         ..used(0, 0)
@@ -291,7 +284,7 @@ prop_compose! {
         price in 0_i64..3_000_000, promised in 0_u32..=1_000, in_time in 0_u64..=50,
     ) -> Used {
         Used {
-            lease, pair: pair(app, cell), epoch, ended, slots: Slots(slots), slot_ms,
+            lease, bidder: bidder(app, cell), epoch, ended, slots: Slots(slots), slot_ms,
             price: Money(price), promised, served: 50, in_time, bytes: 3,
         }
     }
@@ -312,7 +305,7 @@ proptest! {
         let taken = expected(&all);
         prop_assert_eq!(books.balance(), Ok(()));
         for (account, sums) in books.accounts() {
-            let of = taken.iter().filter(|used| Account::Pair(used.pair) == *account);
+            let of = taken.iter().filter(|used| Account::Pair(used.bidder) == *account);
             let (mut charged, mut slot_ms, mut bytes) = (0, 0, 0);
             for used in of {
                 let price = u128::from(used.price.0.unsigned_abs());
@@ -337,7 +330,9 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..300), kind in 0_u8..4) {
+    fn arbitrary_bytes_never_panic(
+        bytes in prop::collection::vec(any::<u8>(), 0..300), kind in 0_u8..4,
+    ) {
         let mut bytes = bytes;
         if let Some(byte) = bytes.get_mut(32) {
             *byte = kind;

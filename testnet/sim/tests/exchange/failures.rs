@@ -136,7 +136,7 @@ fn slots_of_permanently_failed_region_expire() {
 }
 
 /// The ID of a bidder of the scene. Cell IDs are indices.
-fn pair_of(scene: &Scene, pair: usize) -> Pair {
+fn bidder_of(scene: &Scene, pair: usize) -> Pair {
     let demand = &scene.pairs[pair];
     Pair {
         region: Region {
@@ -165,7 +165,7 @@ fn transfer_of_missing_slots_is_abandoned_quickly() {
     network.command(
         home,
         Command::Inherited {
-            pair: pair_of(&scene, 0),
+            bidder: bidder_of(&scene, 0),
             cell: Cell((home as u64 + 1) % 6),
             slots: 3,
         },
@@ -189,8 +189,8 @@ fn region_learns_of_lost_slots_immediately() {
     let away: Vec<_> = away.collect();
     assert!(!away.is_empty(), "no bidder has remote slots");
     for &(at, cell, slots) in &away {
-        let pair = pair_of(&scene, at);
-        network.command(cell, Command::Lost { pair, slots });
+        let bidder = bidder_of(&scene, at);
+        network.command(cell, Command::Lost { bidder, slots });
     }
     // Lost messages are repeated after 100 ms.
     run(&mut network, &scene, 1);

@@ -29,7 +29,7 @@ fn node(cell: u64) -> NodeId {
     NodeId::from_index(u32::try_from(cell).expect("few cells"))
 }
 
-fn pair(rng: &mut Rng) -> Pair {
+fn bidder(rng: &mut Rng) -> Pair {
     let cell = Cell(rng.random_range(0..CELLS));
     Pair {
         region: Region { cell, part: 0 },
@@ -71,11 +71,11 @@ fn bid(rng: &mut Rng) -> Bid {
             cell: Cell(rng.random_range(0..CELLS)),
             serial: rng.random(),
         },
-        pair: pair(rng),
+        bidder: bidder(rng),
         values: Few(values),
         stop: money(rng),
         hops: rng.random_range(0..2),
-        path: Few((0..rng.random_range(0..4)).map(|_| pair(rng)).collect()),
+        path: Few((0..rng.random_range(0..4)).map(|_| bidder(rng)).collect()),
         origin: rng.random_bool(0.3).then(|| Origin {
             cell: Cell(rng.random_range(0..CELLS)),
             reserve: money(rng),
@@ -94,7 +94,7 @@ fn vote(rng: &mut Rng) -> Vote {
             reserve: money(rng),
             asks: prices(rng),
             free: Slots(rng.random_range(0..9)),
-            leaves: rng.random_bool(0.5).then(|| pair(rng)),
+            leaves: rng.random_bool(0.5).then(|| bidder(rng)),
             liked: savings(rng),
         }),
         release_prices: rng.random_bool(0.5).then(|| prices(rng)),
@@ -102,13 +102,13 @@ fn vote(rng: &mut Rng) -> Vote {
 }
 
 fn body(rng: &mut Rng) -> Body {
-    let to = rng.random_bool(0.5).then(|| pair(rng));
-    let counts = |rng: &mut Rng| (pair(rng), rng.random_bool(0.8).then(|| slots(rng)));
+    let to = rng.random_bool(0.5).then(|| bidder(rng));
+    let counts = |rng: &mut Rng| (bidder(rng), rng.random_bool(0.8).then(|| slots(rng)));
     match rng.random_range(0..13) {
         0 => Body::Exits(Exits {
             unserved_bid: money(rng),
             offers: Few(vec![Exit {
-                pair: pair(rng),
+                bidder: bidder(rng),
                 release_prices: prices(rng),
                 liked: Few(vec![(Cell(rng.random_range(0..CELLS)), money(rng))]),
             }]),
@@ -116,10 +116,10 @@ fn body(rng: &mut Rng) -> Body {
         1 | 2 => Body::Bid(Box::new(bid(rng))),
         3 => Body::Prepare(Box::new(Prepare {
             bid: bid(rng),
-            holder: pair(rng),
+            holder: bidder(rng),
         })),
         4 => Body::Give(Give {
-            pair: pair(rng),
+            bidder: bidder(rng),
             to,
             slots: slots(rng),
         }),
@@ -134,10 +134,10 @@ fn body(rng: &mut Rng) -> Body {
             slots: slots(rng),
             release_prices: prices(rng),
         }),
-        9 => Body::Done(Few(vec![(pair(rng), slots(rng))])),
+        9 => Body::Done(Few(vec![(bidder(rng), slots(rng))])),
         10 => Body::Abort,
         11 => Body::Gone(Gone {
-            pair: pair(rng),
+            bidder: bidder(rng),
             slots: slots(rng),
             given: rng
                 .random_bool(0.5)
@@ -205,7 +205,7 @@ fn inputs(seed: u64, many: usize) -> Vec<TimedInput> {
     for app in 0..3 {
         commands.push(Command::Table {
             id: app,
-            pair: Pair {
+            bidder: Pair {
                 region: Region::default(),
                 app: OverlayId(app),
             },
@@ -295,13 +295,13 @@ fn failed_transfer_notifies_its_recipient() {
         },
         app: OverlayId(1),
     };
-    let (pair, to, slots) = (of(1), of(2), Slots(3));
+    let (bidder, to, slots) = (of(1), of(2), Slots(3));
     let message = Message {
-        cell: pair.home(),
+        cell: bidder.home(),
         serial: 1 << 32,
         floor: 0,
         body: Body::Give(Give {
-            pair,
+            bidder,
             to: Some(to),
             slots,
         }),
@@ -323,9 +323,9 @@ fn failed_transfer_notifies_its_recipient() {
         }
     }
     let gone = Gone {
-        pair: to,
+        bidder: to,
         slots,
-        given: Some(pair.home()),
+        given: Some(bidder.home()),
     };
     assert_eq!(notices.first(), Some(&(node(2), gone)));
 }
@@ -333,7 +333,7 @@ fn failed_transfer_notifies_its_recipient() {
 #[test]
 fn failed_transfer_cannot_remove_unrelated_slots() {
     let mut market = machine(1);
-    let pair = Pair {
+    let bidder = Pair {
         region: Region::default(),
         app: OverlayId(1),
     };
@@ -342,7 +342,11 @@ fn failed_transfer_cannot_remove_unrelated_slots() {
         market.handle(now, input);
     }
     let (cell, slots) = (at, 5);
-    let inherited = Command::Inherited { pair, cell, slots };
+    let inherited = Command::Inherited {
+        bidder,
+        cell,
+        slots,
+    };
     market.handle(Time::ZERO, Input::Command(inherited));
     let mut left = |serial, given| {
         let slots = Slots(3);
@@ -350,7 +354,11 @@ fn failed_transfer_cannot_remove_unrelated_slots() {
             cell: at,
             serial,
             floor: 0,
-            body: Body::Gone(Gone { pair, slots, given }),
+            body: Body::Gone(Gone {
+                bidder,
+                slots,
+                given,
+            }),
         };
         let from = node(1);
         market.handle(Time::ZERO, Input::Received { from, message });

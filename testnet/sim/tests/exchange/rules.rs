@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use opus_market::{Money, exchange::Config};
+use opus_market::{
+    Money,
+    exchange::{BiddingConfig, Config},
+};
 use opus_sim::market::{
     exchange::{Network, Weather},
     replay::{Demand, Replay, Scene},
@@ -111,9 +114,12 @@ fn parallel_bids_converge_faster_than_sequential_ones() {
     let held: Vec<_> = (0..6).map(|at| (at, at, 8)).collect();
     let scene = scene(&[8; 6], pairs, &held);
     let one = Config {
-        bids_open_max: 1,
+        bidding: BiddingConfig {
+            bids_open_max: 1,
+            batch: 1,
+            ..BiddingConfig::default()
+        },
         candidates_max: 1,
-        batch: 1,
         ..Config::default()
     };
     let after = |config: &Config| {

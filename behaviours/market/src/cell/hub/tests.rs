@@ -189,8 +189,8 @@ fn sums_count_the_cells_they_cover() {
     assert_eq!(before.collect::<Vec<_>>(), [ranges(1.5), ranges(3.0)]);
     let mut affordable = boards.iter().map(|(_, board)| &board.affordable.0);
     assert!(affordable.all(|affordable| *affordable == [(9, Slots(5))]));
-    let mut told = boards.iter().map(|(_, board)| &board.replicas.0);
-    assert!(told.all(|told| *told == [replicas.clone()]));
+    let mut sets = boards.iter().map(|(_, board)| &board.replicas.0);
+    assert!(sets.all(|sets| *sets == [replicas.clone()]));
     // When the last cell dissolves, the others get new demand ranges immediately.
     assert!(hub.set_children(&members(2)));
     hub.redistribute_shares();
@@ -210,15 +210,16 @@ fn equal(cells: std::ops::Range<u64>, ask: i64, version: u64) -> Vec<Listed> {
 }
 
 /// The remote cells sent to each child.
-fn far(boards: &[(NodeId, Board)]) -> BTreeMap<NodeId, Vec<Cell>> {
-    let mut far: BTreeMap<_, Vec<Cell>> = BTreeMap::new();
+fn remote(boards: &[(NodeId, Board)]) -> BTreeMap<NodeId, Vec<Cell>> {
+    let mut remote: BTreeMap<_, Vec<Cell>> = BTreeMap::new();
     for (to, board) in boards {
         let cells = board.cells.0.iter().filter(|listed| !listed.near);
-        far.entry(*to)
+        remote
+            .entry(*to)
             .or_default()
             .extend(cells.map(|listed| listed.price.cell));
     }
-    far
+    remote
 }
 
 #[test]
@@ -231,30 +232,33 @@ fn children_get_different_samples_of_equal_cells() {
     for cells in [100..130, 130..160] {
         hub.on_board(&board(equal(cells, 1_000, 1)));
     }
-    let first = far(&hub.boards(|_| true));
-    assert!(first.len() == 8 && first.values().all(|cells| cells.len() == FAR_MAX));
+    let first = remote(&hub.boards(|_| true));
+    assert!(first.len() == 8 && first.values().all(|cells| cells.len() == REMOTE_MAX));
     let all: std::collections::BTreeSet<_> = first.values().flatten().collect();
     assert!(
-        all.len() > 2 * FAR_MAX,
+        all.len() > 2 * REMOTE_MAX,
         "only {} of 60 cells were sent to any child",
         all.len()
     );
     // A slightly lower price does not change the sample. Half the price does.
     hub.on_board(&board(equal(130..160, 800, 2)));
     let knows = |to: &NodeId, cell: &Cell| first[to].contains(cell);
-    let news = far(&hub.boards(|_| true));
+    let updates = remote(&hub.boards(|_| true));
     assert!(
-        news.iter()
+        updates
+            .iter()
             .all(|(to, cells)| cells.iter().all(|cell| knows(to, cell)))
     );
     hub.on_board(&board(equal(130..160, 500, 3)));
-    let news = far(&hub.boards(|_| true));
+    let updates = remote(&hub.boards(|_| true));
     assert!(
-        news.values()
+        updates
+            .values()
             .all(|cells| cells.iter().all(|cell| cell.0 >= 130))
     );
     assert!(
-        news.iter()
+        updates
+            .iter()
             .any(|(to, cells)| cells.iter().any(|cell| !knows(to, cell)))
     );
 }

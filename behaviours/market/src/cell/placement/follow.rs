@@ -31,17 +31,18 @@ impl Placement {
             return changed;
         };
         let ids: Vec<NodeId> = self.nodes().collect();
-        for (pair, slots) in self.book() {
-            let user_delays = self.user_delays(Some(&map), distances, pair, slots);
-            let Some(step) = user_delays.and_then(|user_delays| self.best_move(pair, &user_delays))
+        for (bidder, slots) in self.book() {
+            let user_delays = self.user_delays(Some(&map), distances, bidder, slots);
+            let Some(step) =
+                user_delays.and_then(|user_delays| self.best_move(bidder, &user_delays))
             else {
                 continue;
             };
             if let Some(node) = self.nodes.get_mut(&ids[step.from]) {
-                node.drop_some(pair, 1);
+                node.drop_some(bidder, 1);
             }
             if let Some(node) = self.nodes.get_mut(&ids[step.to]) {
-                *node.tenants.entry(pair).or_default() += 1;
+                *node.tenants.entry(bidder).or_default() += 1;
             }
             changed.extend([ids[step.from], ids[step.to]]);
         }
@@ -51,16 +52,16 @@ impl Placement {
 
     /// Returns the best move for a tenant. The target is always a free slot, so the new program
     /// starts before the old one ends.
-    fn best_move(&self, pair: Pair, user_delays: &UserDelays) -> Option<SlotMove> {
+    fn best_move(&self, bidder: Pair, user_delays: &UserDelays) -> Option<SlotMove> {
         let nodes: Vec<&MemberNode> = self.nodes.values().collect();
         let occupied = user_delays.served_ms.iter().enumerate();
         let occupied = occupied.filter_map(|(from, delays)| Some((from, delays.as_ref()?)));
         let steps = occupied.flat_map(|(from, delays)| {
             let free = nodes.iter().enumerate();
-            let free = free.filter(move |&(to, node)| to != from && node.has_room_for(pair));
-            let crowd = crowd_ms(nodes[from].has(pair));
+            let free = free.filter(move |&(to, node)| to != from && node.has_room_for(bidder));
+            let crowd = crowd_ms(nodes[from].has(bidder));
             free.map(move |(to, node)| {
-                let gain_ms = delays[from] - delays[to] + crowd - crowd_ms(node.has(pair) + 1);
+                let gain_ms = delays[from] - delays[to] + crowd - crowd_ms(node.has(bidder) + 1);
                 SlotMove { from, to, gain_ms }
             })
         });
@@ -79,7 +80,7 @@ mod tests {
     use super::{
         super::{
             STABLE_ROUNDS,
-            tests::{HERE, pair, placed},
+            tests::{HERE, bidder, placed},
         },
         *,
     };
@@ -109,8 +110,8 @@ mod tests {
     fn slots_follow_users_in_a_wide_cell() {
         let mut placement = Placement::default();
         wide(&mut placement, [2.0, 0.0, 0.1, 0.0]);
-        let book = BTreeMap::from([(pair(1), 2), (pair(2), 2)]);
-        placement.place(&BTreeMap::from([(pair(1), 2)]), HERE);
+        let book = BTreeMap::from([(bidder(1), 2), (bidder(2), 2)]);
+        placement.place(&BTreeMap::from([(bidder(1), 2)]), HERE);
         assert_eq!(placed(&placement), [1, 1, 0, 0]);
         placement.place(&book, HERE);
         for _ in 0..=STABLE_ROUNDS {
@@ -123,7 +124,7 @@ mod tests {
         // One slot moves at a time.
         for left in [1, 0] {
             assert_eq!(placement.follow_demand(HERE).len(), 2);
-            let has = placement.nodes.values().map(|node| node.has(pair(1)));
+            let has = placement.nodes.values().map(|node| node.has(bidder(1)));
             assert_eq!(has.take(2).sum::<u32>(), left);
             assert_eq!(placement.book(), book);
         }
@@ -134,7 +135,7 @@ mod tests {
     fn slots_split_with_demand_and_unused_ones_go_first() {
         let mut placement = Placement::default();
         wide(&mut placement, [2.0, 0.0, 0.0, 0.0]);
-        placement.place(&BTreeMap::from([(pair(1), 4)]), HERE);
+        placement.place(&BTreeMap::from([(bidder(1), 4)]), HERE);
         assert_eq!(placed(&placement), [2, 2, 0, 0]);
         wide(&mut placement, [1.0, 0.0, 1.0, 0.0]);
         for _ in 0..=STABLE_ROUNDS + 4 {
@@ -149,7 +150,7 @@ mod tests {
         let both: Vec<u32> = sides(&placement);
         assert_eq!(both, [2, 2]);
         wide(&mut placement, [2.0, 0.0, 0.0, 0.0]);
-        placement.place(&BTreeMap::from([(pair(1), 2)]), HERE);
+        placement.place(&BTreeMap::from([(bidder(1), 2)]), HERE);
         let both: Vec<u32> = sides(&placement);
         assert_eq!(both, [2, 0]);
     }

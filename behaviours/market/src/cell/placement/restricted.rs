@@ -34,20 +34,20 @@ impl Placement {
         let nodes = self.nodes.values();
         let (inside, outside): (Vec<_>, Vec<_>) = nodes.partition(serving);
         let tenants = || inside.iter().flat_map(|node| &node.tenants);
-        let ours = tenants().filter(|(pair, _)| pair.app == app);
-        let has: u32 = ours.map(|(_, slots)| slots).sum();
+        let of_app = tenants().filter(|(bidder, _)| bidder.app == app);
+        let has: u32 = of_app.map(|(_, slots)| slots).sum();
         let free: u32 = inside.iter().map(|node| node.free()).sum();
         // Count the slots that other tenants could free by moving to the remaining nodes.
         let outside: Vec<_> = outside.into_iter().filter(|it| it.free() > 0).collect();
-        let others = tenants().filter(|(pair, _)| pair.app != app && !outside.is_empty());
-        let leave = others.map(|(&pair, &slots)| {
-            let open = outside.iter().filter(|node| node.has_room_for(pair));
+        let others = tenants().filter(|(bidder, _)| bidder.app != app && !outside.is_empty());
+        let leave = others.map(|(&bidder, &slots)| {
+            let open = outside.iter().filter(|node| node.has_room_for(bidder));
             slots.min(open.map(|node| node.free()).sum())
         });
         let elsewhere: u32 = outside.iter().map(|node| node.free()).sum();
         Limit {
             slots: has + free + leave.sum::<u32>().min(elsewhere),
-            rivals: tenants().map(|(pair, _)| pair.app).collect(),
+            rivals: tenants().map(|(bidder, _)| bidder.app).collect(),
             served: !inside.is_empty(),
         }
     }
@@ -56,29 +56,29 @@ impl Placement {
     pub(super) fn evict_rejected(&mut self, changed: &mut BTreeSet<NodeId>) {
         for (&id, node) in &mut self.nodes {
             let (before, choice) = (node.tenants.len(), &node.choice);
-            node.tenants.retain(|pair, _| choice.allows(pair.app));
+            node.tenants.retain(|bidder, _| choice.allows(bidder.app));
             if node.tenants.len() < before {
                 changed.insert(id);
             }
         }
     }
 
-    /// Frees a slot for `pair` by moving another tenant to a node that does not serve `pair`. Moves
-    /// go in this direction only, so repeated calls terminate. Returns `false` if no tenant can
-    /// move.
-    pub(super) fn make_room(&mut self, pair: Pair, changed: &mut BTreeSet<NodeId>) -> bool {
+    /// Frees a slot for `bidder` by moving another tenant to a node that does not serve `bidder`.
+    /// Moves go in this direction only, so repeated calls terminate. Returns `false` if no tenant
+    /// can move.
+    pub(super) fn make_room(&mut self, bidder: Pair, changed: &mut BTreeSet<NodeId>) -> bool {
         if self.serve_all() {
             return false;
         }
         let nodes = self.nodes.iter();
         let (inside, mut outside): (Vec<_>, Vec<_>) =
-            nodes.partition(|(_, node)| node.choice.allows(pair.app));
+            nodes.partition(|(_, node)| node.choice.allows(bidder.app));
         outside.retain(|(_, node)| node.free() > 0);
         if outside.is_empty() {
             return false;
         }
         let candidate = inside.iter().find_map(|(from, node)| {
-            let mut others = node.tenants.keys().filter(|it| it.app != pair.app);
+            let mut others = node.tenants.keys().filter(|it| it.app != bidder.app);
             others.find_map(|&tenant| {
                 let to = outside
                     .iter()
@@ -106,7 +106,7 @@ mod tests {
     use opus_core::pack::Few;
 
     use super::{
-        super::tests::{HERE, pair, placed},
+        super::tests::{HERE, bidder, placed},
         *,
     };
     use crate::{
@@ -138,19 +138,19 @@ mod tests {
     #[test]
     fn unrestricted_tenant_makes_room_for_restricted_one() {
         let mut placement = restricted();
-        placement.place(&BTreeMap::from([(pair(2), 2)]), HERE);
+        placement.place(&BTreeMap::from([(bidder(2), 2)]), HERE);
         assert_eq!(placed(&placement), [1, 1]);
         assert_eq!(slots(&placement, 1), Some((2, vec![2])));
-        let book = BTreeMap::from([(pair(1), 2), (pair(2), 2)]);
+        let book = BTreeMap::from([(bidder(1), 2), (bidder(2), 2)]);
         placement.place(&book, HERE);
         assert_eq!(
             placement.tenants(NodeId::from_index(0)),
-            [(pair(1), Slots(2))]
+            [(bidder(1), Slots(2))]
         );
         assert_eq!(placement.unplaced(&book), []);
-        let more = BTreeMap::from([(pair(1), 3)]);
+        let more = BTreeMap::from([(bidder(1), 3)]);
         placement.place(&more, HERE);
-        assert_eq!(placement.unplaced(&more), [(pair(1), 1)]);
+        assert_eq!(placement.unplaced(&more), [(bidder(1), 1)]);
     }
 
     #[test]
@@ -160,7 +160,7 @@ mod tests {
             (slots(&placement, 1), slots(&placement, 2)),
             (Some((2, vec![])), None)
         );
-        placement.place(&BTreeMap::from([(pair(1), 2)]), HERE);
+        placement.place(&BTreeMap::from([(bidder(1), 2)]), HERE);
         assert_eq!(slots(&placement, 1), Some((2, vec![1])));
         assert_eq!(
             slots(&placement, 3),
@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn node_at_tenant_limit_takes_no_new_tenant() {
         let mut placement = Placement::default();
-        let tenants = (0..TENANTS_MAX as u64).map(|app| (pair(app), Slots(1)));
+        let tenants = (0..TENANTS_MAX as u64).map(|app| (bidder(app), Slots(1)));
         let offer = MemberOffer {
             slots: Slots(100),
             tenants: Few(tenants.collect()),
@@ -184,8 +184,8 @@ mod tests {
         };
         placement.on_offer(NodeId::from_index(0), &offer);
         let mut book = placement.book();
-        book.insert(pair(99), 1);
+        book.insert(bidder(99), 1);
         placement.place(&book, HERE);
-        assert_eq!(placement.unplaced(&book), [(pair(99), 1)]);
+        assert_eq!(placement.unplaced(&book), [(bidder(99), 1)]);
     }
 }

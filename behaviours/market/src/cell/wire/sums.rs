@@ -5,8 +5,9 @@ use opus_core::{
     pack::{Pack, Reader, Writer},
     packed,
 };
+use opus_model::money::value;
 
-use crate::exchange::wire::RATES;
+use crate::exchange::{Certificate, wire::RATES};
 
 /// A bound on the distance between the global allotment and the optimum.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -90,6 +91,28 @@ impl Pack for CertificateSums {
 }
 
 impl CertificateSums {
+    /// The sums of a single cell.
+    pub(in crate::cell) fn of_cell(certificate: &Certificate) -> Self {
+        Self {
+            epoch: certificate.epoch,
+            utility: value(certificate.utility),
+            bounds: certificate.bounds.map(value),
+            cells: 1,
+            of: 1,
+        }
+    }
+
+    /// The optimality gap, if these sums are global. The lowest bound applies.
+    pub(in crate::cell) fn gap(&self) -> Verdict {
+        Verdict {
+            epoch: self.epoch,
+            utility: self.utility,
+            bound: self.bounds.into_iter().fold(f64::INFINITY, f64::min),
+            cells: self.cells,
+            of: self.of,
+        }
+    }
+
     /// Returns whether the cluster has no utility and could gain none at these prices.
     pub(in crate::cell) fn is_idle(&self) -> bool {
         self.utility == 0.0 && self.bounds.iter().all(|bound| *bound == 0.0)

@@ -55,8 +55,8 @@ impl Savings {
         step.unwrap_or(u8::MAX)
     }
 
-    /// Decodes a step. The saving starts at [`SAVING_MIN`] and doubles every eight steps; the last step
-    /// is unbounded.
+    /// Decodes a step. The saving starts at [`SAVING_MIN`] and doubles every eight steps; the last
+    /// step is unbounded.
     const fn saving(step: u8) -> Money {
         if step == u8::MAX {
             return Money::MOST;

@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::Region;
 
-fn pair(app: u64) -> Pair {
+fn bidder(app: u64) -> Pair {
     let cell = Cell(u64::MAX - app);
     let region = Region {
         cell,
@@ -27,11 +27,11 @@ fn bid(values: Vec<Money>, hops: u8) -> Bid {
             cell: Cell(1),
             serial: 2,
         },
-        pair: pair(1),
+        bidder: bidder(1),
         values: Few(values),
         stop: Money::NEVER,
         hops,
-        path: Few((0..(PATH_MAX - ASKED_MAX) as u64).map(pair).collect()),
+        path: Few((0..(PATH_MAX - ASKED_MAX) as u64).map(bidder).collect()),
         origin: Some(Origin {
             cell: Cell(3),
             reserve: Money(4),
@@ -57,11 +57,11 @@ fn longest() -> Vec<Message> {
         reserve: Money::MOST,
         asks: prices,
         free: Slots(COUNT_MAX),
-        leaves: Some(pair(u64::MAX)),
+        leaves: Some(bidder(u64::MAX)),
         liked: savings(SAVINGS_MAX as u64),
     };
     let exit = |app| Exit {
-        pair: pair(app),
+        bidder: bidder(app),
         release_prices: prices,
         liked: Few(vec![(Cell(u64::MAX), Money::MOST); LIKED_MAX]),
     };
@@ -76,18 +76,18 @@ fn longest() -> Vec<Message> {
         Body::Bid(Box::new(bid(all.0.clone(), 1))),
         Body::Prepare(Box::new(Prepare {
             bid: bid(all.0.clone(), 0),
-            holder: pair(9),
+            holder: bidder(9),
         })),
         Body::Give(Give {
-            pair: pair(1),
-            to: Some(pair(2)),
+            bidder: bidder(1),
+            to: Some(bidder(2)),
             slots,
         }),
         Body::Renew(Renew {
             round: u64::MAX,
-            after: Some(pair(0)),
+            after: Some(bidder(0)),
             last: false,
-            counts: Few((0..many).map(|app| (pair(app), Some(slots))).collect()),
+            counts: Few((0..many).map(|app| (bidder(app), Some(slots))).collect()),
         }),
         Body::Vote(Box::new(Vote {
             costs: all,
@@ -99,13 +99,13 @@ fn longest() -> Vec<Message> {
             slots,
             release_prices: prices,
         }),
-        Body::Done(Few(vec![(pair(3), slots); SLOTS_MAX])),
+        Body::Done(Few(vec![(bidder(3), slots); SLOTS_MAX])),
         Body::Abort,
         Body::Outcome,
         Body::Gone(Gone {
-            pair: pair(1),
+            bidder: bidder(1),
             slots,
-            given: Some(pair(2).home()),
+            given: Some(bidder(2).home()),
         }),
     ];
     bodies.map(message).to_vec()
@@ -169,10 +169,10 @@ proptest! {
 fn rejects_path_without_room_for_next_holders() {
     let mut bid = bid(vec![Money(1)], 1);
     assert!(message(Body::Bid(Box::new(bid.clone()))).check().is_ok());
-    bid.path.0.push(pair(99));
+    bid.path.0.push(bidder(99));
     let mut offered = message(Body::Bid(Box::new(bid.clone())));
     assert!(offered.check().is_err());
-    let holder = pair(1);
+    let holder = bidder(1);
     for (hops, valid) in [(1, false), (0, true)] {
         bid.hops = hops;
         let prepare = Prepare {

@@ -1,0 +1,412 @@
+//! The holdings of one bidder: its marginal values, its slots by cell, and its release prices.
+
+use std::sync::Arc;
+
+use opus_core::FlatMap;
+
+use crate::{
+    Cell, Money,
+    exchange::{
+        buyers::cheapest::{Cheapest, Memo},
+        view::Views,
+        wire::{LIKED_MAX, Prices},
+    },
+};
+
+/// The slots and values of a local bidder.
+///
+/// The utility of `s` slots is the sum of the first `s` marginal values, minus the delay cost and
+/// reserve of each slot.
+#[derive(Debug)]
+pub(crate) struct Holding {
+    table: MarginalValues,
+    /// The delay cost of a slot, sorted by cell. Unlisted cells are out of reach.
+    costs: Vec<(Cell, Money)>,
+    /// Cache derived from `costs` and the asks of the cells.
+    cheapest: Memo,
+    /// The cost of moving a running slot, spread over the expected lifetime of the move.
+    pub(crate) move_cost: Money,
+    held: FlatMap<Cell, CellHolding>,
+    /// Total slots, including purchases that are not handed over yet.
+    slots: u32,
+    /// Slots that one pending trade may take away. Only purchases commit concurrently, and they
+    /// lower the loss. Concurrent drops would meet floors more often in a crisis, but could gain
+    /// less than was verified.
+    pub(crate) dropping: u32,
+    /// The current round.
+    round: u64,
+    /// The round of the last change in each cell, for recent changes only.
+    touched: FlatMap<Cell, u64>,
+    /// Unconfirmed transfers to this bidder, by cell and sending region: the slots and the round of
+    /// the latest transfer. They count immediately but may never arrive. An entry lasts until the
+    /// cell reports its count, or for [`PROMISE_ROUNDS`].
+    promised: FlatMap<(Cell, Cell), (u32, u64)>,
+}
+
+/// A failed transfer is reported within this number of rounds.
+const PROMISE_ROUNDS: u64 = 6;
+
+/// Slots in one cell.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct CellHolding {
+    slots: u32,
+    /// Slots that a pending trade may move or take.
+    bound: u32,
+    /// The release prices last sent to the cell.
+    sent: Option<Prices>,
+    /// Whether the cell has a new agent that has not confirmed the slots yet.
+    unconfirmed: bool,
+}
+
+/// The value of each further slot to a bidder.
+#[derive(Clone, Debug)]
+pub(crate) struct MarginalValues {
+    /// Millionths per second, in descending order.
+    pub(crate) marginals: Arc<[i64]>,
+    /// Number of leading slots whose bids are increased by `raise`.
+    pub(crate) floor: u32,
+    pub(crate) raise: Money,
+}
+
+impl Holding {
+    pub(crate) fn new(table: MarginalValues, costs: Vec<(Cell, Money)>) -> Self {
+        Self {
+            table,
+            costs,
+            cheapest: Memo::default(),
+            move_cost: Money::ZERO,
+            held: FlatMap::new(),
+            slots: 0,
+            dropping: 0,
+            round: 0,
+            touched: FlatMap::new(),
+            promised: FlatMap::new(),
+        }
+    }
+
+    /// Replaces the values and delay costs but keeps the slots.
+    pub(crate) fn revalue(&mut self, table: MarginalValues, costs: Vec<(Cell, Money)>) {
+        self.table = table;
+        self.costs = costs;
+        self.cheapest.forget();
+    }
+
+    /// The value of the `nth` slot, counted from 1.
+    pub(crate) fn marginal(&self, nth: u32) -> Money {
+        let Some(at) = (nth as usize).checked_sub(1) else {
+            return Money::NEVER;
+        };
+        let Some(&worth) = self.table.marginals.get(at) else {
+            return Money::ZERO;
+        };
+        if nth <= self.table.floor {
+            Money(worth) + self.table.raise
+        } else {
+            Money(worth)
+        }
+    }
+
+    /// Number of slots that have no marginal value.
+    pub(crate) fn unvalued_slots(&self) -> u32 {
+        let valued = u32::try_from(self.table.marginals.len()).unwrap_or(u32::MAX);
+        self.slots.saturating_sub(valued)
+    }
+
+    /// Returns whether the bidder can be removed: it has no slots, demand or move cost, and no
+    /// recent change that a cell might count differently.
+    pub(crate) fn is_idle(&self) -> bool {
+        let holds = self.slots > 0 || self.held.values().any(|held| held.slots > 0);
+        let settled = self.dropping == 0 && self.touched.is_empty();
+        !holds && settled && self.table.marginals.is_empty() && self.move_cost == Money::ZERO
+    }
+
+    pub(crate) fn costs(&self) -> &[(Cell, Money)] {
+        &self.costs
+    }
+
+    /// The delay cost of a slot in `cell`; prohibitive if the cell is out of reach.
+    pub(crate) fn cost(&self, cell: Cell) -> Money {
+        self.known_cost(cell).unwrap_or(Money::MOST)
+    }
+
+    /// The delay cost of a slot in `cell`, or `None` if the cell is out of reach.
+    pub(crate) fn known_cost(&self, cell: Cell) -> Option<Money> {
+        let at = self.costs.binary_search_by_key(&cell, |&(cell, _)| cell);
+        at.ok().map(|at| self.costs[at].1)
+    }
+
+    /// The cheapest cells for this bidder.
+    pub(crate) fn cheapest(&self, views: &Views) -> Cheapest {
+        self.cheapest.get(&self.costs, views)
+    }
+
+    pub(crate) const fn slots(&self) -> u32 {
+        self.slots
+    }
+
+    /// Starts a round and forgets changes up to round `quiet`.
+    pub(crate) fn begin_round(&mut self, round: u64, quiet: u64) {
+        self.round = round;
+        self.touched.retain(|_, &mut touched| touched > quiet);
+        self.promised
+            .retain(|_, &mut (_, at)| round <= at + PROMISE_ROUNDS);
+    }
+
+    /// Returns whether the slots in `cell` changed recently.
+    pub(crate) fn is_fresh(&self, cell: Cell) -> bool {
+        self.touched.contains_key(&cell)
+    }
+
+    /// The slots held in each cell, sorted by cell.
+    pub(crate) fn held(&self) -> impl DoubleEndedIterator<Item = (Cell, u32)> {
+        self.held.iter().map(|(&cell, held)| (cell, held.slots))
+    }
+
+    pub(crate) fn held_in(&self, cell: Cell) -> u32 {
+        self.held.get(&cell).map_or(0, |held| held.slots)
+    }
+
+    /// Confirmed slots in `cell` that no pending trade has reserved.
+    pub(crate) fn free_in(&self, cell: Cell) -> u32 {
+        let held = self.held.get(&cell).filter(|held| !held.unconfirmed);
+        held.map_or(0, |held| held.slots - held.bound)
+    }
+
+    /// The cells where [`Self::free_in`] is positive, in ascending order.
+    pub(crate) fn open(&self) -> impl Iterator<Item = Cell> {
+        let open = self.held.iter();
+        let open = open.filter(|(_, held)| !held.unconfirmed && held.slots > held.bound);
+        open.map(|(&cell, _)| cell)
+    }
+
+    pub(crate) fn bound_in(&self, cell: Cell) -> u32 {
+        self.held.get(&cell).map_or(0, |held| held.bound)
+    }
+
+    /// Marks the slots in `cell` as unconfirmed or confirmed. Unconfirmed slots are not traded,
+    /// because trading slots that do not exist spreads the error.
+    pub(crate) fn set_unconfirmed(&mut self, cell: Cell, unconfirmed: bool) {
+        if let Some(held) = self.held.get_mut(&cell) {
+            held.unconfirmed = unconfirmed;
+        }
+    }
+
+    /// Reserves free slots for a trade.
+    pub(crate) fn bind(&mut self, cell: Cell, slots: u32) {
+        let held = self.held.get_or_insert_with(cell, CellHolding::default);
+        assert!(
+            held.bound + slots <= held.slots,
+            "only free slots can be reserved"
+        );
+        held.bound += slots;
+    }
+
+    pub(crate) fn unbind(&mut self, cell: Cell, slots: u32) {
+        if let Some(held) = self.held.get_mut(&cell) {
+            held.bound = held.bound.saturating_sub(slots);
+        }
+    }
+
+    /// Counts bought slots before their handover, so that further slots are valued correctly.
+    pub(crate) fn buy(&mut self, slots: u32) {
+        // The counts come from peers and could overflow.
+        self.slots = self.slots.saturating_add(slots);
+    }
+
+    /// Records the handover of bought slots.
+    pub(crate) fn arrive(&mut self, cell: Cell, slots: u32) {
+        self.touched.insert(cell, self.round);
+        if slots > 0 {
+            self.held
+                .get_or_insert_with(cell, CellHolding::default)
+                .slots += slots;
+        }
+    }
+
+    /// Like [`Self::arrive`], for a transfer from region `by` that the cell has not confirmed yet.
+    pub(crate) fn arrive_by_promise(&mut self, (cell, by): (Cell, Cell), slots: u32) {
+        self.arrive(cell, slots);
+        let promised = self.promised.get_or_insert_with((cell, by), || (0, 0));
+        *promised = (promised.0.saturating_add(slots), self.round);
+    }
+
+    /// Cancels up to `slots` slots of an unconfirmed transfer. Returns the number cancelled.
+    pub(crate) fn break_promise(&mut self, of: (Cell, Cell), slots: u32) -> u32 {
+        let promised = self.promised.get_mut(&of);
+        promised.map_or(0, |(promised, _)| {
+            let broken = slots.min(*promised);
+            *promised -= broken;
+            broken
+        })
+    }
+
+    /// Forgets unconfirmed transfers in `cell`, which has reported its count.
+    pub(crate) fn end_promises(&mut self, cell: Cell) {
+        self.promised.retain(|&(at, _), _| at != cell);
+    }
+
+    /// Removes bought slots that never arrived.
+    pub(crate) fn miss(&mut self, slots: u32) {
+        self.slots = self.slots.saturating_sub(slots);
+    }
+
+    /// Removes all slots in a failed cell and returns their number.
+    pub(crate) fn lose(&mut self, cell: Cell) -> u32 {
+        self.end_promises(cell);
+        let lost = self.held.remove(&cell).map_or(0, |held| held.slots);
+        self.miss(lost);
+        lost
+    }
+
+    /// Gives up slots in `cell`.
+    pub(crate) fn drop_from(&mut self, cell: Cell, slots: u32) {
+        self.leave(cell, slots);
+        self.miss(slots);
+    }
+
+    /// Removes slots from `cell` as part of a move; the total is unchanged.
+    pub(crate) fn leave(&mut self, cell: Cell, slots: u32) {
+        if slots == 0 {
+            return;
+        }
+        self.touched.insert(cell, self.round);
+        let held = self.held.get_or_insert_with(cell, CellHolding::default);
+        assert!(slots <= held.slots, "only held slots can leave");
+        held.slots -= slots;
+        held.bound = held.bound.min(held.slots);
+        if held.slots == 0 {
+            self.held.remove(&cell);
+        }
+    }
+
+    /// The loss from giving up the `nth` slot from the end, counted from 0, if it is in `cell`.
+    pub(crate) fn loss(&self, cell: Cell, nth: u32) -> Money {
+        self.marginal(self.slots.saturating_sub(nth)) - self.cost(cell)
+    }
+
+    /// The release prices for a slot in `cell`; [`Prices::NEVER`] if no slot is free to trade.
+    pub(crate) fn release_prices(&self, cell: Cell, views: &Views) -> Prices {
+        if self.free_in(cell) == 0 {
+            return Prices::NEVER;
+        }
+        self.release_prices_if_held(cell, views)
+    }
+
+    /// The cost of giving up a slot or moving it at the asks of other cells. The price for `h` hops
+    /// uses only asks for `h - 1` hops.
+    pub(crate) fn release_prices_if_held(&self, cell: Cell, views: &Views) -> Prices {
+        // Skip the slots that a pending trade may take, since that trade ends soon.
+        let lost = self.loss(cell, self.dropping) + self.move_cost;
+        let here = self.cost(cell) - self.move_cost;
+        let cheapest = self.cheapest(views);
+        // The last price is for certificates, which need current asks.
+        let elsewhere = [cheapest.steady_outside(cell), cheapest.outside(cell)];
+        let [once, twice] = elsewhere.map(|price| (price - here).min(lost));
+        Prices([lost, once, twice])
+    }
+
+    /// Records release prices that reached the cell in another message.
+    pub(crate) fn mark_sent(&mut self, cell: Cell, release_prices: Prices) {
+        if let Some(held) = self.held.get_mut(&cell) {
+            held.sent = Some(release_prices);
+        }
+    }
+
+    /// Forces the release prices to be sent again. The reply shows that the cell is alive.
+    pub(crate) fn mark_unsent(&mut self, cell: Cell) {
+        if let Some(held) = self.held.get_mut(&cell) {
+            held.sent = None;
+        }
+    }
+
+    /// Returns the release prices that changed significantly, by cell, and marks them as sent.
+    pub(crate) fn take_price_changes(
+        &mut self,
+        views: &Views,
+        threshold: PriceThreshold,
+    ) -> Vec<(Cell, Prices)> {
+        let cells: Vec<_> = self.held.keys().copied().collect();
+        let release_prices = cells
+            .into_iter()
+            .map(|cell| (cell, self.release_prices(cell, views)));
+        let mut release_prices: Vec<_> = release_prices.collect();
+        release_prices.retain(|&(cell, release_prices)| {
+            let held = self.held.get_mut(&cell);
+            held.is_some_and(|held| {
+                let changed = held
+                    .sent
+                    .is_none_or(|sent| threshold.is_exceeded(sent, release_prices));
+                if changed {
+                    held.sent = Some(release_prices);
+                }
+                changed
+            })
+        });
+        release_prices
+    }
+
+    /// The cells closer than `cell`, nearest first, with the delay cost saved per slot.
+    pub(crate) fn liked(&self, cell: Cell) -> Vec<(Cell, Money)> {
+        let here = self.cost(cell);
+        let nearer = self.costs.iter().filter(|&&(_, cost)| cost < here);
+        let mut liked: Vec<_> = nearer.map(|&(other, cost)| (other, here - cost)).collect();
+        liked.sort_by_key(|&(other, saved)| (std::cmp::Reverse(saved), other));
+        liked.truncate(LIKED_MAX);
+        liked
+    }
+
+    /// The bidder's surplus if every slot cost `price`, delay included. Together with the revenue
+    /// of the cells, it bounds the utility. The floor is bought at any price.
+    pub(crate) fn surplus(&self, price: Money) -> i128 {
+        let marginals = self.table.marginals.iter().enumerate();
+        let bought =
+            marginals.take_while(|&(at, &worth)| at < self.table.floor as usize || worth > price.0);
+        bought
+            .map(|(_, &worth)| i128::from(worth) - i128::from(price.0))
+            .sum()
+    }
+
+    /// The value per second of the held slots, minus delay costs and each cell's `reserve`.
+    /// Excludes the raise of the floor.
+    pub(crate) fn utility(&self, reserve: impl Fn(Cell) -> Money) -> i128 {
+        let slots: usize = self.held.values().map(|held| held.slots as usize).sum();
+        let sold = self.table.marginals.iter().take(slots);
+        let worth: i128 = sold.map(|&worth| i128::from(worth)).sum();
+        let spent = self.held().map(|(cell, slots)| {
+            i128::from(slots) * i128::from((self.cost(cell) + reserve(cell)).0)
+        });
+        worth - spent.sum::<i128>()
+    }
+}
+
+/// The minimum price change that justifies a message.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PriceThreshold {
+    pub(super) percent: u32,
+    pub(super) money: Money,
+    /// Number of leading prices to compare.
+    pub(super) prices: usize,
+}
+
+impl PriceThreshold {
+    #[cfg(test)]
+    pub(crate) const fn any() -> Self {
+        Self {
+            percent: 0,
+            money: Money::ZERO,
+            prices: crate::exchange::wire::PRICES,
+        }
+    }
+
+    /// Returns whether `new` differs enough from `old`.
+    pub(crate) fn is_exceeded(&self, old: Prices, new: Prices) -> bool {
+        (0..self.prices).any(|hop| {
+            let (old, new) = (old.0[hop], new.0[hop]);
+            let share = Money(old.0.abs().min(new.0.abs())).percent(self.percent);
+            Money((new - old).0.abs()) > share.max(self.money)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;
