@@ -25,7 +25,7 @@ fn signer() -> Signer {
 fn used(lease: u64, epoch: u64) -> Used {
     Used {
         lease,
-        pair: Pair {
+        bidder: Pair {
             region: Region {
                 cell: Cell(lease % 3),
                 part: 0,

@@ -115,7 +115,7 @@ impl UsageTable {
             };
             if let Body::Used(Few(entries)) = &record.body {
                 for entry in entries {
-                    self.add(&Account::Pair(entry.used.pair), &Sums::of(entry));
+                    self.add(&Account::Pair(entry.used.bidder), &Sums::of(entry));
                 }
             }
         }

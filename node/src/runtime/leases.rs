@@ -75,7 +75,7 @@ impl Default for Leases {
 fn update(lease: &Lease, slots: u32, stands: Stands) -> LeaseNews {
     LeaseNews {
         lease: lease.id,
-        app: lease.pair.app,
+        app: lease.bidder.app,
         slots,
         price: lease.price,
         stands,
@@ -136,14 +136,14 @@ impl Leases {
 
     /// The number of slots that an application holds.
     pub(super) fn slots_of(&self, app: OverlayId) -> u32 {
-        let leases = self.all().filter(|lease| lease.pair.app == app);
+        let leases = self.all().filter(|lease| lease.bidder.app == app);
         leases.map(|lease| lease.slots.0).sum()
     }
 
     /// The active and the draining slots of an application.
     pub(super) fn of_app(&self, now: Time, app: OverlayId) -> Vec<LeaseNews> {
         let mut all = Vec::new();
-        for lease in self.all().filter(|lease| lease.pair.app == app) {
+        for lease in self.all().filter(|lease| lease.bidder.app == app) {
             let draining = self.draining.get(&lease.id);
             for &(slots, end, why) in draining.into_iter().flatten() {
                 if end > now {

@@ -167,19 +167,19 @@ impl Market {
             Event::Leased(signed) => {
                 let lease = *signed.lease();
                 if self.leases.on_signed(lease) {
-                    let app = ctx.name_of(lease.pair.app);
+                    let app = ctx.name_of(lease.bidder.app);
                     let msg = format!("lease {}: {} slots for {app}", lease.id, lease.slots.0);
                     ctx.log.tell(Level::Info, "lease", msg);
                 }
             }
             Event::Notice {
                 lease,
-                pair,
+                bidder,
                 slots,
                 after,
                 lapsed,
             } => {
-                let app = ctx.name_of(pair.app);
+                let app = ctx.name_of(bidder.app);
                 let ms = after.as_millis();
                 let msg = format!("lease {lease}: {app} loses {slots} slots in {ms} ms");
                 ctx.log.tell(Level::Info, "lease", msg);

@@ -211,8 +211,8 @@ fn view(core: &Core) -> MarketView {
     let (slots, used) = trader.slots();
     let lease = |lease: &opus_market::lease::Lease| LeaseLine {
         id: lease.id,
-        app: core.name_of(lease.pair.app),
-        region: named(lease.pair.home()),
+        app: core.name_of(lease.bidder.app),
+        region: named(lease.bidder.home()),
         slots: lease.slots.0.into(),
         price: price(lease.price),
     };

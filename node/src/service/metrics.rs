@@ -136,9 +136,9 @@ pub(super) async fn render(
 pub(super) fn may_scrape(ctx: &Ctx, client: IpAddr, own: IpAddr) -> bool {
     let config = ctx.process.settings.as_ref().map(Settings::current);
     match config
-            .as_ref()
-            .map(|config| &config.frontends.metrics_allow[..])
-        {
+        .as_ref()
+        .map(|config| &config.frontends.metrics_allow[..])
+    {
         None | Some([]) => client == own || client.to_canonical().is_loopback(),
         Some(blocks) => blocks.iter().any(|block| block.contains(client)),
     }

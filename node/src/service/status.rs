@@ -16,7 +16,10 @@ pub(super) async fn status(ctx: &Ctx, disk: &DiskProbe, role: Role) -> Result<St
     let (process, limiter) = (ctx.process.clone(), ctx.process.limiter.as_ref());
     let (limits, resources) = limiter.map(|it| (it.limits(), it.resources())).unzip();
     let month = limiter.map_or(0, Limiter::month_bytes);
-    let carry = process.settings.as_ref().map(|it| it.current().carry.policy);
+    let carry = process
+        .settings
+        .as_ref()
+        .map(|it| it.current().carry.policy);
     let meter = ctx.handle.traffic().meter().clone();
     // A component is untrusted, so it does not see other applications.
     let sees_all = role != Role::Component;

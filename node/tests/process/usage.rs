@@ -19,7 +19,7 @@ use super::bench::{Bench, Node, TCP, ask, code, errors};
 fn used(app: OverlayId, lease: u64, epoch: u64) -> Used {
     Used {
         lease,
-        pair: Pair {
+        bidder: Pair {
             region: Region {
                 cell: Cell(0xab),
                 part: 0,

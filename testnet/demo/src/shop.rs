@@ -126,7 +126,7 @@ impl Shop {
 async fn keep(site: Site, app: AppRef, overlay: OverlayId) {
     loop {
         let lease = site.handle.ask(move |core| {
-            let mut leases = core.leases().filter(|lease| lease.pair.app == overlay);
+            let mut leases = core.leases().filter(|lease| lease.bidder.app == overlay);
             leases.next().map(|lease| lease.id)
         });
         let Ok(lease) = lease.await else {

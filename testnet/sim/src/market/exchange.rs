@@ -205,7 +205,7 @@ impl Network {
         let alive = alive.filter(|&&(cell, _)| scene.cells[cell].0 > 0);
         let table = Command::Table {
             id: at as u64,
-            pair: self.pairs[at],
+            bidder: self.pairs[at],
             marginals: Arc::clone(&demand.marginals),
             floor: demand.floor,
             raise: demand.raise,
@@ -214,8 +214,8 @@ impl Network {
         self.command(demand.home, table);
         let terms = Command::Terms {
             id: at as u64,
-            pair: self.pairs[at],
-            toll: demand.toll,
+            bidder: self.pairs[at],
+            move_cost: demand.toll,
         };
         self.command(demand.home, terms);
     }
@@ -453,7 +453,7 @@ impl Network {
             let moves = self.moves.get(&trade).into_iter().flatten();
             let moves = moves.map(|moved| {
                 let place = |cell: Option<Cell>| cell.map(index);
-                let pair = self.index[&moved.pair];
+                let pair = self.index[&moved.bidder];
                 (pair, place(moved.from), place(moved.to), moved.slots)
             });
             Deed {
@@ -476,7 +476,7 @@ impl Network {
         };
         let is_torn = |trade: &Trade| {
             let moves = self.moves.get(trade);
-            moves.is_some_and(|moves| moves.iter().all(|moved| moved.pair.home() != trade.cell))
+            moves.is_some_and(|moves| moves.iter().all(|moved| moved.bidder.home() != trade.cell))
         };
         let stands = self.committed.iter().map(|(_, trade, _)| trade);
         stands
