@@ -240,7 +240,7 @@ impl Ctx {
         }
     }
 
-    /// Returns the first sequence number of local sources, which exceeds those of earlier runs.
+    /// Returns the first sequence number of local sources, which increases across restarts.
     pub(crate) const fn first_sequence(&self) -> u64 {
         (self.boots << SEQUENCE_SHIFT) | 1
     }

@@ -404,7 +404,7 @@ impl Programs {
         let entry = self.keys.get(&key);
         let defined = entry.and_then(|entry| entry.defined);
         if defined.is_some_and(|defined| defined != *spec) {
-            // A concurrent definition from another node has replaced ours.
+            // A concurrent definition from another node has replaced the local one.
             return Err(Refusal::Differs {
                 name: name.to_owned(),
                 number: key.0,

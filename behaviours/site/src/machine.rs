@@ -50,8 +50,8 @@ pub struct Site {
 impl Site {
     /// Creates a site manager that knows no application.
     ///
-    /// `boots` is the number of times that this node has started. It keeps epochs and sequence
-    /// numbers above those of earlier runs.
+    /// `boots` is the number of times that this node has started. It makes epochs and sequence
+    /// numbers increase across restarts.
     pub fn new(config: Config, me: Contact, boots: u64, seed: Seed) -> Self {
         Self {
             memberships: Memberships::new(config.overlays_max),

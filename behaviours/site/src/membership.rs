@@ -234,7 +234,7 @@ impl Membership {
         self.edges.parent == Some(peer)
             || self.edges.children.contains(&peer)
             || self.reports.knows_child(peer)
-            || (self.is_rooted() && self.root.roster.lists(peer))
+            || (self.is_rooted() && self.root.roster.contains(peer))
     }
 
     /// Returns whether all frames of the tree are this node's own. The owner's policy does not

@@ -15,12 +15,12 @@
 //!    promise allows, or if a higher target pays off (`target.rs`).
 //!
 //! The tree keeps serving the sinks that a plan omits or has not reached. After 30 s without
-//! frames, the root releases all relay nodes. `source.rs` handles the inputs of the root, and
-//! `relay_node.rs` those of the other nodes.
+//! frames, the root releases all relay nodes. `source.rs` implements the root's side, and
+//! `relay_node.rs` the other nodes' side.
 //!
 //! Limitations: link reports are trusted, and the sinks' feedback corrects them only slowly. A plan
-//! covers at most 63 sinks; in larger overlays, those that complain. Only the source plans, so it
-//! cannot repair a part of the overlay that it cannot reach.
+//! covers at most 63 sinks, so in larger overlays it serves only the complaining ones. Only the
+//! source plans, so it cannot repair a part of the overlay that it cannot reach.
 //!
 //! Source: Opus 3.4; `docs/relay.md`.
 

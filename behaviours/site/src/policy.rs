@@ -22,13 +22,13 @@ impl Carry {
     /// The names in the configuration, from the most generous policy to the least.
     pub const NAMES: [&'static str; 4] = ["all", "attached", "own", "nothing"];
 
-    /// The policy with this name.
+    /// Parses a name from the configuration.
     pub fn parse(name: &str) -> Option<Self> {
         let all = [Self::All, Self::Attached, Self::Own, Self::Nothing];
         all.into_iter().find(|carry| carry.name() == name)
     }
 
-    /// The name in the configuration.
+    /// Returns the name used in the configuration.
     pub const fn name(self) -> &'static str {
         match self {
             Self::All => "all",

@@ -29,7 +29,7 @@ pub(crate) const MATES_MAX: usize = 8;
 pub(crate) const SENDERS_MAX: usize = opus_relay::Config::SENDERS;
 /// Maximum cell members in an `Enlisted`.
 pub(crate) const NAMED_MAX: usize = 4;
-/// Maximum peers in an `Enlist`: the links of the mesh, and those that plans use.
+/// Maximum peers in an `Enlist`: the mesh links plus the links that plans use.
 pub(crate) const PEERS_MAX: usize = 48;
 /// Maximum frames in a `Served`, which is more than a node forwards in a minute.
 const SERVED_MAX: u64 = 1 << 30;

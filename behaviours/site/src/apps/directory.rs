@@ -222,8 +222,8 @@ impl Directory {
     }
 
     /// Returns the overlays for which a peer's digest has a newer spec or root announcement.
-    pub(crate) fn lacks(&self, entries: &[DigestEntry]) -> Vec<OverlayId> {
-        let lacks = |entry: &&DigestEntry| {
+    pub(crate) fn outdated(&self, entries: &[DigestEntry]) -> Vec<OverlayId> {
+        let is_newer = |entry: &&DigestEntry| {
             self.apps.get(&entry.overlay).is_none_or(|known| {
                 entry.version > known.app.spec.version
                     || entry.root > known.root.as_ref().map(RootNote::rank)
@@ -231,7 +231,7 @@ impl Directory {
         };
         entries
             .iter()
-            .filter(lacks)
+            .filter(is_newer)
             .map(|entry| entry.overlay)
             .collect()
     }
@@ -339,8 +339,8 @@ mod tests {
         let (mut after, mut seen) = (None, 0);
         loop {
             let (entries, more) = full.page(after);
-            assert_eq!(empty.lacks(&entries).len(), entries.len());
-            assert!(full.lacks(&entries).is_empty());
+            assert_eq!(empty.outdated(&entries).len(), entries.len());
+            assert!(full.outdated(&entries).is_empty());
             seen += entries.len();
             after = entries.last().map(|entry| entry.overlay);
             if !more {

@@ -137,7 +137,7 @@ pub(crate) fn on_timer(ctx: &mut Ctx, now: Time) {
 }
 
 pub(crate) fn on_digest(ctx: &mut Ctx, from: NodeId, entries: &[DigestEntry], more: bool) {
-    let items = ctx.directory.lacks(entries);
+    let items = ctx.directory.outdated(entries);
     let after = entries.last().map(|entry| entry.overlay).filter(|_| more);
     if !items.is_empty() || after.is_some() {
         ctx.send_bulk(from, Message::Pull { items, after });

@@ -231,7 +231,7 @@ impl Site {
         }
     }
 
-    /// Ends the attachments of an overlay, or only those with `role`.
+    /// Ends the attachments of an overlay, optionally restricted to one role.
     pub(super) fn end_attachments(
         &mut self,
         now: Time,

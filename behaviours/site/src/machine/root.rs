@@ -1,6 +1,6 @@
 //! Following, becoming and replacing the root of an overlay.
 //!
-//! A source makes its own node the root, and announces that with a [`RootNote`]. The announcement
+//! A source makes its own node the root, and publishes a [`RootNote`]. The announcement
 //! with the highest rank wins. Before a source overrides another root, it starts a *claim*, which
 //! asks that node whether its source is alive. A positive reply refuses the new source as busy. A
 //! negative reply, a failed dial or a timeout lets it take over with a higher epoch. A root that

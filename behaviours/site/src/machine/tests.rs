@@ -105,27 +105,30 @@ fn edges(net: &mut Net<Site>, overlay: OverlayId, at: u32, parent: Option<u32>, 
 }
 
 /// Returns the events of node `at` since the start of the test that `pick` selects.
-fn said<T>(net: &Net<Site>, at: u32, pick: impl Fn(&Event) -> Option<T>) -> Vec<T> {
-    let said = net.events.iter().filter(|(_, who, _)| *who == node(at));
-    said.filter_map(|(_, _, event)| pick(event)).collect()
+fn events<T>(net: &Net<Site>, at: u32, pick: impl Fn(&Event) -> Option<T>) -> Vec<T> {
+    let events = net
+        .events
+        .iter()
+        .filter(|(_, emitter, _)| *emitter == node(at));
+    events.filter_map(|(_, _, event)| pick(event)).collect()
 }
 
 fn refusals(net: &Net<Site>, at: u32) -> Vec<Refusal> {
-    said(net, at, |event| match event {
+    events(net, at, |event| match event {
         Event::Refused { reason, .. } => Some(reason.clone()),
         _ => None,
     })
 }
 
 fn attached(net: &Net<Site>, at: u32) -> Vec<u32> {
-    said(net, at, |event| match event {
+    events(net, at, |event| match event {
         Event::Attached { att, .. } => Some(*att),
         _ => None,
     })
 }
 
 fn ended(net: &Net<Site>, at: u32) -> Vec<u32> {
-    said(net, at, |event| match event {
+    events(net, at, |event| match event {
         Event::Ended { att, .. } => Some(*att),
         _ => None,
     })

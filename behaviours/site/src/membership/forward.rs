@@ -112,7 +112,7 @@ impl Membership {
         }
         let (overlay, list) = (self.overlay, self.senders.list());
         // The tree edges keep all members connected while the spanner forms. The relay soon prunes
-        // those that are slower.
+        // the slower ones.
         let neighbours = self.edges.neighbours().into_iter().collect();
         ctx.relay(Command::Mesh {
             overlay,

@@ -127,7 +127,7 @@ impl Membership {
         self.admitted_by().is_some() && self.edges.parent.is_none() && !self.is_helper()
     }
 
-    /// Turns a new membership into that of a helper under `root`.
+    /// Initialises a new membership as a helper under `root`.
     pub(crate) fn start_helping(
         &mut self,
         ctx: &mut Ctx,

@@ -42,7 +42,7 @@ pub(crate) struct Welcome {
 
 impl Membership {
     /// Asks the root for admission, and schedules a retry with exponential backoff. Returns whether
-    /// so many joins went unanswered that the root may be dead.
+    /// the root may be dead, because several joins went unanswered.
     pub(crate) fn request_admission(&mut self, ctx: &mut Ctx, now: Time) -> bool {
         let unit = ctx.rng.random();
         let Phase::Joining { root, tries, .. } = &mut self.phase else {
@@ -171,7 +171,7 @@ impl Membership {
         let changed = roster
             .enter(join.contact, role, generation, now)
             .ok_or(JoinRefusal::Full)?;
-        roster.note_uplink(now, id, join.uplink, join.stranded);
+        roster.set_uplink(now, id, join.uplink, join.stranded);
         if is_unicast {
             // A report must not restore the previous sink next to the new one.
             roster.forget_missing();

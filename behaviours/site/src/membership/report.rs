@@ -161,7 +161,7 @@ impl Membership {
     pub(crate) fn remove_dead(&mut self, ctx: &mut Ctx, now: Time, peer: NodeId) {
         let last = self.reports.remove_child(peer);
         if self.is_rooted() {
-            if let Some(role) = self.root.roster.retire(peer, now) {
+            if let Some(role) = self.root.roster.mark_missing(peer, now) {
                 self.emit_member(ctx, peer, role, MemberState::Gone);
             }
         } else if let Some(last) = last {

@@ -129,7 +129,7 @@ impl Senders {
             .iter()
             .filter(|(id, member)| member.role == Role::Source && *id != me);
         let inherited = self.inherited.iter().flat_map(|(_, ids)| ids);
-        let inherited = inherited.filter(|&&id| id != me && !roster.lists(id));
+        let inherited = inherited.filter(|&&id| id != me && !roster.contains(id));
         let senders = members.map(|(id, _)| id).chain(has_source.then_some(me));
         let mut ids: Vec<NodeId> = senders.chain(inherited.copied()).collect();
         // If there are too many senders, those already listed take precedence.

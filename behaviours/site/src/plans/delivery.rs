@@ -90,7 +90,7 @@ impl DeliveryStats {
         self.missed = self.missed * decay + due.saturating_sub(on_time) as f64;
     }
 
-    /// Returns whether no frame has been due for so long that the counts are stale.
+    /// Returns whether the counts are stale, because no frame was due within [`MEMORY`].
     pub(crate) fn is_stale(&self, now: Time) -> bool {
         now.since(self.at) >= MEMORY
     }

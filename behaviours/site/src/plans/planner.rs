@@ -137,7 +137,7 @@ impl Planner {
         nearby: Vec<Contact>,
         rate: u64,
     ) -> Candidates {
-        self.reports.retain(|&id, _| roster.lists(id));
+        self.reports.retain(|&id, _| roster.contains(id));
         let joined = roster
             .iter()
             .filter(|(id, member)| *id != me && member.state == MemberState::Joined);

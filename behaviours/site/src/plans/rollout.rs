@@ -22,7 +22,7 @@ pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Relative change of a plan's delays that is tolerated without sending new parts.
 const DELAY_TOLERANCE: f64 = 0.25;
 
-/// The plan in force, and the one that is being distributed.
+/// The plan in force, and its successor during distribution.
 #[derive(Debug, Default)]
 pub(super) struct Rollout {
     current: Option<SentPlan>,

@@ -69,7 +69,7 @@ impl Plans<'_> {
     ) {
         if let Some((target, _)) = self.promise(overlay)
             && let Some(membership) = self.memberships.rooted_mut(overlay)
-            && membership.root.roster.lists(from)
+            && membership.root.roster.contains(from)
         {
             let planner = membership.root.start_plan(now);
             planner.on_served(now, from, target, due, on_time);

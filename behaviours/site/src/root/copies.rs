@@ -98,11 +98,13 @@ impl Copies {
             return None;
         }
         self.evaluated_at = Some(now);
-        let joined = roster.placed().map(|(id, member, place)| MemberLoss {
-            id,
-            place,
-            missed: f64::from(member.missed) / 1e4,
-        });
+        let joined = roster
+            .with_positions()
+            .map(|(id, member, place)| MemberLoss {
+                id,
+                place,
+                missed: f64::from(member.missed) / 1e4,
+            });
         let joined: Vec<MemberLoss> = joined.collect();
         let near = joined.iter().copied().sample(&mut ctx.rng, NEAR_MAX);
         let gain = |member: &MemberLoss| gain(member, &near, &root, &audience, price);

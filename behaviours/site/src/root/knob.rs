@@ -96,7 +96,7 @@ impl KnobTuner {
             .map_or(spec.knob_milli(), |choice| choice.knob_milli);
         let meshed = spec.has_many();
         let own = ctx.position.map(Coordinate::from);
-        let joined = roster.placed().map(|(_, _, place)| place);
+        let joined = roster.with_positions().map(|(_, _, place)| place);
         let size = if meshed { MESH_MAX } else { TREE_MAX };
         let sample = joined.sample(&mut ctx.rng, size - 1);
         let places: Vec<Coordinate> = own.into_iter().chain(sample).collect();

@@ -20,8 +20,8 @@ use crate::wire::{MemberRow, MemberState, Role, SAMPLE_MAX, Uplink};
 #[derive(Clone, Debug)]
 pub(crate) struct Roster {
     members: BoundedMap<NodeId, RosterEntry>,
-    /// Members that disappeared without notice, with `heard` set to the time of removal. Overflow:
-    /// the member is forgotten and must join again.
+    /// Members that disappeared without notice, with `last_seen` set to the time of removal.
+    /// Overflow: the member is forgotten and must join again.
     missing: BoundedMap<NodeId, RosterEntry>,
 }
 
@@ -47,7 +47,7 @@ pub(crate) struct RosterEntry {
     /// ignored, because programs can attach in quick succession and messages can be reordered.
     join_generation: u64,
     /// When the last message about this member arrived.
-    pub(crate) heard: Time,
+    pub(crate) last_seen: Time,
     /// Its last reported position.
     pub(crate) place: Option<Position>,
     /// Recently missed frames, per ten thousand.
@@ -93,14 +93,14 @@ impl Roster {
                 state: MemberState::Joining,
                 generation,
                 join_generation: generation,
-                heard: now,
+                last_seen: now,
                 place: None,
                 missed: 0,
                 uplink: None,
                 overdue: now,
             }
         })?;
-        member.heard = now;
+        member.last_seen = now;
         if generation >= member.join_generation {
             (member.contact, member.role) = (contact, role);
             member.join_generation = generation;
@@ -118,7 +118,7 @@ impl Roster {
     }
 
     /// Records a member's restrictions, and whether it reports that it finds no parent.
-    pub(crate) fn note_uplink(
+    pub(crate) fn set_uplink(
         &mut self,
         now: Time,
         id: NodeId,
@@ -142,7 +142,9 @@ impl Roster {
     }
 
     /// Returns the joined members with a known position.
-    pub(crate) fn placed(&self) -> impl Iterator<Item = (NodeId, &RosterEntry, Coordinate)> {
+    pub(crate) fn with_positions(
+        &self,
+    ) -> impl Iterator<Item = (NodeId, &RosterEntry, Coordinate)> {
         self.members.iter().filter_map(|(&id, member)| {
             let place = member
                 .place
@@ -162,7 +164,7 @@ impl Roster {
         match row.state {
             MemberState::Joining | MemberState::Joined => {
                 member.generation = row.generation;
-                member.heard = now;
+                member.last_seen = now;
                 member.place = row.place.or(member.place);
                 member.missed = row.missed;
                 let changed = member.state != row.state;
@@ -175,7 +177,7 @@ impl Roster {
             }
             MemberState::Gone => {
                 member.generation = row.generation;
-                self.retire(row.member, now);
+                self.mark_missing(row.member, now);
                 Some(row.state)
             }
         }
@@ -194,7 +196,7 @@ impl Roster {
         let member = RosterEntry {
             state: row.state,
             generation: row.generation,
-            heard: now,
+            last_seen: now,
             ..self.missing.remove(&row.member)?
         };
         self.members.insert(row.member, member).ok()?;
@@ -202,11 +204,11 @@ impl Roster {
     }
 
     /// Marks a member as missing. Returns its role, or `None` if it is not listed.
-    pub(crate) fn retire(&mut self, id: NodeId, now: Time) -> Option<Role> {
+    pub(crate) fn mark_missing(&mut self, id: NodeId, now: Time) -> Option<Role> {
         let member = self.members.remove(&id)?;
         let role = member.role;
         let missing = RosterEntry {
-            heard: now,
+            last_seen: now,
             ..member
         };
         // On overflow the member is forgotten.
@@ -222,13 +224,13 @@ impl Roster {
     /// Removes and returns the members without a report for `age_max`.
     pub(crate) fn expire(&mut self, now: Time, age_max: Duration) -> Vec<(NodeId, Role)> {
         self.missing
-            .retain(|_, member| now.since(member.heard) < MISSING_TTL);
+            .retain(|_, member| now.since(member.last_seen) < MISSING_TTL);
         let silent = |(&id, member): (&NodeId, &RosterEntry)| {
-            (now.since(member.heard) >= age_max).then_some((id, member.role))
+            (now.since(member.last_seen) >= age_max).then_some((id, member.role))
         };
         let gone: Vec<(NodeId, Role)> = self.members.iter().filter_map(silent).collect();
         for &(id, _) in &gone {
-            self.retire(id, now);
+            self.mark_missing(id, now);
         }
         gone
     }
@@ -251,7 +253,7 @@ impl Roster {
         self.members.remove(&id)
     }
 
-    pub(crate) fn lists(&self, id: NodeId) -> bool {
+    pub(crate) fn contains(&self, id: NodeId) -> bool {
         self.members.contains_key(&id)
     }
 
@@ -328,7 +330,7 @@ mod tests {
             let again = row(0, MemberState::Joined, 3);
             assert_eq!(roster.apply(&stale, Time::from_secs(1)), None);
             let found = roster.apply(&again, Time::from_secs(1)).is_some();
-            assert_eq!((found, roster.lists(node(0))), (back, back));
+            assert_eq!((found, roster.contains(node(0))), (back, back));
         }
     }
 
@@ -336,7 +338,7 @@ mod tests {
     fn missing_member_is_not_restored_when_expired_or_replaced() {
         let mut roster = roster(1);
         let joined = row(0, MemberState::Joined, 1);
-        assert_eq!(roster.retire(node(0), Time::ZERO), Some(Role::Sink));
+        assert_eq!(roster.mark_missing(node(0), Time::ZERO), Some(Role::Sink));
         let before = Time::from_secs(599);
         roster.expire(before, Duration::from_secs(90));
         assert!(roster.clone().apply(&joined, before).is_some());

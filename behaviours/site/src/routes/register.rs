@@ -88,7 +88,8 @@ impl Router<'_> {
         rate: Option<f32>,
     ) {
         let membership = self.memberships.rooted(overlay);
-        if membership.is_some_and(|it| it.root.roster.lists(from)) && replica.contact.id == from {
+        if membership.is_some_and(|it| it.root.roster.contains(from)) && replica.contact.id == from
+        {
             self.add_replica(now, overlay, replica, rate);
         }
     }

@@ -6,7 +6,7 @@ const BUDGET_PERCENT: u64 = 80;
 /// Fraction of the limit, in percent, beyond which all children lose frames.
 const USABLE_PERCENT: u64 = 90;
 
-/// What the limit allows in an overlay that it does not restrict.
+/// The result for an overlay that the limit does not restrict.
 pub(super) const UNLIMITED: Children = Children {
     cap: u8::MAX,
     keep: u8::MAX,
@@ -19,7 +19,7 @@ pub(super) struct Load {
     pub(super) children: u64,
     /// The rate by which children are accepted, measured or presumed.
     pub(super) rate: u64,
-    /// The rate that is taken from the other overlays: that of timed frames that flow.
+    /// The rate of timed frames that currently flow, which is unavailable to other overlays.
     pub(super) flowing: u64,
     /// The rate that timed frames have kept up for the last seconds.
     pub(super) sustained: u64,
@@ -43,13 +43,13 @@ pub(super) struct Division {
     pub(super) spare: u64,
 }
 
-/// The part of `limit` that children may use.
+/// Returns the part of `limit` that children may use.
 pub(super) fn budget(limit: u64) -> u64 {
     limit.saturating_mul(BUDGET_PERCENT) / 100
 }
 
-/// Children that `bytes_per_s` feed at `rate`. A source reserves the rate of one more child for
-/// repairs and for a child that replaces another, but always feeds one.
+/// Returns the number of children that `bytes_per_s` can feed at `rate`. A source reserves the rate
+/// of one more child for repairs and for a child that replaces another, but always feeds one.
 pub(super) fn fed(bytes_per_s: u64, rate: u64, is_source: bool) -> u64 {
     let children = bytes_per_s.checked_div(rate).unwrap_or(u64::MAX);
     if is_source {

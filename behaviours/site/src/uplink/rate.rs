@@ -69,7 +69,7 @@ impl Presumption {
         is_firm: bool,
     ) {
         let waits =
-            |member: &RosterEntry| member.lacks_parent(now) && now.since(member.heard) < SILENT;
+            |member: &RosterEntry| member.lacks_parent(now) && now.since(member.last_seen) < SILENT;
         let orphans = roster.iter().filter(|(_, member)| waits(member)).count();
         let needed = divide::narrow((children + orphans) as u64);
         let waited = now.since(self.stepped);
@@ -121,13 +121,13 @@ impl Presumption {
     }
 }
 
-/// Children that a node feeds at `rate`, at most `cap`.
+/// Returns the number of children that a node can feed at `rate`, at most `cap`.
 pub(super) fn slots(uplink: Option<Uplink>, rate: u64, is_root: bool, cap: u8) -> u64 {
     let fed = |uplink: Uplink| divide::fed(divide::budget(uplink.bytes_per_s), rate, is_root);
     uplink.map_or(u64::MAX, fed).min(cap.into())
 }
 
-/// The highest rate, in bytes per second, at which `members` fit into a tree.
+/// Returns the highest rate, in bytes per second, at which `members` fit into a tree.
 ///
 /// A tree without spare slots is a chain where limits are equal. So the rate leaves a quarter more
 /// slots than members, unless that costs more than half of it.

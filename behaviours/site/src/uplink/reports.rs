@@ -63,7 +63,7 @@ impl UplinkReports {
         self.failed >= SEARCHES_FAILED
     }
 
-    /// Returns whether the latest failed search was the one that reached the threshold.
+    /// Returns whether the latest failed search reached the threshold.
     pub(crate) const fn is_newly_stranded(&self) -> bool {
         self.failed == SEARCHES_FAILED
     }

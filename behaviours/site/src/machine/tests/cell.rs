@@ -6,14 +6,15 @@ use crate::{CellNews, wire::Message};
 /// Returns the members that `at` introduced to its overlay machine from event index `since` on.
 fn introduced(net: &Net<Site>, at: u32, since: usize) -> Vec<Vec<NodeId>> {
     let later = net.events[since..].iter();
-    let said = later.filter(|(_, who, _)| *who == node(at));
-    said.filter_map(|(_, _, event)| match event {
-        Event::Overlay(opus_overlay::Command::Introduce { members, .. }) => {
-            Some(members.iter().map(|contact| contact.id).collect())
-        }
-        _ => None,
-    })
-    .collect()
+    let events = later.filter(|(_, emitter, _)| *emitter == node(at));
+    events
+        .filter_map(|(_, _, event)| match event {
+            Event::Overlay(opus_overlay::Command::Introduce { members, .. }) => {
+                Some(members.iter().map(|contact| contact.id).collect())
+            }
+            _ => None,
+        })
+        .collect()
 }
 
 fn cell_event(net: &mut Net<Site>, at: u32, event: CellNews) {

@@ -22,7 +22,7 @@ fn ask(net: &mut Net<Site>, overlay: OverlayId) {
 
 /// Returns the replies of node 2.
 fn answers(net: &Net<Site>) -> Vec<Option<Refusal>> {
-    said(net, 2, |event| match event {
+    events(net, 2, |event| match event {
         Event::Help(help::Command::Answer { refusal, .. }) => Some(*refusal),
         _ => None,
     })

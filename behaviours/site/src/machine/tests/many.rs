@@ -11,7 +11,7 @@ use opus_core::testing::LinkFault;
 use opus_model::{Coordinate, utility::Curve};
 
 use super::{
-    plans::{flowed, hear, timed, timed_spec},
+    plans::{flowed, receive, timed, timed_spec},
     *,
 };
 use crate::{
@@ -36,7 +36,7 @@ fn forge_list(net: &mut Net<Site>, (at, from): (u32, u32), overlay: OverlayId, n
         senders,
         twice: false,
     };
-    hear(net, at, from, message);
+    receive(net, at, from, message);
 }
 
 /// Returns the sender list of node `at`.
@@ -143,11 +143,11 @@ fn many_senders_use_two_copies_when_worth_it() {
             flowed(&mut net, overlay, 2, (1_000, 950));
             net.run_for(Duration::from_secs(10));
         }
-        let told = said(&net, 2, |event| match event {
+        let emitted = events(&net, 2, |event| match event {
             Event::Relay(opus_relay::Command::Senders { copies, .. }) => Some(*copies),
             _ => None,
         });
-        assert_eq!(told.last(), Some(&copies), "{worth}");
+        assert_eq!(emitted.last(), Some(&copies), "{worth}");
         let second = net.machine(node(0)).second_copy(overlay);
         assert_eq!(second.is_some(), copies == 2);
     }
@@ -244,11 +244,11 @@ fn single_sender_app_ignores_sender_lists() {
     net.run_for(Duration::from_secs(1));
     edges(&mut net, overlay, 1, Some(0), &[]);
     forge_list(&mut net, (1, 0), overlay, 1);
-    let told = said(&net, 1, |event| match event {
+    let emitted = events(&net, 1, |event| match event {
         Event::Relay(opus_relay::Command::Senders { .. }) => Some(()),
         _ => None,
     });
-    assert_eq!(told, []);
+    assert_eq!(emitted, []);
 }
 
 #[test]
@@ -273,7 +273,7 @@ fn sender_lists_are_rate_limited_under_repeated_joins() {
             contact,
             generation,
         };
-        hear(&mut net, 0, 7, join);
+        receive(&mut net, 0, 7, join);
         net.run_for(Duration::from_millis(5));
     }
     // The loop covers ten seconds, and each list crosses two edges.
@@ -371,7 +371,7 @@ fn full_sender_list_keeps_earlier_senders() {
             contact,
             generation,
         };
-        hear(net, 0, from, message);
+        receive(net, 0, from, message);
     };
     for from in 100..100 + limit - 1 {
         join(&mut net, from);
@@ -399,7 +399,7 @@ fn reordered_join_does_not_demote_sender() {
             contact,
             generation,
         };
-        hear(&mut net, 0, 7, message);
+        receive(&mut net, 0, 7, message);
         let membership = net.machine(node(0)).memberships.get(overlay).unwrap();
         assert!(
             membership.senders().list().ids().contains(&node(7)),

@@ -12,7 +12,7 @@ fn listed(net: &Net<Site>, overlay: OverlayId) -> Vec<(NodeId, MemberState)> {
 }
 
 fn relay_commands(net: &Net<Site>, at: u32) -> Vec<opus_relay::Command> {
-    said(net, at, |event| match event {
+    events(net, at, |event| match event {
         Event::Relay(command) => Some(command.clone()),
         _ => None,
     })
@@ -77,11 +77,14 @@ fn members_at_every_depth_are_listed_as_joined() {
         listed(&net, overlay),
         [(node(1), joined), (node(2), joined)]
     );
-    let told = said(&net, 0, |event| match event {
+    let emitted = events(&net, 0, |event| match event {
         Event::Member { member, state, .. } => Some((*member, *state)),
         _ => None,
     });
-    assert_eq!(told.iter().filter(|(_, state)| *state == joined).count(), 2);
+    assert_eq!(
+        emitted.iter().filter(|(_, state)| *state == joined).count(),
+        2
+    );
 }
 
 #[test]
@@ -94,7 +97,7 @@ fn edges_reach_relay_and_probe_once() {
             children: vec![node(2)]
         })
     );
-    let watched = said(&net, 1, |event| match event {
+    let watched = events(&net, 1, |event| match event {
         Event::Probe(command) => Some(command.clone()),
         _ => None,
     });
@@ -148,7 +151,7 @@ fn last_detach_leaves_overlay_and_notifies_parent() {
             child: node(2)
         })
     );
-    let left = said(&net, 2, |event| match event {
+    let left = events(&net, 2, |event| match event {
         Event::Overlay(opus_overlay::Command::Leave { .. }) => Some(()),
         _ => None,
     });
@@ -294,7 +297,7 @@ fn forwards_measurements_between_overlay_and_probe() {
         age_max: Duration::from_secs(60),
     };
     net.command(node(0), Command::Overlay(measure));
-    let asked = said(&net, 0, |event| match event {
+    let asked = events(&net, 0, |event| match event {
         Event::Probe(opus_probe::Command::Measure { id, targets, .. }) => {
             Some((*id, targets.clone()))
         }
@@ -314,7 +317,7 @@ fn forwards_measurements_between_overlay_and_probe() {
         coordinate: None,
     };
     net.command(node(0), Command::Probe(measured));
-    let answers = said(&net, 0, |event| match event {
+    let answers = events(&net, 0, |event| match event {
         Event::Probe(opus_probe::Command::Measure { .. }) => Some("ask"),
         Event::Overlay(opus_overlay::Command::Measured { .. }) => Some("answer"),
         _ => None,

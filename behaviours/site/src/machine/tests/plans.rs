@@ -37,7 +37,7 @@ pub(super) fn timed_spec(kind: Kind, version: u64, deadline_ms: u32) -> Spec {
     spec
 }
 
-pub(super) fn hear(net: &mut Net<Site>, at: u32, from: u32, message: Message) {
+pub(super) fn receive(net: &mut Net<Site>, at: u32, from: u32, message: Message) {
     let from = node(from);
     net.input(node(at), Input::Received { from, message });
 }
@@ -54,7 +54,7 @@ fn enlist(net: &mut Net<Site>, overlay: OverlayId, peers: Vec<Contact>) {
         overlay,
         enlistment,
     };
-    hear(net, 1, 0, message);
+    receive(net, 1, 0, message);
 }
 
 /// Delivers the relay's frame counts for the flow of node 0 at node `at`.
@@ -82,12 +82,12 @@ fn duplicate_peer_is_monitored_and_released_once() {
     let (mut net, overlay) = timed(2, Kind::Multicast);
     enlist(&mut net, overlay, vec![Contact::bare(node(7)); 2]);
     net.run_for(Duration::from_secs(61));
-    let told = said(&net, 1, |event| match event {
+    let emitted = events(&net, 1, |event| match event {
         Event::Probe(opus_probe::Command::Follow(peer)) => Some((*peer, true)),
         Event::Probe(opus_probe::Command::Unfollow(peer)) => Some((*peer, false)),
         _ => None,
     });
-    assert_eq!(told, [(node(7), true), (node(7), false)]);
+    assert_eq!(emitted, [(node(7), true), (node(7), false)]);
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn relay_node_uses_class_of_newest_spec() {
     deploy(&mut net, 0, &timed_spec(Kind::Multicast, 2, 900));
     net.run_for(Duration::from_secs(1));
     enlist(&mut net, overlay, Vec::new());
-    let told = said(&net, 1, |event| match event {
+    let emitted = events(&net, 1, |event| match event {
         Event::Relay(opus_relay::Command::Open { class, .. }) => Some(Some(*class)),
         Event::Relay(opus_relay::Command::Close { .. }) => Some(None),
         _ => None,
@@ -106,7 +106,7 @@ fn relay_node_uses_class_of_newest_spec() {
         let deadline = Duration::from_millis(ms);
         Some(Class::Timed { deadline })
     };
-    assert_eq!(told, [of(300), None, of(900)]);
+    assert_eq!(emitted, [of(300), None, of(900)]);
 }
 
 #[test]
@@ -173,14 +173,14 @@ fn accepts_plan_parts_only_from_source() {
         serves: true,
     };
     let installs = |net: &Net<Site>| {
-        said(net, 1, |event| match event {
+        events(net, 1, |event| match event {
             Event::Relay(opus_relay::Command::Install { signer, .. }) => Some(*signer),
             _ => None,
         })
     };
     for from in [2, 0] {
         let part = Box::new(part.clone());
-        hear(&mut net, 1, from, Message::Install { part });
+        receive(&mut net, 1, from, Message::Install { part });
     }
     assert_eq!(installs(&net), [node(0)]);
 }
@@ -226,8 +226,8 @@ fn job(net: &mut Net<Site>, overlay: OverlayId) -> Job {
                 hints: Few::default(),
                 links: Few(vec![link]),
             };
-            let told = opus_probe::Event::LinkStates(states);
-            net.command(node(at), Command::Probe(told));
+            let emitted = opus_probe::Event::LinkStates(states);
+            net.command(node(at), Command::Probe(emitted));
         }
         net.run_for(Duration::from_secs(1));
         let job = net.events[before..]
@@ -248,7 +248,7 @@ fn ignores_acknowledgement_for_another_source() {
     let (mut net, overlay) = with_sink(0.999);
     let job = job(&mut net, overlay);
     net.command(node(0), job.answer());
-    let part = said(&net, 0, |event| match event {
+    let part = events(&net, 0, |event| match event {
         Event::Relay(opus_relay::Command::Install { part, .. }) => Some(part.clone()),
         _ => None,
     });
@@ -260,16 +260,16 @@ fn ignores_acknowledgement_for_another_source() {
     };
     net.command(node(0), Command::Relay(own));
     let followed = |net: &Net<Site>| {
-        said(net, 0, |event| match event {
+        events(net, 0, |event| match event {
             Event::Relay(opus_relay::Command::Follow { flow, .. }) => Some(flow.source),
             _ => None,
         })
     };
     let source = node(9);
     let other = FlowId { source, ..flow };
-    hear(&mut net, 0, 1, Message::Installed { flow: other, epoch });
+    receive(&mut net, 0, 1, Message::Installed { flow: other, epoch });
     assert_eq!(followed(&net), []);
-    hear(&mut net, 0, 1, Message::Installed { flow, epoch });
+    receive(&mut net, 0, 1, Message::Installed { flow, epoch });
     assert_eq!(followed(&net), [node(0)]);
 }
 
@@ -279,22 +279,22 @@ fn replans_when_own_relay_loses_plan() {
     let first = job(&mut net, overlay);
     net.command(node(0), first.answer());
     let parts = |net: &Net<Site>| {
-        said(net, 0, |event| match event {
+        events(net, 0, |event| match event {
             Event::Relay(opus_relay::Command::Install { part, .. }) => Some(part.clone()),
             _ => None,
         })
     };
     let (flow, epoch) = (parts(&net)[0].flow, parts(&net)[0].epoch);
     let own = |net: &mut Net<Site>, refused| {
-        let told = opus_relay::Event::Installed {
+        let emitted = opus_relay::Event::Installed {
             flow,
             epoch,
             refused,
         };
-        net.command(node(0), Command::Relay(told));
+        net.command(node(0), Command::Relay(emitted));
     };
     own(&mut net, None);
-    hear(&mut net, 0, 1, Message::Installed { flow, epoch });
+    receive(&mut net, 0, 1, Message::Installed { flow, epoch });
     own(&mut net, Some(opus_relay::InstallError::NoFlow));
     let later = job(&mut net, overlay);
     net.command(node(0), later.answer());
@@ -307,7 +307,7 @@ fn restarted_relay_node_receives_its_part_again() {
     let job = job(&mut net, overlay);
     net.command(node(0), job.answer());
     let parts = |net: &Net<Site>, at| {
-        said(net, at, |event| match event {
+        events(net, at, |event| match event {
             Event::Relay(opus_relay::Command::Install { part, .. }) => Some(part.clone()),
             _ => None,
         })
@@ -319,16 +319,16 @@ fn restarted_relay_node_receives_its_part_again() {
         refused: None,
     };
     net.command(node(0), Command::Relay(own));
-    hear(&mut net, 0, 1, Message::Installed { flow, epoch });
+    receive(&mut net, 0, 1, Message::Installed { flow, epoch });
     net.crash(node(1));
     net.run_for(Duration::from_millis(500));
     let before = parts(&net, 1).len();
     net.insert(node(1), site(1, 2));
     net.connect(node(0), node(1));
     net.run_for(Duration::from_secs(2));
-    let told = parts(&net, 1);
-    let told: Vec<u64> = told[before..].iter().map(|part| part.epoch).collect();
-    assert_eq!(told, [epoch], "once");
+    let emitted = parts(&net, 1);
+    let emitted: Vec<u64> = emitted[before..].iter().map(|part| part.epoch).collect();
+    assert_eq!(emitted, [epoch], "once");
 }
 
 #[test]
@@ -352,7 +352,7 @@ fn rejoining_relay_node_is_enlisted_once_per_second() {
             contact: Contact::bare(node(1)),
             generation,
         };
-        hear(&mut net, 0, 1, join);
+        receive(&mut net, 0, 1, join);
         net.run_for(Duration::from_millis(10));
     }
     assert!((1..=5).contains(&asked.get()), "{}", asked.get());
@@ -378,7 +378,7 @@ fn keeps_complaint_between_frames_of_slow_flow() {
         on_time,
     };
     flowed(&mut net, overlay, 0, (1, 0));
-    hear(&mut net, 0, 1, served);
+    receive(&mut net, 0, 1, served);
     net.run_for(Duration::from_secs(3));
     flowed(&mut net, overlay, 0, (1, 0));
     net.run_for(Duration::from_secs(2));
@@ -394,7 +394,7 @@ fn dials_requested_by_root_are_rate_limited() {
         let peers = (0..24).map(|peer| Contact::bare(node(1_000 + ask * 24 + peer)));
         enlist(&mut net, overlay, peers.collect());
     }
-    let dialled = said(&net, 1, |event| match event {
+    let dialled = events(&net, 1, |event| match event {
         Event::Contact(contact) => Some(contact.id).filter(|id| id.index() >= 1_000),
         _ => None,
     });

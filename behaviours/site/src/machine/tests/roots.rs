@@ -21,7 +21,7 @@ fn source_becomes_root_and_all_nodes_learn_it() {
         (0..3).map(|at| root(&net, at)).collect::<Vec<_>>(),
         [Some(node(1)); 3]
     );
-    let opened = said(&net, 1, |event| match event {
+    let opened = events(&net, 1, |event| match event {
         Event::Relay(command) => Some(command.clone()),
         _ => None,
     });
@@ -99,7 +99,7 @@ fn restarted_root_returns_with_higher_epoch() {
     assert_eq!(members.len(), 1);
     assert_eq!(members[0].state, MemberState::Joined);
     // The key is unchanged, so the member's relay did not reopen the overlay.
-    let closed = said(&net, 1, |event| match event {
+    let closed = events(&net, 1, |event| match event {
         Event::Relay(opus_relay::Command::Close { .. }) => Some(()),
         _ => None,
     });
@@ -186,7 +186,7 @@ fn source_can_move_to_another_node_during_drain() {
     net.run_for(Duration::from_secs(2));
     assert_eq!(state(&net, 2, overlay), AppState::Rooted);
     assert_eq!(state(&net, 0, overlay), AppState::Unattached);
-    let pointed = said(&net, 1, |event| match event {
+    let pointed = events(&net, 1, |event| match event {
         Event::Overlay(opus_overlay::Command::Reroot { root, .. }) => Some(root.id),
         _ => None,
     });

@@ -45,14 +45,14 @@ fn subscribe(net: &mut Net<Site>, overlay: OverlayId, at: u32, asks: f32) {
 
 /// Returns the latest replicas that node `at` emitted, and the slots needed per lookup.
 fn known(net: &Net<Site>, at: u32) -> Option<(Vec<NodeId>, f32)> {
-    let heard = said(net, at, |event| match event {
+    let lists = events(net, at, |event| match event {
         Event::Replicas { replicas, need, .. } => {
             let ids = replicas.iter().map(|replica| replica.contact.id);
             Some((ids.collect(), *need))
         }
         _ => None,
     });
-    heard.into_iter().next_back()
+    lists.into_iter().next_back()
 }
 
 fn replicas(net: &Net<Site>, at: u32) -> Vec<NodeId> {
@@ -117,15 +117,15 @@ fn replicas_stay_listed_during_root_takeover() {
         net.command(node(1), Command::Overlay(lost));
     }
     assert_eq!(replicas(&net, 4), [node(1), node(2)]);
-    let told = net.events[since..]
+    let emitted = net.events[since..]
         .iter()
-        .filter(|(_, who, _)| *who == node(4));
-    let mut told = told.filter_map(|(_, _, event)| match event {
+        .filter(|(_, emitter, _)| *emitter == node(4));
+    let mut emitted = emitted.filter_map(|(_, _, event)| match event {
         Event::Replicas { replicas, .. } => Some(replicas.len()),
         _ => None,
     });
     assert!(
-        told.all(|count| count >= 2),
+        emitted.all(|count| count >= 2),
         "the surviving replicas stayed listed throughout"
     );
 }

@@ -76,7 +76,7 @@ fn deploy_replies_by_id_and_dry_run_changes_nothing() {
     net.command(node(0), command(signed(&spec("a", 3)), 8, false));
     net.command(node(0), command(signed(&spec("a", 2)), 9, false));
     net.command(node(0), command(b"garbage".to_vec(), 10, false));
-    let answers = said(&net, 0, |event| match event {
+    let answers = events(&net, 0, |event| match event {
         Event::Deployed { id, version, .. } => Some((*id, Some(*version))),
         Event::Refused { id, .. } => Some((*id, None)),
         _ => None,
@@ -170,7 +170,7 @@ fn knob_change_keeps_attachments() {
     attach(&mut net, 1, 2, Role::Sink);
     net.run_for(Duration::from_secs(1));
     let others = |net: &Net<Site>, at| {
-        said(net, at, |event| match event {
+        events(net, at, |event| match event {
             Event::Overlay(opus_overlay::Command::SetKnob { .. })
             | Event::Told { .. }
             | Event::Deployed { .. } => None,
@@ -268,7 +268,7 @@ fn drops_root_announcement_of_unknown_app() {
 }
 
 fn knob_changes(net: &Net<Site>, at: u32) -> Vec<u32> {
-    said(net, at, |event| match event {
+    events(net, at, |event| match event {
         Event::Overlay(opus_overlay::Command::SetKnob { alpha_milli, .. }) => Some(*alpha_milli),
         _ => None,
     })
@@ -288,7 +288,7 @@ fn complete_multi_sender_app_has_spanner_and_one_source() {
     attach(&mut net, 2, 3, Role::Source);
     net.run_for(Duration::from_secs(5));
     for index in 0..2 {
-        let kinds = said(&net, index, |event| match event {
+        let kinds = events(&net, index, |event| match event {
             Event::Overlay(opus_overlay::Command::Join { kind, .. }) => Some(*kind),
             _ => None,
         });
@@ -314,7 +314,7 @@ fn watches_every_spanner_edge() {
     };
     set_mesh(&[1, 7]);
     set_mesh(&[1]);
-    let watches = said(&net, 0, |event| match event {
+    let watches = events(&net, 0, |event| match event {
         Event::Probe(opus_probe::Command::Watch(peer)) => Some((peer.index(), true)),
         Event::Probe(opus_probe::Command::Unwatch(peer)) => Some((peer.index(), false)),
         _ => None,

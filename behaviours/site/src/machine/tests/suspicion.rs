@@ -24,7 +24,7 @@ fn leaves_cell(net: &mut Net<Site>, at: u32, peer: u32) {
 
 /// Returns the id of the latest liveness check of `peer` that node `at` requested.
 fn check(net: &Net<Site>, at: u32, peer: u32) -> Option<u64> {
-    let checks = said(net, at, |event| match event {
+    let checks = events(net, at, |event| match event {
         Event::Probe(opus_probe::Command::Measure {
             id,
             targets,
@@ -56,14 +56,14 @@ fn finish_check(net: &mut Net<Site>, at: u32, peer: u32, is_alive: bool) {
 }
 
 fn retired(net: &Net<Site>, at: u32) -> Vec<NodeId> {
-    said(net, at, |event| match event {
+    events(net, at, |event| match event {
         Event::Overlay(opus_overlay::Command::Retire(peer)) => Some(*peer),
         _ => None,
     })
 }
 
 fn suspected(net: &Net<Site>, at: u32) -> Vec<NodeId> {
-    said(net, at, |event| match event {
+    events(net, at, |event| match event {
         Event::Overlay(opus_overlay::Command::Suspect(peer)) => Some(*peer),
         _ => None,
     })
@@ -102,7 +102,7 @@ fn root_removes_unresponsive_child() {
     finish_check(&mut net, 0, 1, false);
     assert_eq!(retired(&net, 0), [node(1)]);
     assert_eq!(joined(&net, overlay), [node(2)]);
-    let gone = said(&net, 0, |event| match event {
+    let gone = events(&net, 0, |event| match event {
         Event::Member {
             member,
             state: MemberState::Gone,
