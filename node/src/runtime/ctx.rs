@@ -28,8 +28,8 @@ use crate::{
     },
 };
 
-/// The id of all dicast commands except measurements and those of programs. Their refusals need no
-/// reply.
+/// The id of all dicast commands except measurements and key changes. No caller waits for
+/// their refusal.
 pub(super) const COMMAND_ID: u64 = 0;
 
 /// The shared part of the event loop's state.

@@ -44,7 +44,7 @@ impl Downloads {
     }
 
     /// Passes the holders that the directory found to the fetch machine. Returns `false` if `name`
-    /// is not that of a pending download.
+    /// does not belong to a pending download.
     pub(super) fn on_holders(&mut self, ctx: &mut Ctx, name: Name, contacts: &[Contact]) -> bool {
         let mut waited = self.waiting.keys();
         let Some(&digest) = waited.find(|digest| name_of_item(ctx, digest) == name) else {

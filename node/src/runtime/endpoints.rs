@@ -42,7 +42,7 @@ pub struct Sought {
     pub endpoint: Endpoint,
 }
 
-/// Publishes the endpoints of local replicas, and searches for those of other nodes.
+/// Publishes the endpoints of local replicas, and searches for remote endpoints.
 #[derive(Debug)]
 pub(super) struct Endpoints {
     signer: SigningKey,

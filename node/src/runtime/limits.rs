@@ -199,7 +199,7 @@ impl LimitState {
         let before = std::mem::take(&mut self.dropped);
         for (flow, stats) in ctx.data.inspect(opus_relay::Forward::flows) {
             let known = before.get(&flow).copied().unwrap_or(0);
-            // A lower count is that of a flow which has started again.
+            // A lower count means that the flow has restarted.
             let dropped = stats.dropped + stats.late;
             let new = dropped.checked_sub(known).unwrap_or(dropped);
             *duties.entry(flow.overlay).or_default() += new;

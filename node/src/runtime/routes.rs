@@ -128,11 +128,7 @@ impl Routes {
             fallback: Fallback::default(),
         };
         self.subscribed.insert(overlay, route);
-        let lookups = 0.0;
-        ctx.site_command(Command::Follow {
-            overlay,
-            asks: lookups,
-        });
+        ctx.site_command(Command::Follow { overlay, asks: 0.0 });
         Ok(service)
     }
 

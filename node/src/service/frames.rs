@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::{attachments::Attachments, ctx::Ctx, outbox::Job};
 
-/// How long a stream waits for the previous stream of its attachment to end.
+/// Maximum wait of a stream for the previous stream of its attachment to end.
 const READER_LIMIT: Duration = Duration::from_secs(1);
 
 pub(super) fn send(

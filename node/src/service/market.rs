@@ -30,7 +30,7 @@ use crate::runtime::Core;
 
 /// Poll interval of `market.watch`: one round of the market.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the agent of the cell may take to answer.
+/// Timeout for the reply of the cell's agent.
 const AGENT_WAIT: Duration = Duration::from_secs(3);
 /// Requests per second that one slot is assumed to serve, for specs that name regions and rates.
 /// There is no measurement before an application runs.

@@ -1,5 +1,5 @@
-//! All metrics of a node as `OpenMetrics` text: those of its status, those of its overlays with
-//! coverage and age, and the requests that its programs served.
+//! All metrics of a node as `OpenMetrics` text: its status, its overlays with their coverage and
+//! age, and the requests that its programs served.
 
 use std::{
     net::IpAddr,

@@ -30,7 +30,7 @@ use crate::{
 
 /// Default number of replicas in a reply.
 const NODES: usize = 3;
-/// How long the first client of a service waits for its replicas to become known.
+/// Maximum wait of a service's first client for its replicas to become known.
 const FIRST_WAIT: Duration = Duration::from_secs(2);
 /// Validity of a reply. After that, other replicas may be closer or less loaded.
 const VALID: Duration = Duration::from_secs(5);

@@ -144,7 +144,7 @@ impl Circuits {
     }
 
     /// A reservation ended, with its connection or because the relay refused it. Returns `false` if
-    /// the listener was not that of a reservation.
+    /// the listener did not belong to a reservation.
     pub(super) fn on_listener_closed(
         &mut self,
         ctx: &Ctx,

@@ -291,7 +291,7 @@ impl Core {
         self.ctx.site_command(Command::Detach { att });
     }
 
-    /// Marks an attachment as that of a component, which runs in a slot.
+    /// Records that an attachment belongs to a component, which runs in a slot.
     pub fn mark_component(&mut self, att: u32) {
         let command = Command::InSlot { att };
         self.ctx.site_command(command);
