@@ -56,5 +56,5 @@ pub use self::{
 pub(crate) use self::{
     audit::{Deviation, ValueHistory, is_sum, refutes, refutes_count, refutes_entries},
     pushed::SiblingRecords,
-    snapshot::{ObservedRanges, ReceivedValues, SnapshotLog, Values, is_in_snapshots},
+    snapshot::{MemberValues, ObservedRanges, ReceivedValues, SnapshotLog, is_in_snapshots},
 };

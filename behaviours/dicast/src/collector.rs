@@ -39,11 +39,11 @@ pub(crate) const DOUBLE_JOINED: Duration = Duration::from_secs(15);
 /// and its silence before the takeover.
 const INHERITED_AGE: Duration = Duration::from_secs(15);
 
-/// How long a member that moved within the tree counts as missing. It allows for a few lost reports
-/// from its new cluster.
+/// Time for which a member that moved within the tree counts as missing. It allows for a few lost
+/// reports from its new cluster.
 const DEPARTED_FOR: Duration = Duration::from_secs(6);
 
-/// How long a merged cluster stays counted while the absorbing sibling has not reported its
+/// Time for which a merged cluster stays counted while the absorbing sibling has not reported its
 /// members.
 const ABSORBED_FOR: Duration = Duration::from_secs(10);
 
@@ -318,7 +318,7 @@ impl Collector {
                     self.doubles.remove(&sibling);
                     self.slots.suspect_double(sibling, 0);
                 }
-                // A successor may not know of the change, so the timeout decides.
+                // A successor may have missed the change, so the timeout decides.
                 (false, true) => {
                     let until = self.absorbed.get(&sibling).copied().unwrap_or(now);
                     self.doubles.insert(sibling, (until, u64::MAX));

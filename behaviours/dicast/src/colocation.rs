@@ -35,7 +35,6 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(4);
 
 /// Directory contacts asked per lookup, and the limit including the agents that they refer to.
 const ASKED_PER_LOOKUP: usize = 2;
-
 const ASKED_TOTAL_MAX: usize = 4;
 
 /// Lookups without any move after which this agent publishes anyway, because the larger group may

@@ -169,7 +169,7 @@ pub struct AgentConfig {
     pub change_timeout: Duration,
     /// Pause after a split or merge that failed.
     pub change_pause: Duration,
-    /// How long an agent holds two roles before it transfers the lower one to a deputy.
+    /// Time for which an agent holds two roles before it transfers the lower one to a deputy.
     pub two_roles_max: Duration,
     /// Uptime from which a member is preferred as a deputy.
     pub proven_uptime: Duration,

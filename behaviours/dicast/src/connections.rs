@@ -137,7 +137,7 @@ impl Connections {
         });
     }
 
-    /// Iterates over all connected peers, including those of other protocols.
+    /// Iterates over all connected peers, including peers of other protocols.
     pub(crate) fn connected(&self) -> impl Iterator<Item = NodeId> {
         self.connected.keys().copied()
     }

@@ -38,7 +38,7 @@ pub(crate) struct Ctx {
     /// The outputs of one input; the driver drains them before the next.
     outputs: VecDeque<Output<Message, Event>>,
     /// Messages to this node itself: an agent is an ordinary member of its level-1 cluster.
-    local: VecDeque<Message>,
+    loopback: VecDeque<Message>,
     pub(crate) links: Connections,
     /// When each peer was last reported as unresponsive.
     unresponsive: FlatMap<NodeId, Time>,
@@ -77,7 +77,7 @@ impl Clone for Ctx {
             rng: self.rng.twin(),
             timers: self.timers.clone(),
             outputs: self.outputs.clone(),
-            local: self.local.clone(),
+            loopback: self.loopback.clone(),
             links: self.links.clone(),
             unresponsive: self.unresponsive.clone(),
             me: self.me.clone(),
@@ -98,7 +98,7 @@ impl Ctx {
             rng: rng.into(),
             timers: Timers::new(TIMERS_MAX),
             outputs: VecDeque::new(),
-            local: VecDeque::new(),
+            loopback: VecDeque::new(),
             links: Connections::new((config.messages_per_s, config.messages_burst)),
             unresponsive: FlatMap::new(),
             me: LocalNode {
@@ -142,9 +142,9 @@ impl Ctx {
 
     /// Takes the next message that this node sent to itself.
     pub(crate) fn poll_loopback(&mut self) -> Option<Message> {
-        let message = self.local.pop_front();
+        let message = self.loopback.pop_front();
         if message.is_none() {
-            self.local = VecDeque::new();
+            self.loopback = VecDeque::new();
         }
         message
     }
@@ -175,7 +175,7 @@ impl Ctx {
 
     #[cfg(test)]
     pub(crate) fn peek_loopback(&self) -> Option<&Message> {
-        self.local.front()
+        self.loopback.front()
     }
 
     /// Returns this node's id.
@@ -186,7 +186,7 @@ impl Ctx {
     /// Sends a message to a peer or to this node.
     pub(crate) fn send(&mut self, now: Time, to: NodeId, message: Message) {
         if to == self.id() {
-            self.local.push_back(message);
+            self.loopback.push_back(message);
         } else {
             self.links.send(now, to, message);
         }

@@ -22,7 +22,7 @@ pub enum Name {
 /// A request from the local node. A refused command yields [`Event::Refused`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Command {
-    /// Joins a tree through the seeds, or founds one if there are none.
+    /// Joins a tree through the seeds, or founds one without seeds.
     Start {
         /// Echoed in a refusal.
         id: u64,
@@ -35,8 +35,8 @@ pub enum Command {
         id: u64,
         /// The directory name, or `None` for contacts from another source.
         name: Option<Name>,
-        /// Unverified contacts. Only the first eight are used, and those with an oversized address
-        /// hint are ignored.
+        /// Unverified contacts. Only the first eight are used, and a contact with an oversized
+        /// address hint is ignored.
         contacts: Vec<Contact>,
     },
     /// Reports the result for one target of [`Event::Measure`].

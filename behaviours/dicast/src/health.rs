@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use opus_core::Time;
 
-/// At this level timeouts are nine times as long as those of a healthy node, as in Lifeguard.
+/// At this level timeouts are nine times as long as at full health, as in Lifeguard.
 const LEVEL_MAX: u8 = 8;
 
 /// Highest level at which a node accepts agent roles. It becomes fit again only at zero, because

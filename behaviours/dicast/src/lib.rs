@@ -4,7 +4,7 @@
 //!
 //! # Membership
 //!
-//! - **Clusters.** The members of a level-1 cluster are nodes; those of a level `l` cluster are
+//! - **Clusters.** The members of a level-1 cluster are nodes; a level `l` cluster consists of
 //!   clusters of level `l - 1`. Sizes range from d to 3d - 1. Each cluster has one agent, which
 //!   holds the authoritative roster.
 //! - **Join.** A new node asks any member for the root, descends to the nearest child on each
@@ -46,6 +46,13 @@
 //! derive from the widths in force, so they hold while budgets shift, reports are lost and agents
 //! change. Reports ride on heartbeats, results return in pushes, and agent heartbeats confirm them.
 //! A node queries them with [`Dicast::view`].
+//!
+//! # Code
+//!
+//! `machine` holds the parts and routes inputs to them. They share `ctx`, which contains the
+//! outputs and this node's position in the `tree`. The protocol steps are grouped by side:
+//! `membership` for members, `agent` for agents, `values` for aggregation, and `discovery`,
+//! `colocation` and `audit`. The types in [`cluster`], [`wire`] and [`aggregate`] are plain data.
 //!
 //! # Non-goals
 //!

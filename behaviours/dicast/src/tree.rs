@@ -223,7 +223,7 @@ impl TreePosition {
         self.membership_levels().into_iter().find(is_it)
     }
 
-    /// Returns the level and slot of a child cluster, by its current name or the one before the
+    /// Returns the level and slot of a child cluster, by its current name or its name before the
     /// last grant.
     pub(crate) fn child_of(&self, cluster: ClusterRef) -> Option<(u8, u8)> {
         self.roles.iter().find_map(|(&level, role)| {
@@ -241,7 +241,7 @@ impl TreePosition {
     /// grants.
     pub(crate) fn is_role_ending(&self, level: u8) -> bool {
         let role = self.roles.get(&level);
-        role.is_none_or(|role| matches!(role.phase, Phase::Merging { .. } | Phase::Leaving))
+        role.is_none_or(|role| matches!(role.phase, Phase::Merging { .. } | Phase::Transferring))
     }
 
     /// Returns the view of the cluster at `level` that this node leads or belongs to.

@@ -3,6 +3,10 @@
 //! A message is one byte for its kind and a packed body ([`opus_core::pack`]). Frequent messages
 //! identify their sender by cluster tag and slot; rare ones carry contacts and rosters. Decoding
 //! clamps numbers and bounds lists, so the machine can trust the result.
+//!
+//! The packed format replaces a general one such as `postcard` because it allows one encoding per
+//! value. It rejects overlong varints, NaN and trailing bytes, and checks list lengths before it
+//! allocates.
 
 mod audit;
 mod check;

@@ -93,20 +93,20 @@ fn admit(ctx: &mut Ctx, now: Time, level: u8, join: &Join) {
     let waits = join.moves && !(has_label && level == 1);
     // Reserve slots for a cluster that is being absorbed, whose members have no alternative.
     let coming = match &role.phase {
-        Phase::Asking(EpochRequest::Absorb { other, .. }) => other.view.roster.len(),
-        Phase::Acting
-        | Phase::Dividing { .. }
-        | Phase::Asking(_)
+        Phase::AwaitingEpoch(EpochRequest::Absorb { other, .. }) => other.view.roster.len(),
+        Phase::Idle
+        | Phase::Measuring { .. }
+        | Phase::AwaitingEpoch(_)
         | Phase::Merging { .. }
-        | Phase::Leaving => 0,
+        | Phase::Transferring => 0,
     };
     let kept = if entry.marks().fit { 0 } else { KEPT_FOR_FIT };
     let has_capacity = roster.len() + coming + kept < SEATS_MAX;
     // A relocating member can wait until a split is over.
     let open = match role.phase {
-        Phase::Merging { .. } | Phase::Leaving => false,
-        Phase::Acting => !waits || roster.len() < size_split,
-        Phase::Dividing { .. } | Phase::Asking(_) => !waits,
+        Phase::Merging { .. } | Phase::Transferring => false,
+        Phase::Idle => !waits || roster.len() < size_split,
+        Phase::Measuring { .. } | Phase::AwaitingEpoch(_) => !waits,
     };
     if known.is_none() && !(has_capacity && open) {
         ctx.send(now, to, Message::Busy((level, RETRY)));
@@ -144,8 +144,8 @@ fn admit(ctx: &mut Ctx, now: Time, level: u8, join: &Join) {
 /// it.
 fn split_if_full(ctx: &mut Ctx, now: Time, level: u8) {
     let full = ctx.tree.roles.get(&level).is_some_and(|role| {
-        let acting = matches!(role.phase, Phase::Acting) && now >= role.paused_until;
-        acting && role.view.roster.len() >= ctx.config.size_split()
+        let idle = matches!(role.phase, Phase::Idle) && now >= role.paused_until;
+        idle && role.view.roster.len() >= ctx.config.size_split()
     });
     if full && ctx.tree.leaving_since.is_none() && fitness::may_split(ctx, level) {
         split::begin_split(ctx, now, level);

@@ -23,7 +23,6 @@ use crate::{
 
 /// Number of members asked to ping the first deputy, and how many must succeed.
 const REACHABILITY_SAMPLE: usize = 6;
-
 const REACHED_MIN: u8 = 4;
 
 /// Minimum interval between two such reachability tests.
@@ -104,7 +103,7 @@ pub(super) fn has_fit_sibling(ctx: &Ctx, level: u8) -> bool {
         return false;
     };
     let free = SEATS_MAX - role.view.roster.len();
-    // Above level 1 an entry's size is that of its whole subtree.
+    // Above level 1 an entry's size covers its whole subtree.
     let has_capacity = |entry: &MemberEntry| level > 1 || entry.size as usize <= free;
     let mut siblings = role.up.iter().flat_map(Membership::siblings);
     siblings.any(|(_, entry)| entry.marks().fit && has_capacity(entry))

@@ -132,8 +132,8 @@ fn advance_epoch(ctx: &mut Ctx, now: Time, level: u8, slot: u8, mut entry: Membe
     };
     let role = ctx.tree.roles.get(&level);
     let child = role.and_then(|role| role.children.get(&slot));
-    let native = child.is_some_and(|child| child.native);
-    let next = if native {
+    let named_here = child.is_some_and(|child| child.named_here);
+    let next = if named_here {
         before.next()
     } else {
         ctx.new_name()
@@ -142,7 +142,7 @@ fn advance_epoch(ctx: &mut Ctx, now: Time, level: u8, slot: u8, mut entry: Membe
     roster::replace_entry(ctx, now, level, slot, entry);
     let role = ctx.tree.roles.get_mut(&level);
     if let Some(child) = role.and_then(|role| role.children.get_mut(&slot)) {
-        child.native = true;
+        child.named_here = true;
         child.before = Some(before);
     }
 }
@@ -202,7 +202,7 @@ pub(crate) fn on_reshape(ctx: &mut Ctx, now: Time, from: NodeId, reshape: Reshap
     if let (Some(role), Some(at)) = (ctx.tree.roles.get_mut(&level), added_at) {
         role.collector.suspect(now, at, nodes, DOUBLE_JOINED);
         if let Some(child) = role.children.get_mut(&at) {
-            child.native = true;
+            child.named_here = true;
         }
         role.collector.until_reported(slot, &role.view, at);
     }
@@ -257,7 +257,7 @@ pub(super) fn reconcile(ctx: &mut Ctx, now: Time, level: u8, slot: u8, child: Cl
     roster::replace_entry(ctx, now, level, slot, entry);
     let role = ctx.tree.roles.get_mut(&level);
     if let Some(child) = role.and_then(|role| role.children.get_mut(&slot)) {
-        child.native = false;
+        child.named_here = false;
         child.before = None;
     }
 }

@@ -33,7 +33,7 @@ pub(crate) fn on_heartbeat(ctx: &mut Ctx, now: Time, from: NodeId, heartbeat: &H
     };
     let entry = role.view.roster.get_mut(heartbeat.slot);
     let Some(entry) = entry.filter(|entry| entry.id() == from) else {
-        // The sender has another slot since a merge, or none.
+        // The sender has another slot since a merge, or is not a member.
         match role.view.roster.find(from) {
             Some(slot) => roster::send_welcome(ctx, now, level, slot),
             None => ctx.send(now, from, Message::NotMember(heartbeat.tag)),

@@ -31,7 +31,7 @@ pub(super) fn start_due_change(
     let Some(role) = ctx.tree.roles.get(&level) else {
         return;
     };
-    if !matches!(role.phase, Phase::Acting) || now < role.paused_until {
+    if !matches!(role.phase, Phase::Idle) || now < role.paused_until {
         return;
     }
     let size = role.view.roster.len();
@@ -95,7 +95,7 @@ fn has_better_deputy(ctx: &Ctx, now: Time, level: u8) -> bool {
         .get(first)
         .is_some_and(|it| role.leads_above(it.id()));
     // Coordinates drift, so a role that was just transferred stays for longer.
-    let wait = if role.given {
+    let wait = if role.transferred {
         ctx.config.membership.relocation_interval
     } else {
         ctx.config.agent.two_roles_max
@@ -140,7 +140,7 @@ pub(crate) fn on_become_root(ctx: &mut Ctx, now: Time, from: NodeId, cluster: Cl
         return;
     };
     // This cluster takes over the old root's count of missing nodes.
-    role.lost = tree_size;
+    role.former_tree_size = tree_size;
     if let Some(up) = role.up.take() {
         role.alone_since = now;
         let leave = Leave {
@@ -161,9 +161,9 @@ pub(crate) fn on_change_due(ctx: &mut Ctx, relocation: &mut Relocation, now: Tim
         return;
     };
     match &role.phase {
-        Phase::Dividing { .. } => split::divide(ctx, relocation, now, level),
-        Phase::Asking(_) if now < role.paused_until => role::ask_parent(ctx, now, level),
-        Phase::Asking(_) => {
+        Phase::Measuring { .. } => split::divide(ctx, relocation, now, level),
+        Phase::AwaitingEpoch(_) if now < role.paused_until => role::ask_parent(ctx, now, level),
+        Phase::AwaitingEpoch(_) => {
             let parent = role.up.as_ref().map(|up| up.view.agent.id);
             ctx.report_all_unresponsive(now, parent);
             role::abort_change(ctx, now, level);
@@ -173,7 +173,7 @@ pub(crate) fn on_change_due(ctx: &mut Ctx, relocation: &mut Relocation, now: Tim
             ctx.report_unresponsive(now, into);
             role::abort_change(ctx, now, level);
         }
-        Phase::Acting | Phase::Leaving => {}
+        Phase::Idle | Phase::Transferring => {}
     }
 }
 

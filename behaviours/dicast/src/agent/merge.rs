@@ -54,7 +54,7 @@ pub(super) fn begin_merge(ctx: &mut Ctx, relocation: &mut Relocation, now: Time,
     let fitting = open.filter(|(_, entry)| level > 1 || entry.size as usize <= free);
     // A busy sibling may stay busy, so try another one first.
     let busy = role.busy.take();
-    // Above level 1 an entry's size is that of its whole subtree.
+    // Above level 1 an entry's size covers its whole subtree.
     let valid_sizes = if level == 1 {
         ctx.config.size_min..ctx.config.size_split()
     } else {
@@ -105,10 +105,10 @@ pub(crate) fn on_merge(ctx: &mut Ctx, now: Time, from: NodeId, merge: Merge) {
         let roster = &merge.view.roster;
         let agent = roster.find(from).and_then(|slot| roster.get(slot));
         let role = &ctx.tree.roles[&level];
-        let acting = matches!(role.phase, Phase::Acting);
+        let idle = matches!(role.phase, Phase::Idle);
         // If both do not fit into one cluster, this one has to split first.
         let fits = role.view.roster.len() + roster.len() <= SEATS_MAX;
-        if acting && fits && agent.is_some_and(|agent| agent.marks().fit) {
+        if idle && fits && agent.is_some_and(|agent| agent.marks().fit) {
             // The sender's members could not dial this node, so merge in the other direction.
             ctx.send(now, from, Message::Busy((level, RETRY)));
             merge_into(ctx, now, level, &merge.view.agent);
@@ -125,7 +125,7 @@ pub(crate) fn on_merge(ctx: &mut Ctx, now: Time, from: NodeId, merge: Merge) {
         let is_sibling = sibling.is_some_and(|sibling| sibling.id() == from);
         let fits = role.view.roster.len() + merge.view.roster.len() <= SEATS_MAX;
         let other = role.view.cluster.id != merge.view.cluster.id;
-        let free = matches!(role.phase, Phase::Acting);
+        let free = matches!(role.phase, Phase::Idle);
         fits && other && free && admits && (is_sibling || root)
     });
     let Some(role) = open.filter(|_| merge.view.agent.id == from) else {
@@ -134,7 +134,7 @@ pub(crate) fn on_merge(ctx: &mut Ctx, now: Time, from: NodeId, merge: Merge) {
         return;
     };
     let other = Box::new(merge);
-    role.phase = Phase::Asking(EpochRequest::Absorb { other, from });
+    role.phase = Phase::AwaitingEpoch(EpochRequest::Absorb { other, from });
     role.paused_until = now + ctx.config.agent.change_timeout;
     let next = role.view.cluster.next();
     if root {
@@ -150,8 +150,8 @@ fn split_for_merge(ctx: &mut Ctx, now: Time, level: u8, others: usize) {
     let root = ctx.tree.is_root(level);
     let crowded = ctx.tree.roles.get(&level).is_some_and(|role| {
         let size = role.view.roster.len();
-        let acting = matches!(role.phase, Phase::Acting);
-        acting && size >= 2 * ctx.config.size_min && size + others > SEATS_MAX
+        let idle = matches!(role.phase, Phase::Idle);
+        idle && size >= 2 * ctx.config.size_min && size + others > SEATS_MAX
     });
     if root && crowded {
         split::begin_split(ctx, now, level);
@@ -186,16 +186,21 @@ pub(crate) fn on_reshaped(
         return;
     };
     match (&role.phase, reshaped.slot) {
-        (Phase::Asking(EpochRequest::Split { .. }), Some(slot)) => {
+        (Phase::AwaitingEpoch(EpochRequest::Split { .. }), Some(slot)) => {
             split::finish_split(ctx, relocation, now, level, reshaped.cluster, slot);
         }
-        (Phase::Asking(EpochRequest::Absorb { .. }), _) => {
+        (Phase::AwaitingEpoch(EpochRequest::Absorb { .. }), _) => {
             finish_absorb(ctx, now, level, reshaped.cluster);
         }
         // The request timed out locally, but the parent granted it.
-        (Phase::Acting, _) => role::rename(ctx, now, level, reshaped.cluster),
-        (Phase::Asking(_) | Phase::Dividing { .. } | Phase::Merging { .. } | Phase::Leaving, _) => {
-        }
+        (Phase::Idle, _) => role::rename(ctx, now, level, reshaped.cluster),
+        (
+            Phase::AwaitingEpoch(_)
+            | Phase::Measuring { .. }
+            | Phase::Merging { .. }
+            | Phase::Transferring,
+            _,
+        ) => {}
     }
 }
 
@@ -204,8 +209,8 @@ fn finish_absorb(ctx: &mut Ctx, now: Time, level: u8, next: ClusterRef) {
     let Some(role) = ctx.tree.roles.get_mut(&level) else {
         return;
     };
-    let phase = std::mem::replace(&mut role.phase, Phase::Acting);
-    let Phase::Asking(EpochRequest::Absorb { other, from }) = phase else {
+    let phase = std::mem::replace(&mut role.phase, Phase::Idle);
+    let Phase::AwaitingEpoch(EpochRequest::Absorb { other, from }) = phase else {
         role.phase = phase;
         return;
     };
@@ -316,7 +321,7 @@ fn may_overlap(ctx: &Ctx, now: Time, level: u8) -> bool {
         .roles
         .get(&level)
         .filter(|_| ctx.tree.is_root(level));
-    role.is_some_and(|it| it.lost.is_some() && now.since(it.alone_since) < OVERLAP_FOR)
+    role.is_some_and(|it| it.former_tree_size.is_some() && now.since(it.alone_since) < OVERLAP_FOR)
 }
 
 /// Takes over the absorbed cluster's count of missing nodes.
@@ -331,7 +336,7 @@ fn inherit_missing(ctx: &mut Ctx, now: Time, level: u8, other: &View, missing: u
         role.collector.slots.miss(now, u64::from(missing));
     } else if ours.is_none_or(|(ours, _)| ours < theirs) {
         // Both trees may be parts of one, so the nodes that one misses may be in the other.
-        role.lost = Some((theirs, now + TREE_SIZE_LIFETIME));
+        role.former_tree_size = Some((theirs, now + TREE_SIZE_LIFETIME));
     }
 }
 

@@ -65,7 +65,7 @@ pub(crate) fn take_over(
     });
     start(ctx, relocation, now, view, up);
     if let Some(role) = ctx.tree.roles.get_mut(&level) {
-        role.lost = tree_size;
+        role.former_tree_size = tree_size;
         role.collector.inherit(now, missing, double);
     }
     announce_takeover(ctx, now, level, old);
@@ -138,7 +138,7 @@ pub(super) fn rename(ctx: &mut Ctx, now: Time, level: u8, next: ClusterRef) {
     if let Some(up) = &mut role.up {
         up.uplink.renew();
     }
-    role.phase = Phase::Acting;
+    role.phase = Phase::Idle;
     role.paused_until = now + pause;
     let slots = role.view.roster.iter().map(|(slot, _)| slot);
     ctx.tree.forwardings.push(Forwarding {
@@ -157,7 +157,7 @@ pub(super) fn rename(ctx: &mut Ctx, now: Time, level: u8, next: ClusterRef) {
 /// beyond a partition or before it learns of the change.
 pub(crate) fn rename_without_parent(ctx: &mut Ctx, now: Time, level: u8) {
     let role = ctx.tree.roles.get(&level);
-    if role.is_some_and(|role| !matches!(role.phase, Phase::Leaving)) {
+    if role.is_some_and(|role| !matches!(role.phase, Phase::Transferring)) {
         let cluster = ctx.new_name();
         rename(ctx, now, level, cluster);
     }
@@ -188,7 +188,7 @@ pub(super) fn ask_parent(ctx: &mut Ctx, now: Time, level: u8) {
     let Some(role) = ctx.tree.roles.get(&level) else {
         return;
     };
-    let (Phase::Asking(request), Some(up)) = (&role.phase, &role.up) else {
+    let (Phase::AwaitingEpoch(request), Some(up)) = (&role.phase, &role.up) else {
         abort_change(ctx, now, level);
         return;
     };
@@ -222,7 +222,7 @@ pub(super) fn ask_parent(ctx: &mut Ctx, now: Time, level: u8) {
 pub(super) fn abort_change(ctx: &mut Ctx, now: Time, level: u8) {
     ctx.timers.clear(Timer::Change(level));
     if let Some(role) = ctx.tree.roles.get_mut(&level) {
-        role.phase = Phase::Acting;
+        role.phase = Phase::Idle;
         role.paused_until = now + ctx.config.agent.change_pause;
     }
 }

@@ -1,6 +1,6 @@
 //! Splitting an oversized cluster by its members' delays to two poles.
 //!
-//! The parent grants the agent's next epoch and adds the new sibling in one step ([`Reshape`]).
+//! The parent grants the agent's next epoch and adds the new sibling in one step (`Reshape`).
 //! Members move only after that.
 
 use std::collections::BTreeMap;
@@ -57,7 +57,7 @@ pub(super) fn begin_split(ctx: &mut Ctx, now: Time, level: u8) {
         .iter()
         .map(|(_, entry)| entry.contact.clone())
         .collect();
-    role.phase = Phase::Dividing {
+    role.phase = Phase::Measuring {
         poles: (one, other),
         sides: BTreeMap::new(),
     };
@@ -110,7 +110,7 @@ pub(crate) fn on_split_delays(
     };
     let entry = role.view.roster.get(answer.slot);
     let members = role.view.roster.len();
-    let Phase::Dividing { sides, .. } = &mut role.phase else {
+    let Phase::Measuring { sides, .. } = &mut role.phase else {
         return;
     };
     if entry.is_some_and(|entry| entry.id() == from) {
@@ -127,7 +127,7 @@ pub(super) fn divide(ctx: &mut Ctx, relocation: &mut Relocation, now: Time, leve
     let Some(role) = ctx.tree.roles.get(&level) else {
         return;
     };
-    let Phase::Dividing { poles, sides } = &role.phase else {
+    let Phase::Measuring { poles, sides } = &role.phase else {
         return;
     };
     let roster = &role.view.roster;
@@ -171,7 +171,7 @@ pub(super) fn split_off(
         place: decide::centre(side.iter().map(|(_, entry)| entry.place)),
         ..agent
     };
-    role.phase = Phase::Asking(EpochRequest::Split { away, sibling });
+    role.phase = Phase::AwaitingEpoch(EpochRequest::Split { away, sibling });
     role.paused_until = now + ctx.config.agent.change_timeout;
     if role.up.is_none() && !ctx.tree.searches.contains_key(&(level + 1)) {
         split_root(ctx, relocation, now, level);
@@ -194,11 +194,11 @@ fn split_root(ctx: &mut Ctx, relocation: &mut Relocation, now: Time, level: u8) 
     let Some(role) = ctx.tree.roles.get_mut(&level) else {
         return;
     };
-    let Phase::Asking(EpochRequest::Split { sibling, .. }) = &role.phase else {
+    let Phase::AwaitingEpoch(EpochRequest::Split { sibling, .. }) = &role.phase else {
         return;
     };
     let next = role.view.cluster.next();
-    let lost = role.lost;
+    let lost = role.former_tree_size;
     own_half.set_child(next);
     own_half.size = own_half.size.saturating_sub(sibling.size);
     let roster: Roster = [(0, own_half), (1, sibling.clone())].into_iter().collect();
@@ -212,9 +212,9 @@ fn split_root(ctx: &mut Ctx, relocation: &mut Relocation, now: Time, level: u8) 
     role::start(ctx, relocation, now, view, None);
     if let Some(role) = ctx.tree.roles.get_mut(&above) {
         // A partition of a larger tree remains one.
-        role.lost = lost;
+        role.former_tree_size = lost;
         for child in role.children.values_mut() {
-            child.native = true;
+            child.named_here = true;
         }
     }
     if let Some(welcome) = roster::welcome_for(ctx, above, 0)
@@ -238,7 +238,7 @@ pub(super) fn finish_split(
     let Some(role) = ctx.tree.roles.get(&level) else {
         return;
     };
-    let Phase::Asking(EpochRequest::Split { away, sibling }) = &role.phase else {
+    let Phase::AwaitingEpoch(EpochRequest::Split { away, sibling }) = &role.phase else {
         return;
     };
     let (away, sibling) = (away.clone(), sibling.clone());

@@ -32,7 +32,7 @@ pub(super) fn begin_transfer(ctx: &mut Ctx, relocation: &mut Relocation, now: Ti
     };
     let root = role.up.is_none();
     let contact = to.contact.clone();
-    role.phase = Phase::Asking(EpochRequest::Transfer { to });
+    role.phase = Phase::AwaitingEpoch(EpochRequest::Transfer { to });
     role.paused_until = now + ctx.config.agent.change_timeout;
     if root {
         let cluster = ctx.new_name();
@@ -52,7 +52,7 @@ pub(crate) fn on_transfer_granted(
     grant: &Grant,
 ) -> bool {
     let asked = ctx.tree.roles.iter().find_map(|(&level, role)| {
-        let Phase::Asking(EpochRequest::Transfer { to }) = &role.phase else {
+        let Phase::AwaitingEpoch(EpochRequest::Transfer { to }) = &role.phase else {
             return None;
         };
         let above = role.up.as_ref().is_some_and(|up| up.knows(from));
@@ -87,7 +87,7 @@ fn transfer_role(
         return;
     };
     ctx.timers.clear(Timer::Change(level));
-    role.phase = Phase::Leaving;
+    role.phase = Phase::Transferring;
     let without_slot = role.collector.without_slot(now);
     let all_members = role.view.roster.clone();
     if let Some(transfer) = build_transfer(
@@ -219,10 +219,10 @@ pub(crate) fn on_role_transfer(
         if let Some(role) = ctx.tree.roles.get_mut(&level) {
             // A child cluster learns the tree's size from its parent; only a root must remember
             // it.
-            role.lost.take_if(|_| role.up.is_some());
+            role.former_tree_size.take_if(|_| role.up.is_some());
             role.collector
                 .apply_adjustments(now, &transfer.adjustments.0);
-            role.given = all_members;
+            role.transferred = all_members;
         }
     }
     let confirmed = Fenced {
@@ -256,7 +256,7 @@ fn finish_transfer(ctx: &mut Ctx, relocation: &mut Relocation, now: Time, level:
         return;
     };
     let role = ctx.tree.roles.get(&level);
-    if role.is_some_and(|role| matches!(role.phase, Phase::Leaving)) {
+    if role.is_some_and(|role| matches!(role.phase, Phase::Transferring)) {
         ctx.tree.add_forwarding(
             now,
             transfer.old,

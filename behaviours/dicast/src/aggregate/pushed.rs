@@ -1,4 +1,4 @@
-//! Records that agents push down the tree: those of ancestors and of siblings.
+//! The records of ancestors and siblings that agents push down the tree.
 //!
 //! Pushed records are never folded again, so a number travels in its final form: value and half
 //! width.

@@ -45,7 +45,7 @@ pub struct Report {
     /// Report number, non-zero and increasing within a term. The reporter or the enclosing message
     /// assigns it.
     pub number: u32,
-    /// Number of the last set of changes; 0 if there was none.
+    /// Number of the last change set; 0 before the first.
     pub seq: u32,
     /// The last round of widths that is in force.
     pub round: u32,
@@ -59,7 +59,7 @@ pub struct Report {
     pub sets: Few<Few<Change, KEYS_MAX>, SETS_MAX>,
 }
 
-/// Where a sender's value of a key comes from.
+/// The origin of a reported value.
 #[derive(Clone, Copy, Debug)]
 pub enum ItemSource<'a> {
     /// A node's own value.

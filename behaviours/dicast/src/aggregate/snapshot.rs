@@ -222,11 +222,11 @@ packed!(Snapshot {
 
 /// The values of all members at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Values {
+pub(crate) struct MemberValues {
     columns: FlatMap<KeyId, Column>,
 }
 
-impl Values {
+impl MemberValues {
     /// Adds a member's value. Callers add members in slot order.
     pub(crate) fn put(&mut self, key: KeyId, slot: u8, x: f64, spec: &KeySpec) {
         let Some(bit) = 1_u64.checked_shl(u32::from(slot)) else {
@@ -260,8 +260,8 @@ impl Values {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SnapshotLog {
     number: u8,
-    last: Values,
-    before: Values,
+    last: MemberValues,
+    before: MemberValues,
     keys: u16,
     taken: Time,
     age: Duration,
@@ -270,7 +270,7 @@ pub(crate) struct SnapshotLog {
 impl SnapshotLog {
     /// Stores a new snapshot. `keys` is the digest of the key table, and `age` the maximum age of
     /// the values.
-    pub(crate) fn take(&mut self, now: Time, values: Values, keys: u16, age: Duration) {
+    pub(crate) fn take(&mut self, now: Time, values: MemberValues, keys: u16, age: Duration) {
         self.number = after(self.number);
         self.before = std::mem::replace(&mut self.last, values);
         (self.keys, self.taken, self.age) = (keys, now, age);
@@ -318,7 +318,7 @@ fn after(number: u8) -> u8 {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReceivedValues {
     number: u8,
-    values: Values,
+    values: MemberValues,
     at: Time,
     age: Duration,
     /// Slots whose occupant changed, each with the number of snapshots that may still describe the
@@ -361,9 +361,9 @@ impl ReceivedValues {
         self.number = 0;
     }
 
-    fn unpacked(&self, snapshot: &Snapshot) -> Option<Values> {
+    fn unpacked(&self, snapshot: &Snapshot) -> Option<MemberValues> {
         let nothing = Column::default();
-        let mut values = Values::default();
+        let mut values = MemberValues::default();
         if snapshot.base != 0 {
             values.columns.clone_from(&self.values.columns);
         }

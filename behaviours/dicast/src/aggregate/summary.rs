@@ -2,8 +2,9 @@
 //!
 //! The summaries of two disjoint sets of nodes merge into the summary of their union. The distance
 //! between two summaries bounds the difference of their results, in the unit of
-//! [`Record::error_bound`](super::Record::slack). A sender's filter compares this distance with its
-//! width. Distances add up when summaries merge; for extremes and lists the maximum applies.
+//! [`Record::error_bound`](super::Record::error_bound). A sender's filter compares this distance
+//! with its width. Distances add up when summaries merge; for extremes and lists the maximum
+//! applies.
 
 mod distinct;
 mod quantiles;

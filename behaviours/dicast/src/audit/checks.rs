@@ -46,7 +46,6 @@ const PARENT_DELAY: Duration = Duration::from_secs(4);
 
 /// Retransmission interval and maximum attempts of a request.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
-
 const ATTEMPTS_MAX: u8 = 4;
 
 /// Consecutive snapshots that must misreport this node's value.

@@ -27,7 +27,6 @@ use crate::{
 
 /// Maximum number of stored accusations, in total and per cluster. Overflow: the oldest is dropped.
 const ACCUSATIONS_MAX: usize = 64;
-
 const OF_CLUSTER_MAX: usize = 16;
 
 /// Required accusers that compared statements to different receivers.
@@ -35,7 +34,6 @@ const ACCUSERS: usize = 2;
 
 /// Required accusers otherwise: this minimum, and one in `OWN_SHARE` members.
 const OWN_ACCUSERS: usize = 3;
-
 const OWN_SHARE: usize = 4;
 
 /// Transmissions of an accusation, one per heartbeat, to tolerate loss.

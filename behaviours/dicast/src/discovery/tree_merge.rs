@@ -65,7 +65,7 @@ impl TreeMerge {
         self.next_announcement
     }
 
-    /// Announces this tree to possible other trees. The root does so often; other agents do so
+    /// Announces this tree to possible other trees. The root announces frequently, and other agents
     /// occasionally, because they have different contacts.
     pub(crate) fn announce(&mut self, ctx: &mut Ctx, now: Time) {
         let Some((&level, _)) = ctx.tree.roles.last_key_value() else {
@@ -260,8 +260,8 @@ pub(crate) fn announce_to(ctx: &mut Ctx, now: Time, level: u8, to: &Contact) {
 
 /// Merges this tree's root into an equally tall one, or makes it a descendant of a taller one.
 fn join_larger_tree(ctx: &mut Ctx, now: Time, level: u8, hello: &Hello) {
-    let acting = matches!(ctx.tree.roles[&level].phase, Phase::Acting);
-    if !acting {
+    let idle = matches!(ctx.tree.roles[&level].phase, Phase::Idle);
+    if !idle {
         return;
     }
     if hello.height == level {

@@ -208,8 +208,8 @@ impl Dicast {
             self.ctx.tree.leaving_since = Some(now);
             // A role with an operation in progress follows when that has finished.
             let roles = self.ctx.tree.roles.iter();
-            let acting = roles.filter(|(_, role)| matches!(role.phase, Phase::Acting));
-            let levels = acting.map(|(level, _)| *level);
+            let idle = roles.filter(|(_, role)| matches!(role.phase, Phase::Idle));
+            let levels = idle.map(|(level, _)| *level);
             for level in levels.collect::<Vec<_>>() {
                 maintenance::give_up_role(&mut self.ctx, &mut self.relocation, now, level);
             }

@@ -36,7 +36,7 @@ pub(crate) fn accept_membership(
         // The agent may not have noticed the absence, so the report numbers continue.
         membership.uplink = before.uplink.clone();
     } else if let Some(before) = before.as_ref().filter(|it| it.view.agent.id == agent) {
-        // The same agent ignores reports with numbers below those that it has seen.
+        // The same agent ignores reports with numbers below its latest.
         membership.uplink.send_times = before.uplink.send_times.clone();
     }
     let moved = again.is_none();
@@ -53,7 +53,7 @@ pub(crate) fn accept_membership(
         }
     } else if let Some(role) = ctx.tree.roles.get_mut(&(level - 1)) {
         role.up = Some(membership);
-        role.lost = None;
+        role.former_tree_size = None;
         relocation.give_up(agent);
         role::on_path_changed(ctx, level - 1);
     }

@@ -12,7 +12,7 @@ use crate::{Message, ctx::Ctx, wire::Leave};
 /// Maximum number of unsolicited offers remembered. Overflow: the oldest is dropped.
 const OFFERS_MAX: usize = 4;
 
-/// How long an unsolicited offer is remembered.
+/// Time for which an unsolicited offer is remembered.
 const OFFER_LIFETIME: Duration = Duration::from_secs(20);
 
 /// Recent unsolicited memberships.

@@ -40,7 +40,7 @@ pub(super) fn on_parent_lost(ctx: &mut Ctx, now: Time, level: u8) {
     let Some(role) = ctx.tree.roles.get_mut(&level) else {
         return;
     };
-    role.lost = tree_size.or(role.lost);
+    role.former_tree_size = tree_size.or(role.former_tree_size);
     let up = role.up.take();
     if up.is_some() {
         role.alone_since = now;

@@ -53,8 +53,7 @@ const INTERVAL_JITTER: (f64, f64) = (0.5, 1.5);
 /// Retransmissions of a leave message to the previous agent.
 const LEAVE_RETRANSMISSIONS: u8 = 2;
 
-/// Relocation: the periodic search for a nearer cluster for this node, or a nearer parent for its
-/// cluster.
+/// The periodic search for a nearer cluster for this node, or a nearer parent for its cluster.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Relocation {
     /// Attempts since this node joined the tree.
@@ -483,7 +482,7 @@ pub(crate) fn may_have_another_parent(ctx: &Ctx, level: u8) -> bool {
     let up = role.and_then(|role| role.up.as_ref());
     let has_grandparent =
         up.is_some_and(|up| !up.path.0.is_empty() && up.suspicion == AgentSuspicion::None);
-    stays && has_grandparent && role.is_some_and(|role| matches!(role.phase, Phase::Acting))
+    stays && has_grandparent && role.is_some_and(|role| matches!(role.phase, Phase::Idle))
 }
 
 /// Whether this node may relocate: it has no agent role, suspects no agent and is not leaving.

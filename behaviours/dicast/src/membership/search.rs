@@ -337,7 +337,7 @@ pub(crate) fn found_tree(ctx: &mut Ctx, relocation: &mut Relocation, now: Time) 
     relocation.schedule(ctx, now, true);
     role::start(ctx, relocation, now, view, None);
     if let Some(role) = ctx.tree.roles.get_mut(&1) {
-        role.lost = tree_size;
+        role.former_tree_size = tree_size;
     }
 }
 

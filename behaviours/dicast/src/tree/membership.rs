@@ -28,7 +28,7 @@ pub(crate) struct Membership {
     /// Aggregation state towards the agent.
     pub(crate) uplink: Uplink,
     pub(crate) suspicion: AgentSuspicion,
-    /// How often the parent has vouched for the agent since the agent's last message.
+    /// Number of times that the parent has vouched for the agent since the agent's last message.
     pub(crate) vouched: u8,
     /// When a view update was last requested.
     pub(crate) asked_at: Option<Time>,

@@ -15,8 +15,8 @@ use crate::{
 /// Evicted members remembered per cluster. Overflow: the oldest is dropped.
 const EVICTED_MAX: usize = 64;
 
-/// How long a partition remembers the size of the whole tree: as long as evicted nodes count as
-/// missing.
+/// Time for which a partition remembers the size of the whole tree: as long as evicted nodes count
+/// as missing.
 pub(crate) const TREE_SIZE_LIFETIME: Duration = Duration::from_secs(600);
 
 /// The agent's state for one cluster.
@@ -33,7 +33,7 @@ pub(crate) struct AgentRole {
     pub(crate) since: Time,
     /// Whether the previous agent transferred the role voluntarily. It then stays here for a long
     /// time.
-    pub(crate) given: bool,
+    pub(crate) transferred: bool,
     /// When the cluster lost its parent, if it has none.
     pub(crate) alone_since: Time,
     /// Earliest time for the next split, merge or role transfer.
@@ -49,7 +49,7 @@ pub(crate) struct AgentRole {
     /// Size of the tree when the cluster lost its parent, or else when this node took the role.
     /// Until the given time, nodes of that tree that the cluster does not count are reported as
     /// missing.
-    pub(crate) lost: Option<(u64, Time)>,
+    pub(crate) former_tree_size: Option<(u64, Time)>,
 }
 
 impl AgentRole {
@@ -71,16 +71,16 @@ impl AgentRole {
             collector: Collector::new(now, &view, keys),
             view,
             up,
-            phase: Phase::Acting,
+            phase: Phase::Idle,
             since: now,
-            given: false,
+            transferred: false,
             alone_since: now,
             paused_until,
             reachability: None,
             evicted: EvictedMembers::default(),
             busy: None,
             heartbeats: HeartbeatState::default(),
-            lost: None,
+            former_tree_size: None,
         }
     }
 
@@ -151,7 +151,7 @@ pub(crate) struct MemberState {
     /// Whether it was found alive since its last heartbeat, and has not failed a suspicion since.
     pub(crate) second_chance: bool,
     /// Whether this agent assigned the child cluster's name or epoch.
-    pub(crate) native: bool,
+    pub(crate) named_here: bool,
     /// The child cluster's name and epoch before the last grant.
     pub(crate) before: Option<ClusterRef>,
     pub(crate) delivery: DeliveryState,
@@ -186,7 +186,7 @@ impl MemberState {
             suspicion: None,
             pongs_without_heartbeat: 0,
             second_chance: false,
-            native: false,
+            named_here: false,
             before: None,
             delivery: DeliveryState {
                 send_times: SendTimes::new(now),
@@ -232,20 +232,20 @@ pub(crate) struct MemberSuspicion {
 /// The operation that an agent is performing on its cluster.
 #[derive(Clone, Debug)]
 pub(crate) enum Phase {
-    Acting,
+    Idle,
     /// Members measure their delay to the two poles.
-    Dividing {
+    Measuring {
         poles: (u8, u8),
         sides: BTreeMap<u8, (u32, u32)>,
     },
     /// The agent has requested the next epoch from the parent.
-    Asking(EpochRequest),
+    AwaitingEpoch(EpochRequest),
     /// The agent has asked a sibling to absorb all members.
     Merging {
         into: Contact,
     },
     /// The role passes to the successor once it confirms the transfer.
-    Leaving,
+    Transferring,
 }
 
 /// Purpose of an epoch request to the parent.

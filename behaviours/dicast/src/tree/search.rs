@@ -1,4 +1,4 @@
-//! The state of a join search: the contacts still to ask, and the ones that failed.
+//! The state of a join search: its remaining and its failed contacts.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use opus_core::{Contact, NodeId, Time};
 /// Capacity of each contact list of a search. Overflow: the oldest is dropped.
 pub(crate) const SEARCH_CONTACTS_MAX: usize = 64;
 
-/// How long a search skips a peer that timed out.
+/// Time for which a search skips a peer that timed out.
 const SKIP_FOR: Duration = Duration::from_secs(5);
 
 /// A join search in progress.
@@ -24,7 +24,7 @@ pub(crate) struct JoinSearch {
     /// The last contact and level asked while this node had no coordinate.
     pub(crate) asked_without_position: Option<(Contact, u8)>,
     pub(crate) hops: u8,
-    /// How often external hints have extended the search.
+    /// Number of external hints that have extended the search.
     pub(crate) named: u8,
     /// Whether the search was already extended to wait for the directory.
     pub(crate) waited: bool,

@@ -391,7 +391,7 @@ pub(crate) fn on_push_ack(ctx: &mut Ctx, now: Time, from: NodeId, ack: &PushAck)
     if ack.pushed <= pushed && ack.pushed > child.delivery.acked {
         child.delivery.acked = ack.pushed;
         if ack.pushed < pushed {
-            // Not all records fitted into the push.
+            // The push carried only some of the records.
             child.delivery.push = None;
             ctx.timers.set_earliest(Timer::Push(level), now);
         }

@@ -23,7 +23,7 @@ pub enum Scope {
     /// of the node's cluster. At a higher level it is the cluster in this slot of the node's
     /// ancestor one level up.
     Sibling {
-        /// Level of the sibling, below [`LEVELS_MAX`](LEVELS_MAX).
+        /// Level of the sibling, below [`LEVELS_MAX`](opus_core::LEVELS_MAX).
         level: u8,
         /// Its slot.
         slot: u8,
@@ -45,7 +45,10 @@ impl AgentRole {
         spec: &KeySpec,
     ) -> Option<Record> {
         let mut record = self.collector.record(now, key, spec)?;
-        if let Some((tree_size, _)) = self.lost.filter(|(_, until)| root && now < *until) {
+        if let Some((tree_size, _)) = self
+            .former_tree_size
+            .filter(|(_, until)| root && now < *until)
+        {
             let members = self
                 .collector
                 .record(now, KeyId::MEMBERS, &KeySpec::MEMBERS)?;

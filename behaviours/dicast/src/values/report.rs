@@ -22,7 +22,6 @@ use crate::{
 /// wait for the next heartbeat, because immediate reports would dominate the traffic of upper
 /// agents.
 const BATCH_EAGER: Duration = Duration::from_millis(50);
-
 const BATCH_LAZY: Duration = Duration::from_millis(100);
 
 /// Transmissions of an urgent heartbeat.

@@ -7,7 +7,7 @@ use opus_core::Time;
 #[cfg(test)]
 use crate::misreport::Misreport;
 use crate::{
-    aggregate::{Snapshot, Values, is_in_snapshots},
+    aggregate::{MemberValues, Snapshot, is_in_snapshots},
     ctx::Ctx,
 };
 
@@ -22,7 +22,7 @@ pub(crate) fn take_snapshot(ctx: &mut Ctx, now: Time) {
         return;
     };
     let slots = &role.collector.slots;
-    let mut values = Values::default();
+    let mut values = MemberValues::default();
     let mut oldest = Duration::ZERO;
     for (slot, _) in role.view.roster.iter() {
         let Some(age) = slots.age(slot, now).filter(|age| *age <= lately) else {

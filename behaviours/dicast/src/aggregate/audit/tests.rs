@@ -1,7 +1,7 @@
 //! Tests of contradictions and of legitimate differences.
 
 use super::*;
-use crate::aggregate::{ObservedRanges, ReceivedValues, SnapshotLog, Values};
+use crate::aggregate::{MemberValues, ObservedRanges, ReceivedValues, SnapshotLog};
 
 const LOAD: KeyId = KeyId(1);
 
@@ -24,7 +24,7 @@ fn observe(members: &[(Option<f64>, Option<f64>)]) -> SumBounds {
         members.iter().map(|it| it.1).collect(),
     ];
     for column in columns {
-        let mut values = Values::default();
+        let mut values = MemberValues::default();
         for (slot, x) in (0..).zip(column) {
             if let Some(x) = x {
                 values.put(LOAD, slot, x, &spec());

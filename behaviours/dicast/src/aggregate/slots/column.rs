@@ -6,7 +6,7 @@ use opus_core::Time;
 
 use crate::aggregate::{key::KeySpec, record::Record};
 
-/// How long a lost member counts as missing.
+/// Time for which a lost member counts as missing.
 const MISSING_FOR: Duration = Duration::from_secs(600);
 /// Departures remembered per key. Overflow: the two oldest merge and keep the later time.
 const GONE_MAX: usize = 32;

@@ -11,15 +11,15 @@ fn spec() -> KeySpec {
 
 const KEY: KeyId = KeyId(1);
 
-fn values(of: &[(u8, f64)]) -> Values {
-    let mut values = Values::default();
+fn values(of: &[(u8, f64)]) -> MemberValues {
+    let mut values = MemberValues::default();
     for (slot, x) in of {
         values.put(KEY, *slot, *x, &spec());
     }
     values
 }
 
-fn take(snapshots: &mut SnapshotLog, values: Values) {
+fn take(snapshots: &mut SnapshotLog, values: MemberValues) {
     snapshots.take(Time::ZERO, values, 7, Duration::ZERO);
 }
 

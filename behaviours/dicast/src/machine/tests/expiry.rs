@@ -22,7 +22,7 @@ fn define(world: &mut World, index: u32, key: KeyId) {
         .command(World::id(index), Command::Spec { id, key, spec });
 }
 
-/// How many nodes know the key.
+/// Counts the nodes that know the key.
 fn knowing(world: &World, key: KeyId) -> usize {
     let nodes = world.alive().into_iter();
     let knows = nodes.filter(|node| world.net.machine(*node).spec(key).is_some());

@@ -143,7 +143,7 @@ fn role_moves_to_more_central_member() {
         .values()
         .filter(|(_, view)| view.level == 1)
     {
-        if world.net.machine(*agent).ctx.tree.roles[&1].given {
+        if world.net.machine(*agent).ctx.tree.roles[&1].transferred {
             // A transferred role stays for a long time, wherever the members move.
             given += 1;
             continue;

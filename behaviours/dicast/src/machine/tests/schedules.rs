@@ -72,7 +72,6 @@ const STEPS: usize = 400;
 
 /// Maximum attempts to shrink a schedule.
 const TRIES: usize = 400;
-
 const TYPICAL: FaultRates = FaultRates {
     fire: 150,
     lose: 20,
@@ -197,7 +196,6 @@ const LOSSY: FaultBudget = FaultBudget {
     doubles: 1,
     crashes: 0,
 };
-
 const WITH_CRASH: FaultBudget = FaultBudget {
     losses: 1,
     doubles: 0,

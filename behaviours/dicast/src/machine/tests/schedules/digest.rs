@@ -118,7 +118,7 @@ impl Digest {
                 slot,
                 child.last_received,
                 silent,
-                child.native,
+                child.named_here,
                 child.before,
             )
                 .hash(&mut self.0);

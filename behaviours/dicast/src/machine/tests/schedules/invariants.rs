@@ -131,13 +131,8 @@ fn entries(machine: &Dicast) -> Result<(), String> {
 /// Returns the levels at which a machine may relocate. Agents stay in their cluster, and changing
 /// clusters stay with their parent.
 pub(super) fn movable(machine: &Dicast) -> Vec<u8> {
-    let acting = |role: &AgentRole| matches!(role.phase, Phase::Acting);
-    let roles = machine
-        .ctx
-        .tree
-        .roles
-        .iter()
-        .filter(|(_, role)| acting(role));
+    let idle = |role: &AgentRole| matches!(role.phase, Phase::Idle);
+    let roles = machine.ctx.tree.roles.iter().filter(|(_, role)| idle(role));
     let clusters = roles.map(|(level, _)| level + 1);
     let node = machine.ctx.tree.roles.is_empty().then_some(1);
     node.into_iter().chain(clusters).collect()

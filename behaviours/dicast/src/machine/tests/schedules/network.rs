@@ -1,4 +1,4 @@
-//! The network of a scene: sending, dialling and loss, and the record of who holds each epoch.
+//! The network of a scene: sending, dialling and loss, and the holder of each epoch.
 
 use std::{rc::Rc, time::Duration};
 
