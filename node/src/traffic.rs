@@ -3,6 +3,13 @@
 //! Every substream, gateway socket and datagram passes the [`Meter`], which counts wire bytes and
 //! enforces the limits. Senders of payload also record its application in a [`Tally`]. The node's
 //! loop folds these records into the [`Activity`] that `status` reports.
+//!
+//! The node limits its download by not reading. It also announces a rate to each sender of frames,
+//! so that frames wait at the sender instead of in the transport's window. Acknowledgements always
+//! get half of the upload limit, so a very low upload limit slows downloads too.
+//!
+//! Limitations: frames for one peer share a channel, and wait with the highest priority among them.
+//! Connections that this node makes through a circuit relay have the priority of control messages.
 
 mod activity;
 mod clients;

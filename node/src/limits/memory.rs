@@ -1,4 +1,9 @@
-//! `limits.memory`: the resident memory of the process, and what follows from it.
+//! `limits.memory`: the resident memory of the process, and the restrictions that it triggers.
+//!
+//! The backup rings of frames and the program cache each get an eighth of the limit, the buffers of
+//! local programs a quarter, and gateway clients a third. The cache and the buffers are sized at
+//! the start. The limit is soft: the node never stops local programs to save memory, and the
+//! allocator may keep freed memory. The hard limit is `MemoryMax` of the systemd unit.
 
 use opus_site::Restraint;
 

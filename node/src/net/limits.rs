@@ -34,7 +34,7 @@ use super::{
 };
 use crate::config::Rule;
 
-/// The limits; defaults as in docs/configuration.md.
+/// The limits; defaults as in docs/operations.md.
 #[derive(Clone, Copy, Debug)]
 pub struct AddressLimits {
     /// Connections of one IP address.

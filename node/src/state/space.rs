@@ -5,6 +5,10 @@
 //! one of them hits the limit or a full disk.
 //!
 //! A file counts with its length or its allocated blocks, whichever is larger.
+//!
+//! The reserve and each of the ledger's two files may take an eighth of the limit, specs a sixth,
+//! and components half. Fetched programs get the rest. The account never deletes files of other
+//! programs; if they exceed the limit, essential writes still succeed and `doctor` reports it.
 
 use std::{
     collections::BTreeSet,
