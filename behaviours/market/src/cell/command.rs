@@ -25,7 +25,7 @@ pub enum Command {
     Slots {
         /// Total number of slots.
         slots: u32,
-        /// See [`Config::reserve`].
+        /// See [`super::Config::reserve`].
         reserve: Money,
     },
     /// Restricts the applications that may lease slots on this node.
@@ -62,7 +62,7 @@ pub enum Command {
         /// The end of the chain.
         head: Head,
     },
-    /// The system's clock was corrected. It replaces [`Config::clock_ms`].
+    /// The system's clock was corrected. It replaces [`super::Config::clock_ms`].
     Clock(u64),
     /// Stops granting leases and gives notice on the current ones.
     Drain,

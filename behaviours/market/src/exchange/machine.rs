@@ -57,7 +57,7 @@ impl Market {
 
     /// The cells in which pending trades may give slots to local bidders.
     ///
-    /// The delay costs of [`Command::MarginalValues`] must include these cells. Otherwise the slots
+    /// The delay costs of [`Command::Table`] must include these cells. Otherwise the slots
     /// are worthless on arrival and would be sold at any price.
     pub fn coming(&self) -> impl Iterator<Item = (Pair, Cell)> {
         let moved = self.ctx.tasks.iter().filter_map(|(_, task)| match task {
