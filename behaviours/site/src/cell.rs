@@ -231,7 +231,7 @@ fn introduce(ctx: &mut Ctx, memberships: &Memberships, overlay: OverlayId, membe
     if let Some(membership) = memberships.get(overlay)
         && !members.is_empty()
     {
-        let what = format!("has {} other members in this cell", members.len());
+        let what = format!("found {} members of its cell", members.len());
         membership.log(ctx, "info", &what);
         membership.introduce(ctx, members, true);
     }
