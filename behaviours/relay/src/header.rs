@@ -3,6 +3,9 @@
 //! Bytes 0 to 19 are per-hop fields, which each node rewrites. Bytes 20 to 47 and the payload are
 //! covered by the authentication tag in bytes 48 to 63. The source computes the tag with the
 //! overlay's key, and nodes with sinks verify it.
+//!
+//! Every frame has a full header, so it can be decoded without earlier frames. A compressed header
+//! would still need about 28 bytes, and would save only about 3 % of the traffic at 1 KiB.
 
 use aegis::aegis256::Aegis256Mac;
 use bytes::Bytes;
