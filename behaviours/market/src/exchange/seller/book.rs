@@ -278,7 +278,8 @@ impl Book {
     /// Records that no holder released a slot for `worth`.
     ///
     /// A lower ask rises by an eighth, up to twice the lowest release price, and then decays. This
-    /// deters bidders that receive the price late and would be refused too.
+    /// deters bidders that receive the price late and would be refused too. Without the cap, an
+    /// agent could drive up the prices of another cell with insincere bids.
     pub(crate) fn on_refused(&mut self, hops: usize, worth: Money) {
         let (asks, least) = (self.asks().0, self.lowest_prices().0);
         let prices = asks.into_iter().zip(least).take(1 + hops);
